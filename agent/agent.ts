@@ -23,7 +23,7 @@ import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
 import type { AgentConfig } from "./config.ts";
 import { followResolvers } from "./network/discovery/node_resolvers.ts";
-import { checkEntry, newEntry } from "./network/entry/first_use.ts";
+import { checkIngress, newIngress } from "./network/entry/first_use.ts";
 import type { Images } from "./storage/images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
 import { markDataFormat } from "./node/data_format.ts";
@@ -134,7 +134,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
   refuseRemoved(dataDir);
-  await checkNewEntry(config);
+  await checkNewIngress(config);
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
@@ -291,11 +291,11 @@ async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<vo
 }
 
 /** Throws if the node has a new floating address or entry command that cannot work. Changes nothing. */
-async function checkNewEntry({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
+async function checkNewIngress({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
   if (entry === undefined) return;
   // Only the states of its cluster tell a node whether a member has the address: see `Entry.start`.
   const hasCluster = cluster.joins.length > 0 || await exists(`${dataDir}/${SECRETS_FILE}`);
-  await checkEntry(await newEntry(entry, dataDir), { mayBeHeld: () => hasCluster });
+  await checkIngress(await newIngress(entry, dataDir), { mayBeHeld: () => hasCluster });
 }
 
 /** If the node has a new subnet, ends the processes of its workloads and removes the former one from the machine. */

@@ -34,7 +34,7 @@ export interface AgentConfig {
   /** Local addresses on which the proxy listens for requests to workloads' host ports. */
   proxyBindHosts: readonly string[];
   /** How clients find a live node; absent if this node has no part in that. */
-  entry?: EntryConfig;
+  entry?: IngressConfig;
   /** Proxy threads; 0 means one for up to four CPUs, and otherwise one per CPU. */
   proxyWorkers: number;
   /** Access log of the proxy: its file, and whether query strings are logged. If absent, requests are not logged. */
@@ -152,7 +152,7 @@ export interface ClusterConfig {
 }
 
 /** The way in. Each address, and the program, has one holder among the nodes that are configured with it. */
-export interface EntryConfig {
+export interface IngressConfig {
   /** Floating addresses, in the notation of RFC 5952. */
   addresses: readonly string[];
   /** Absolute path of the program that points DNS records or a cloud's address at live nodes. */

@@ -197,8 +197,8 @@ export function pathEntry({ path, access }: AllowedPath): string {
 }
 
 /** Returns the allowlist entry that marks a directory as a project directory. */
-export function projectEntry(folder: string): string {
-  return `project:${folder}`;
+export function projectEntry(directory: string): string {
+  return `project:${directory}`;
 }
 
 /** Returns the directory that a {@linkcode projectEntry} names, or undefined for other kinds of entries. */
@@ -210,9 +210,9 @@ export function projectOf(entry: string): string | undefined {
  * Returns whether an entry gives all workloads access to the directory, to a path inside it, or to one of its
  * ancestors.
  */
-export function opensFolder(entry: string, folder: string): boolean {
+export function opensDirectory(entry: string, directory: string): boolean {
   const path = allowedPath(entry)?.path;
-  return path !== undefined && (isWithin(path, folder) || isWithin(folder, path));
+  return path !== undefined && (isWithin(path, directory) || isWithin(directory, path));
 }
 
 /** Returns the entry that allows a device. */
@@ -253,7 +253,7 @@ function pathsFor(user: string | undefined, entries: readonly string[]): Allowed
   const projects = entries.flatMap((entry) => projectOf(entry) ?? []);
   // Ignore entries that open a project directory to all workloads. The CLI rejects such entries, but one can
   // still come from an agent flag that was added later.
-  const valid = entries.filter((entry) => !projects.some((folder) => opensFolder(entry, folder)));
+  const valid = entries.filter((entry) => !projects.some((directory) => opensDirectory(entry, directory)));
   return valid.map(splitEntry).flatMap(({ application = user, what }) => {
     const path = allowedPath(what);
     return path === undefined ? [] : { ...path, isForeign: application !== user };

@@ -88,16 +88,16 @@ export class Ballast implements AsyncDisposable {
     const reserveBytes = Math.floor(reserve * (blocks * bsize));
     const ballast = new Ballast(dataDir, { fileBytes, reserveBytes, log });
     while (ballast.#count < FILES && sizeOf(ballast.#path(ballast.#count)) === fileBytes) ballast.#count++;
-    await ballast.makeRoom("start");
+    await ballast.makeSpace("start");
     await ballast.isFull();
     return ballast;
   }
 
   /** Deletes some of the small ballast files if the disk has too little free space for `purpose`. */
-  async makeRoom(purpose: keyof typeof PURPOSES): Promise<void> {
+  async makeSpace(purpose: keyof typeof PURPOSES): Promise<void> {
     const { files, kept } = PURPOSES[purpose];
     await this.#exclusively(async () => {
-      if (await this.#hasRoom(files / 2)) return;
+      if (await this.#hasCapacity(files / 2)) return;
       this.#setFull(true);
       const goal = Math.max(kept, this.#count - files);
       const paths = [];
@@ -110,7 +110,7 @@ export class Ballast implements AsyncDisposable {
    * Deletes the large ballast file. Call this only after the workloads that filled the disk are stopped,
    * because they would consume the freed space.
    */
-  async makeRoomForWorkloads(): Promise<void> {
+  async freeSpaceForWorkloads(): Promise<void> {
     await this.#exclusively(async () => {
       this.#lacksLargeFile = true;
       await release([`${this.#dataDir}/${LARGE_FILE}`]);
@@ -122,16 +122,16 @@ export class Ballast implements AsyncDisposable {
     await this.#exclusively(async () => {
       const isShort = this.#isFull || this.#count < FILES;
       const needed = isShort ? FILES - this.#count + MARGIN_FILES : PURPOSES.removal.files;
-      const hasRoom = await this.#hasRoom(needed);
-      if (hasRoom && isShort) await this.#restoreSmallFiles();
-      this.#setFull(!hasRoom || this.#count < FILES);
+      const hasCapacity = await this.#hasCapacity(needed);
+      if (hasCapacity && isShort) await this.#restoreSmallFiles();
+      this.#setFull(!hasCapacity || this.#count < FILES);
       if (!this.#isFull && this.#lacksLargeFile) await this.#restoreLargeFile();
     });
     return this.#isFull;
   }
 
   /** Throws `exhausted` if the disk is full. `action` completes "Cannot …". */
-  async requireRoom(action: string): Promise<void> {
+  async requireSpace(action: string): Promise<void> {
     if (await this.isFull()) throw diskFull(action);
   }
 
@@ -171,7 +171,7 @@ export class Ballast implements AsyncDisposable {
   }
 
   /** Returns whether the disk has enough free space and inodes for this number of small ballast files. */
-  async #hasRoom(files: number): Promise<boolean> {
+  async #hasCapacity(files: number): Promise<boolean> {
     const disk = await statfs(this.#dataDir);
     // A file system without an inode limit reports a total of zero inodes.
     if (disk.files > 0 && disk.ffree < files) return false;

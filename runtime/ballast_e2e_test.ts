@@ -8,16 +8,16 @@ Deno.test("a ballast is released in parts, and routine writes leave half of it",
   await using disk = await TestDisk.create({ sizeBytes: 64 << 20 });
   const files = () => [...Deno.readDirSync(`${disk.path}/${BALLAST_DIR}`)].length;
   await using ballast = await Ballast.open(disk.path, { reserve: 0, log: silentLog });
-  await ballast.makeRoom("removal");
+  await ballast.makeSpace("removal");
   assert.deepEqual([files(), await ballast.isFull()], [512, false]);
 
   for (let write = 0; write < 10; write++) {
     await disk.fillInodes();
-    await ballast.makeRoom("routine");
+    await ballast.makeSpace("routine");
   }
   assert.equal(files(), 256);
-  await assert.rejects(ballast.requireRoom("write"), { code: "exhausted" });
-  for (let removal = 0; removal < 2; removal++) await ballast.makeRoom("removal");
+  await assert.rejects(ballast.requireSpace("write"), { code: "exhausted" });
+  for (let removal = 0; removal < 2; removal++) await ballast.makeSpace("removal");
   assert.equal(files(), 224);
 
   await disk.free();
@@ -34,9 +34,9 @@ Deno.test("the large file of a ballast is limited, and released only for workloa
   await disk.fill();
   {
     await using ballast = await open(0.25);
-    await ballast.makeRoom("removal");
+    await ballast.makeSpace("removal");
     assert.deepEqual([await ballast.isFull(), size()], [true, MAX_LARGE_BYTES]);
-    await ballast.makeRoomForWorkloads();
+    await ballast.freeSpaceForWorkloads();
     assert.deepEqual([await ballast.isFull(), size()], [false, undefined]);
     await disk.free();
     assert.deepEqual([await ballast.isFull(), size()], [false, MAX_LARGE_BYTES]);

@@ -34,7 +34,7 @@ import { VmHost } from "./vm/host.ts";
 import { VirtualMachines } from "./vm/mod.ts";
 import { DEFAULT_VM_SETTINGS, type VmSettings } from "./vm/selection.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
-import { FolderMounts } from "./volumes/folder_mounts.ts";
+import { DirectoryMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
 import { Allowlist } from "./allowlist.ts";
 import { type RuntimeProcesses, runtimeProcesses } from "./container/runtime_processes.ts";
@@ -128,7 +128,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
 ): Promise<Runtime<I>> {
   const { dataDir, stateDir, containerdNamespace, vm = DEFAULT_VM_SETTINGS, log } = options;
   await using stack = new AsyncDisposableStack();
-  const folders = searchPath(options.path ?? Deno.env.get("PATH"));
+  const directories = searchPath(options.path ?? Deno.env.get("PATH"));
   const supervisor = stack.use(
     new ContainerdSupervisor({
       socket: options.containerdSocket,
@@ -136,7 +136,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       dataDir,
       stateDir,
       cgroup: options.isService ? shimCgroup(containerdNamespace) : undefined,
-      path: folders.join(":"),
+      path: directories.join(":"),
       log,
     }),
   );
@@ -196,8 +196,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   const runtimes = new RuntimeCatalog({
     dir: `${dataDir}/runtimes`,
     stateRoot: runtimeStateRoot,
-    searchPath: folders,
-    vmHost: new VmHost({ dataDir, searchPath: folders, settings: vm }),
+    searchPath: directories,
+    vmHost: new VmHost({ dataDir, searchPath: directories, settings: vm }),
   });
   const { dns, cdiDirs } = options;
   const specs = new HostSpecBuilder({
@@ -227,7 +227,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       log,
     }),
   );
-  const folderMounts = new FolderMounts({
+  const directoryMounts = new DirectoryMounts({
     allowlist: new Allowlist(options),
     volumesDir: volumes.dir,
     calls: mountCalls,
@@ -250,8 +250,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       runtimeStateRoot,
       specs,
       io,
-      mounts: new ContainerMounts(volumes, { layerFiles, folders: folderMounts }),
-      folders: folderMounts,
+      mounts: new ContainerMounts(volumes, { layerFiles, folders: directoryMounts }),
+      folders: directoryMounts,
       ownDisks,
       dataDir,
       userNamespaces,

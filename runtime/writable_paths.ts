@@ -1,5 +1,5 @@
 import { Allowlist } from "./allowlist.ts";
-import { CoverStore, locationOf } from "./covers/cover_store.ts";
+import { locationOf, ManagedDirectoryStore } from "./covers/cover_store.ts";
 import { type WritablePath, WriteHistory } from "./write_history.ts";
 
 /**
@@ -10,7 +10,7 @@ export async function writablePathsOf(dataDir: string): Promise<WritablePath[]> 
   // Read the allowlist before the history. An entry is added to the history before it is removed from the
   // allowlist, so this order misses none.
   const allowed = new Allowlist({ dataDir }).writablePaths();
-  const managed = (await new CoverStore(dataDir).list()).filter(({ isTaken }) => isTaken);
+  const managed = (await new ManagedDirectoryStore(dataDir).list()).filter(({ isTaken }) => isTaken);
   const volumes = [`${await Deno.realPath(dataDir)}/volumes`, ...managed.map(locationOf)];
   return [
     ...allowed,

@@ -27,11 +27,11 @@ Deno.test("examples: dashboard and alerts use existing metrics", () => {
   }
 });
 
-function sourceText(folder: string): string {
-  return [...Deno.readDirSync(`${ROOT}${folder}`)].map(({ name, isDirectory }) => {
-    if (isDirectory) return sourceText(`${folder}/${name}`);
+function sourceText(directory: string): string {
+  return [...Deno.readDirSync(`${ROOT}${directory}`)].map(({ name, isDirectory }) => {
+    if (isDirectory) return sourceText(`${directory}/${name}`);
     return name.endsWith(".ts") && !name.endsWith("_test.ts")
-      ? Deno.readTextFileSync(`${ROOT}${folder}/${name}`)
+      ? Deno.readTextFileSync(`${ROOT}${directory}/${name}`)
       : "";
   }).join("\n");
 }

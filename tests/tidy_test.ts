@@ -52,7 +52,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
  * The wings of agent/ and the features of each, both from the top down: each may import only from itself and those after it. The files
  * directly in a wing are above its features. A wing without a list is one feature.
  */
-const WINGS: Record<string, readonly string[]> = {
+const SUBSYSTEMS: Record<string, readonly string[]> = {
   node: [],
   api: [],
   operations: [
@@ -84,9 +84,9 @@ const GROUND_FLOOR = ["wing.ts", "settings", "spec", "proxy", "config.ts", "rpc"
 const AGENT_ORDER: readonly string[] = [
   "api/dashboard",
   "agent.ts",
-  ...Object.entries(WINGS).flatMap((
-    [wing, features],
-  ) => [wing, ...features.map((name) => `${wing}/${name}`)]),
+  ...Object.entries(SUBSYSTEMS).flatMap((
+    [subsystem, features],
+  ) => [subsystem, ...features.map((name) => `${subsystem}/${name}`)]),
   ...GROUND_FLOOR,
 ];
 
@@ -196,8 +196,8 @@ Deno.test("up loads the migration in one place, and only when it is needed", () 
 });
 
 Deno.test("each wing has a mod.ts that says what it is for, and names its features", () => {
-  for (const [wing, features] of Object.entries(WINGS)) {
-    const path = `agent/${wing}/mod.ts`;
+  for (const [subsystem, features] of Object.entries(SUBSYSTEMS)) {
+    const path = `agent/${subsystem}/mod.ts`;
     const header = code.find((each) => each.path === path)?.text.match(HEADER)?.[0];
     assert.ok(header !== undefined, `${path} is missing, or does not begin with a comment`);
     assert.deepEqual(features.filter((name) => !header.includes(`${name}/`)), [], path);
@@ -347,8 +347,8 @@ Deno.test("the cores of the agent are synchronous and have no side effects", () 
 });
 
 Deno.test("the listing of each folder can be read, and its mod.ts says what it is for", () => {
-  const folders = Map.groupBy(code, ({ path }) => dirname(path));
-  assert.deepEqual([...folders].filter(([, { length }]) => length > MAX_FILES).map(([name]) => name), []);
+  const directories = Map.groupBy(code, ({ path }) => dirname(path));
+  assert.deepEqual([...directories].filter(([, { length }]) => length > MAX_FILES).map(([name]) => name), []);
   const unexplained = code.filter(({ path, text }) => path.endsWith("/mod.ts") && !HEADER.test(text));
   assert.deepEqual(unexplained.map(({ path }) => path), []);
 });
@@ -396,19 +396,20 @@ Deno.test("programs and workers that files start by their path exist", () => {
 
 function isAllowed(path: string, target: string): boolean {
   if (target.startsWith("runtime/lib/")) return !path.startsWith("proto/");
-  const folder = longestMatch(path);
-  if (folder === undefined || target === folder || target.startsWith(`${folder}/`)) return true;
-  return MAY_IMPORT[folder].some((allowed) => target === allowed || target.startsWith(`${allowed}/`));
+  const directory = longestMatch(path);
+  if (directory === undefined || target === directory || target.startsWith(`${directory}/`)) return true;
+  return MAY_IMPORT[directory].some((allowed) => target === allowed || target.startsWith(`${allowed}/`));
 }
 
 /** Reports whether an import inside agent/ leads to a folder before the importing one. */
 function isUpward(path: string, target: string): boolean {
   const [from, to] = [path, target].map((each) => {
-    const [folder, wing, name, ...rest] = each.split("/");
-    if (folder !== "agent") return undefined;
-    const feature = `${wing}/${name}`;
-    const isInFeature = AGENT_ORDER.includes(feature) || (rest.length > 0 && WINGS[wing]?.length > 0);
-    const at = AGENT_ORDER.indexOf(isInFeature ? feature : wing);
+    const [directory, subsystem, name, ...rest] = each.split("/");
+    if (directory !== "agent") return undefined;
+    const feature = `${subsystem}/${name}`;
+    const isInFeature = AGENT_ORDER.includes(feature) ||
+      (rest.length > 0 && SUBSYSTEMS[subsystem]?.length > 0);
+    const at = AGENT_ORDER.indexOf(isInFeature ? feature : subsystem);
     assert.notEqual(at, -1, `${each} has no place in WINGS`);
     return at;
   });
@@ -458,7 +459,7 @@ function documentedPaths(path: string, text: string): string[] {
 }
 
 function longestMatch(path: string): string | undefined {
-  return Object.keys(MAY_IMPORT).filter((folder) => path === folder || path.startsWith(`${folder}/`))
+  return Object.keys(MAY_IMPORT).filter((directory) => path === directory || path.startsWith(`${directory}/`))
     .sort((a, b) => b.length - a.length)[0];
 }
 

@@ -8,7 +8,7 @@ import {
   universalResponseToNodeResponse,
 } from "@connectrpc/connect-node";
 import type { Ballast } from "../../runtime/ballast.ts";
-import { ConnectionRoom } from "../../runtime/deno/http2_streams.ts";
+import { ConnectionCapacity } from "../../runtime/deno/http2_streams.ts";
 import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -67,7 +67,7 @@ export interface ApiHandlerOptions {
   audit: Audit;
   view: ScopeView;
   core: Pick<ClusterCore, "hasMajority" | "hasBadLink" | "hasWorseLink" | "headcount">;
-  ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
+  ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
   log: Log;
   /** Receives the outcome of each call. */
   count: (outcome: CallOutcome) => void;
@@ -103,7 +103,7 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
   });
   for (const { service, methods } of apis) router.service(service, methods);
   const handlers = new Map(router.handlers.map((handler) => [handler.requestPath, handler]));
-  const room = new ConnectionRoom();
+  const room = new ConnectionCapacity();
   return (request, response, accepted = () => {}) => {
     answer(request, response, { guard, table, view, audit, handlers, room, count, accepted }).catch(
       (error) => {
@@ -124,7 +124,7 @@ async function answer(
     view: ScopeView;
     audit: Audit;
     handlers: ReadonlyMap<string, UniversalHandler>;
-    room: ConnectionRoom;
+    room: ConnectionCapacity;
     count: (outcome: CallOutcome) => void;
     accepted: (name?: string) => void;
   },

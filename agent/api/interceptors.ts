@@ -107,12 +107,12 @@ export function unprivilegedWorkload(
  */
 export function guardDisk(
   table: AccessTable,
-  ballast: Pick<Ballast, "makeRoom" | "requireRoom">,
+  ballast: Pick<Ballast, "makeSpace" | "requireSpace">,
 ): Interceptor {
   return (next) => async (request) => {
     const { stores, freesSpace } = table.get(callName(request.method))!;
-    if (stores !== undefined) await ballast.requireRoom(stores);
-    if (freesSpace) await ballast.makeRoom("removal");
+    if (stores !== undefined) await ballast.requireSpace(stores);
+    if (freesSpace) await ballast.makeSpace("removal");
     return await next(request);
   };
 }
@@ -151,13 +151,13 @@ export function warnOfMinority(
     }
     const { alive, known } = core.headcount;
     const reached = known === 1 ? "no other member since its start" : `only ${alive} of ${known} members`;
-    const trouble = hasBadLink
+    const problem = hasBadLink
       ? "this node's network connection drops large packets, so the others may not learn of this change until it is repaired"
       : `this node reaches ${reached}`;
     const response = await next(request);
     response.header.set(
       WARNING_HEADER,
-      `${trouble}; a change that the others make meanwhile may override this one`,
+      `${problem}; a change that the others make meanwhile may override this one`,
     );
     return response;
   };

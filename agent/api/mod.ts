@@ -12,8 +12,8 @@ import { Counter, type Registry } from "prom-client";
 import type { Ballast } from "../../runtime/ballast.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { ClusterWing } from "../cluster/mod.ts";
-import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { NodeContext } from "../wing.ts";
 import { AuditLog } from "./audit/audit_log.ts";
 import { serveAudit } from "./audit/mod.ts";
@@ -46,7 +46,7 @@ export async function openAudit({ config, stack, log }: NodeContext): Promise<Au
 /** Opens the API tokens, and the service that reads the audit logs of all nodes. */
 export function openAccess(
   { config: { nodeName }, stack }: NodeContext,
-  { cluster: { core, view, network, records }, audit }: { cluster: ClusterWing; audit: AuditLog },
+  { cluster: { core, view, network, records }, audit }: { cluster: ClusterSubsystem; audit: AuditLog },
 ): Tokens {
   stack.add(serveAudit({ nodeName, audit, core, view, network }));
   return stack.add(openTokens(records));
@@ -55,7 +55,7 @@ export function openAccess(
 /** Starts serving calls from other nodes. All features must have been opened before. */
 export function servePeers(
   { stack: { features } }: NodeContext,
-  { cluster: { network, members }, audit }: { cluster: ClusterWing; audit: Audit },
+  { cluster: { network, members }, audit }: { cluster: ClusterSubsystem; audit: Audit },
 ): void {
   const peerApis = features.flatMap(({ peerApis = [] }) => peerApis);
   network.serve((router) => peerApis.forEach(({ service, methods }) => router.service(service, methods)), {
@@ -73,9 +73,9 @@ export interface ApiOptions {
   tokens: Tokens;
   cluster: Cluster;
   /** The scheduling subsystem, which handles the requests of the plain HTTP API. */
-  scheduling: Pick<SchedulingWing, "forwarding" | "apps">;
+  scheduling: Pick<SchedulingSubsystem, "forwarding" | "apps">;
   audit: Audit;
-  ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
+  ballast: Pick<Ballast, "makeSpace" | "requireSpace">;
   /**
    * Notifies listeners whenever the machine's addresses may have changed. `listen` returns a function that
    * removes the listener.

@@ -20,7 +20,7 @@ const LIKE_ID = /^[0-9a-f]+$/;
 
 /** The cluster data that is needed to check whether an object is in a token's scope. */
 export interface ScopeView extends Pick<ClusterView, "find"> {
-  apps: Pick<AppStore, "names" | "releases" | "folders" | "allFolders">;
+  apps: Pick<AppStore, "names" | "releases" | "folders" | "allDirectories">;
 }
 
 /** Returns the scope of a client's token; undefined if the client may use all workloads. */

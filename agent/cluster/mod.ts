@@ -44,7 +44,7 @@ export interface MemberOptions {
   ownSubnet: OwnSubnet;
   workloadSecrets: WorkloadSecrets;
   /** Frees disk space. Called before a record is written to a full disk. */
-  makeRoom: () => Promise<void>;
+  makeSpace: () => Promise<void>;
   /**
    * Stops the processes of all workloads. Called when the cluster has revoked this node or rejects it as a
    * clone.
@@ -76,7 +76,7 @@ export interface Member {
  */
 export async function openMember(node: NodeContext, options: MemberOptions): Promise<Member> {
   const { config: { dataDir, nodeName, cluster: config }, nodeId, stack, registry, log } = node;
-  const { keys, signatures, proxy, makeRoom, endWorkloads } = options;
+  const { keys, signatures, proxy, makeSpace, endWorkloads } = options;
   const { secrets, ring } = keys;
   const dir = `${dataDir}/${CLUSTER_DIR}`;
   // Assigned later, because the records must be loaded before `Members` can be opened.
@@ -96,7 +96,7 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
       verify: signatures.verifyRecord,
       secrets: () => [...clusterKeys(), ...formerKeys],
       isEnforced: () => secrets?.exist === true,
-      makeRoom,
+      makeSpace,
       registry,
       log,
     }),
@@ -196,7 +196,7 @@ export interface GossipOptions {
 }
 
 /** The cluster subsystem's interface to the higher subsystems. */
-export interface ClusterWing extends Member, Cluster {
+export interface ClusterSubsystem extends Member, Cluster {
   requestRecords: RequestRecords;
   locks: Locks;
   registryLogins: RegistryLogins;
@@ -206,7 +206,7 @@ export interface ClusterWing extends Member, Cluster {
  * Starts gossip. The node joins other nodes only after `membership.keepJoining` is called. Throws an Error if
  * the start fails.
  */
-export async function openGossip(node: NodeContext, options: GossipOptions): Promise<ClusterWing> {
+export async function openGossip(node: NodeContext, options: GossipOptions): Promise<ClusterSubsystem> {
   const { config, config: { nodeName }, nodeId, version, stack, registry, log } = node;
   const { member, addresses, manager, images, desired, stored } = options;
   const { dir, signer, pins, durable, records, members, members: { enrolled }, network, hop } = member;

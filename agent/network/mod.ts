@@ -9,7 +9,7 @@ import { Mutex } from "async-mutex";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
-import type { ClusterWing } from "../cluster/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
 import { isWithin } from "../proxy/io/deadlines.ts";
 import type { Proxy } from "../proxy/types.ts";
@@ -21,7 +21,7 @@ import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
-import { Entry, type EntryOptions } from "./entry/mod.ts";
+import { Ingress, type IngressOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
@@ -72,19 +72,19 @@ export interface NetworkOptions {
   domainNetwork: DomainNetwork;
   /** Clock for scheduling certificate renewals, in milliseconds since the epoch. */
   scheduleClock: () => number;
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
   manager: WorkloadManager;
   ports: PublishedPorts;
   discovery: PrivateNetworks;
   /** `failure` is the reason why this node cannot start containers. */
   runtimeCheck: { readonly failure: string | undefined };
-  addresses: { read: EntryOptions["machineNetwork"] };
+  addresses: { read: IngressOptions["machineNetwork"] };
   /** `onChange` publishes this node's state. */
-  later: { onChange: () => void } & Pick<EntryOptions, "isHome" | "hasRollout">;
+  later: { onChange: () => void } & Pick<IngressOptions, "isHome" | "hasRollout">;
 }
 
-export interface NetworkWing {
-  entry: Entry;
+export interface NetworkSubsystem {
+  entry: Ingress;
   tunnel: NodeTunnel | undefined;
   discovery: PrivateNetworks;
   /** Returns the domains that have routes. */
@@ -108,7 +108,7 @@ export interface NetworkWing {
 }
 
 /** Connects this node's workloads with those of the other nodes. */
-export function openNetwork(node: NodeContext, options: NetworkOptions): NetworkWing {
+export function openNetwork(node: NodeContext, options: NetworkOptions): NetworkSubsystem {
   const { config, settings, nodeId, stack, registry, log } = node;
   const { identity, proxy, networks, domainNetwork, scheduleClock } = options;
   const { cluster, manager, ports, discovery } = options;
@@ -184,7 +184,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
   const resets = new Mutex();
   stack.defer(() => resets.waitForUnlock());
   const entry = stack.add(
-    new Entry({
+    new Ingress({
       config,
       nodeId,
       cluster,

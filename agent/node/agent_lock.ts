@@ -10,7 +10,7 @@ import { checkDataFormat, readDataFormat } from "./data_format.ts";
 export const LOCK_FILE = "agent.lock";
 
 /** Folders of the data and state directories in which the agent deletes whatever it does not know as its own. */
-const SWEPT_FOLDERS = {
+const SWEPT_DIRECTORIES = {
   data: [
     "backup-cache",
     "backups",
@@ -76,13 +76,13 @@ export function runningAgent(stateDir: string): number | undefined {
   return file.tryLockSync(false) ? undefined : Number(Deno.readTextFileSync(path));
 }
 
-/** Throws if no agent has used a directory yet, and one of its {@linkcode SWEPT_FOLDERS} has content. */
-async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_FOLDERS): Promise<void> {
+/** Throws if no agent has used a directory yet, and one of its {@linkcode SWEPT_DIRECTORIES} has content. */
+async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_DIRECTORIES): Promise<void> {
   if (exists(`${dir}/${LOCK_FILE}`)) return;
-  for (const folder of SWEPT_FOLDERS[kind]) {
-    if (!await isDirectory(`${dir}/${folder}`) || await isUnusedDirectory(`${dir}/${folder}`)) continue;
+  for (const directory of SWEPT_DIRECTORIES[kind]) {
+    if (!await isDirectory(`${dir}/${directory}`) || await isUnusedDirectory(`${dir}/${directory}`)) continue;
     throw new Error(
-      `Cannot use the ${kind} directory "${dir}": its subdirectory "${folder}" has files that no agent has created, ` +
+      `Cannot use the ${kind} directory "${dir}": its subdirectory "${directory}" has files that no agent has created, ` +
         `and the agent would delete them; set --${kind}-dir to an empty directory`,
     );
   }

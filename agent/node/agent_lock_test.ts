@@ -72,7 +72,7 @@ async function hold(paths: LockedPaths): Promise<Deno.ChildProcess> {
 }
 
 Deno.test("an agent refuses a directory in which it would delete the files of others", async () => {
-  for (const folder of ["data/containers", "data/logs", "state/vms"]) {
+  for (const directory of ["data/containers", "data/logs", "state/vms"]) {
     await using stack = new AsyncDisposableStack();
     const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
     const paths = {
@@ -82,13 +82,13 @@ Deno.test("an agent refuses a directory in which it would delete the files of ot
       containerdNamespace: "a",
     };
     const start = async () => (await lockAgent(paths))[Symbol.dispose]();
-    await Deno.mkdir(`${dir}/${folder}/photos`, { recursive: true });
+    await Deno.mkdir(`${dir}/${directory}/photos`, { recursive: true });
     for (const attempt of ["first", "second"]) {
       await assert.rejects(start, /has files that no agent has created/, attempt);
     }
-    await Deno.rename(`${dir}/${folder}/photos`, `${dir}/${folder}/lost+found`);
+    await Deno.rename(`${dir}/${directory}/photos`, `${dir}/${directory}/lost+found`);
     await start();
-    await Deno.mkdir(`${dir}/${folder}/workload`);
+    await Deno.mkdir(`${dir}/${directory}/workload`);
     await start();
   }
 });

@@ -5,7 +5,7 @@ import {
   Allowlist,
   ALLOWLIST_FILE,
   entryFor,
-  opensFolder,
+  opensDirectory,
   parseAllowance,
   pathEntry,
   projectOf,
@@ -14,7 +14,7 @@ import {
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
-import { allowedFolder, follow } from "../../runtime/volumes/node_paths.ts";
+import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
 
 export { ALLOWLIST_FILE, parseAllowance, projectOf, splitEntry };
 
@@ -26,13 +26,13 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
   const allowlist = new Allowlist({ dataDir });
   const keysDir = await Deno.realPath(dataDir);
   const added = await Promise.all(entries.map((entry) => resolved(entry, allowlist)));
-  for (const folder of allowlist.list().stored.flatMap((entry) => projectOf(entry) ?? [])) {
-    const open = added.find((entry) => opensFolder(entry, folder));
+  for (const directory of allowlist.list().stored.flatMap((entry) => projectOf(entry) ?? [])) {
+    const open = added.find((entry) => opensDirectory(entry, directory));
     if (open === undefined) continue;
     throw new RuntimeError(
       "precondition",
-      `Cannot allow "${open}": all workloads could access the project ${folder}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
-        `first run "hypercore node disallow project:${folder}"`,
+      `Cannot allow "${open}": all workloads could access the project ${directory}; allow app:NAME:${open}, or, if that directory is no longer a project, ` +
+        `first run "hypercore node disallow project:${directory}"`,
     );
   }
   if (added.length > 0) await allowlist.add(added);
@@ -62,7 +62,7 @@ export async function disallow(dataDir: string, entries: readonly string[]): Pro
   await allowlist.remove(gone);
   const warnings = gone.map(subjectOf).map(splitEntry).flatMap(({ application, what: path }) => {
     const own = allowlist.recordedPaths(application).filter(({ isForeign }) => !isForeign);
-    const outer = allowedFolder({ path, access: "ro" }, own);
+    const outer = allowedDirectory({ path, access: "ro" }, own);
     return outer === undefined
       ? []
       : `warning: ${application ?? "workloads"} can still mount ${path}, because ${outer} is allowed`;

@@ -250,11 +250,11 @@ export class ClusterEffects {
     { hasVolumes }: { hasVolumes: boolean },
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options;
-    const holder = "it is already failing over";
+    const primary = "it is already failing over";
     // A mirror can take over before its node counts as failed, and must not wait long for that node as an arbiter.
-    if (hasVolumes) return locks.take(`takeover/${id}`, holder);
+    if (hasVolumes) return locks.take(`takeover/${id}`, primary);
     // With the id as the key, the arbiter is the first candidate. So that one calls nobody, and its death frees the lock.
-    return locks.take(id, holder, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
+    return locks.take(id, primary, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 
   /** Reports whether a workload of the group `key` runs on another node than the failed one. */

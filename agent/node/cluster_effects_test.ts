@@ -22,7 +22,7 @@ Deno.test("rule 4b: the next candidate leaves a workload to one that is only slo
       nodeId,
       new Locks(fake<LocksOptions>({
         nodeId,
-        core: { arbiters: (key: string, count: number) => ranking.first(key, count) },
+        core: { lockManagers: (key: string, count: number) => ranking.first(key, count) },
         network: {
           peer: (id: string) => ({
             lock: (request: LockRequest) => Promise.resolve(locks.get(id)!.handle(request)),

@@ -1,32 +1,32 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { ClusterWing } from "../cluster/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { GOSSIP } from "../cluster/state/core/tags.ts";
 import { recordDepartures } from "../cluster/state/departures.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
-import type { NetworkWing } from "../network/mod.ts";
+import type { NetworkSubsystem } from "../network/mod.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import { lostRevision } from "../scheduling/apps/app_store.ts";
-import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { Placement } from "../scheduling/placement/mod.ts";
-import type { StorageWing } from "../storage/mod.ts";
-import type { TrustWing } from "../trust/mod.ts";
+import type { StorageSubsystem } from "../storage/mod.ts";
+import type { TrustSubsystem } from "../trust/mod.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { NodeAddresses } from "./addresses.ts";
 import { ClusterEffects } from "./cluster_effects.ts";
-import { RELEASE_FOLDERS } from "../spec/advice.ts";
+import { RELEASE_DIRECTORIES } from "../spec/advice.ts";
 
 /** The wings that hear from gossip, or act on what the cluster's core decides. */
 export interface GossipReceivers {
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
   manager: WorkloadManager;
-  trust: TrustWing;
-  network: NetworkWing;
-  storage: StorageWing;
-  scheduling: SchedulingWing;
+  trust: TrustSubsystem;
+  network: NetworkSubsystem;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
   addresses: NodeAddresses;
   audit: Audit;
   /** Stops the agent, because another node has its name. */
@@ -133,7 +133,7 @@ async function forwardWorkloadEvents(
 
 /** Keeps a member's keys, records and ports in step with gossip and with the machine's address, until the result is disposed. */
 function followGossip(
-  { records, members, network, hop, membership, view, events, locks }: ClusterWing,
+  { records, members, network, hop, membership, view, events, locks }: ClusterSubsystem,
   { placement: { local }, addresses, log }: { placement: Placement; addresses: NodeAddresses; log: Log },
 ): Disposable {
   membership.serf.listen((event) => {
@@ -160,11 +160,11 @@ function followGossip(
     log.warn("rejected a machine that is a clone of a node", { node, from: host });
     const text =
       `rejected the machine at ${host}: it has the identity of node "${node}", which is still running. ` +
-      `Switch that machine off. Or, on that machine, ${RELEASE_FOLDERS}, empty its data directory, which deletes its volumes and backups, and join it as a new node`;
+      `Switch that machine off. Or, on that machine, ${RELEASE_DIRECTORIES}, empty its data directory, which deletes its volumes and backups, and join it as a new node`;
     events.emit(membership.self.name, { case: "note", value: text });
   };
   using stack = new DisposableStack();
-  stack.use(members.connect(membership, (key, holder) => locks.take(key, holder)));
+  stack.use(members.connect(membership, (key, primary) => locks.take(key, primary)));
   // If the address can change, the ports listen on all addresses, and stay open.
   stack.use(addresses.follow({
     isAlone: () => members.enrolled.isAlone(membership.self.id),

@@ -38,6 +38,6 @@ export async function awaitDisk(disk: DataDisk, signal: AbortSignal): Promise<bo
 }
 
 /** Returns the directory in which commands without an agent find this node's covers. */
-export function coversHome(dataDir: string): string {
+export function managedDirectoriesRoot(dataDir: string): string {
   return !existsSync(`${dataDir}/${FORMAT_FILE}`) && existsSync(BOOT_DATA_DIR) ? BOOT_DATA_DIR : dataDir;
 }

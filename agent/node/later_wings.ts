@@ -3,18 +3,18 @@ import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Api } from "../api/mod.ts";
-import type { ClusterWing } from "../cluster/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/state/route_set.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
-import type { NetworkWing } from "../network/mod.ts";
+import type { NetworkSubsystem } from "../network/mod.ts";
 import type { AppStore } from "../scheduling/apps/app_store.ts";
-import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import { ownCandidate } from "../scheduling/placement/mod.ts";
 import type { ReplicaSpec } from "../spec/mod.ts";
 import type { OffsiteBackups } from "../storage/backups/restorer.ts";
-import type { GroupFitness } from "../storage/mirrors/fit_nodes.ts";
-import type { StorageWing } from "../storage/mod.ts";
+import type { GroupEligibility } from "../storage/mirrors/fit_nodes.ts";
+import type { StorageSubsystem } from "../storage/mod.ts";
 import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
 import type { NodeContext } from "../wing.ts";
@@ -22,11 +22,11 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 
 /** The wings that need a cluster. */
-interface ClusterWings {
-  cluster: ClusterWing;
-  network: NetworkWing;
-  storage: StorageWing;
-  scheduling: SchedulingWing;
+interface ClusterSubsystems {
+  cluster: ClusterSubsystem;
+  network: NetworkSubsystem;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
   operations: { offsite: OffsiteBackups };
 }
 
@@ -34,11 +34,11 @@ interface ClusterWings {
  * All calls from a wing to one that opens after it. Each wing declares those that it makes as its option `later`, and `startNode` fills
  * in {@linkcode opened} as it goes.
  */
-export class LaterWings {
+export class LaterSubsystems {
   readonly opened: {
     manager?: WorkloadManager;
     discovery?: PrivateNetworks;
-    wings?: ClusterWings;
+    subsystems?: ClusterSubsystems;
     api?: Promise<Api>;
   } = {};
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
@@ -60,60 +60,61 @@ export class LaterWings {
   /** Publishes this node's state, and tells the name server. */
   readonly onChange = () => {
     this.opened.discovery?.workloadsChanged();
-    this.opened.wings?.scheduling.placement.local.changed();
+    this.opened.subsystems?.scheduling.placement.local.changed();
   };
-  readonly conditions = () => this.opened.wings?.cluster.core.barringConditions ?? [];
-  readonly addressSupply = () => this.opened.wings?.cluster.subnets.supply;
+  readonly conditions = () => this.opened.subsystems?.cluster.core.barringConditions ?? [];
+  readonly addressSupply = () => this.opened.subsystems?.cluster.subnets.supply;
   /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */
   readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();
   readonly checkPlatform = async (request: VmSpawnRequest) =>
-    await this.opened.wings?.storage.platforms.check(request);
+    await this.opened.subsystems?.storage.platforms.check(request);
   readonly reclaim: Reclaim = async (disk, bytes) =>
-    await this.opened.wings?.storage.garbage.reclaim(disk, bytes);
+    await this.opened.subsystems?.storage.garbage.reclaim(disk, bytes);
   readonly reclaimIfLow = (levels: DiskLevels) =>
-    this.opened.wings?.storage.garbage.reclaimIfLow(levels) ?? false;
-  readonly hopPort = () => this.opened.wings?.cluster.hop.port;
-  readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
+    this.opened.subsystems?.storage.garbage.reclaimIfLow(levels) ?? false;
+  readonly hopPort = () => this.opened.subsystems?.cluster.hop.port;
+  readonly transfers = () => this.opened.subsystems?.scheduling.transfers.calls;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
   readonly areNetworksReady = () => this.opened.discovery?.isReady ?? false;
-  readonly isReplaced = (id: string) => this.opened.wings?.cluster.core.isReplaced(id) ?? false;
+  readonly isReplaced = (id: string) => this.opened.subsystems?.cluster.core.isReplaced(id) ?? false;
   readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
   readonly isRollingOut: AppStore["isRollingOut"] = (id, replica) =>
     this.#apps?.isRollingOut(id, replica) ?? false;
   readonly hasRollout = () => this.#apps?.hasRollout ?? false;
   readonly isHome = () =>
-    this.opened.wings?.storage.registers.records.homes.nodeIds().has(this.#node.nodeId) ?? false;
+    this.opened.subsystems?.storage.registers.records.homes.nodeIds().has(this.#node.nodeId) ?? false;
   readonly isRemoving = ({ application }: ReplicaSpec) =>
     this.#apps?.record(application)?.isRemoving === true;
   readonly routes = (own: OwnRoutes): RouteUpdate => ({
-    ...(this.opened.wings?.network.routes(own) ?? withoutCluster(own)),
+    ...(this.opened.subsystems?.network.routes(own) ?? withoutCluster(own)),
     isInternal: !this.isServing,
   });
 
   candidates(beacon: NodeBeacon): readonly Candidate[] {
     const { config, nodeId } = this.#node;
-    return this.opened.wings?.scheduling.placement.policies.candidates() ??
+    return this.opened.subsystems?.scheduling.placement.policies.candidates() ??
       [ownCandidate({ config, nodeId, manager: this.manager, beacon, isCordoned: false })];
   }
 
   // To use one of these before its wing is open is a bug.
 
   readonly isAddressOf = (nodeId: string, address: string) =>
-    this.#require("wings").cluster.subnets.isAddressOf(nodeId, address);
-  readonly nodeSubnets = () => this.#require("wings").cluster.subnets.claimed;
+    this.#require("subsystems").cluster.subnets.isAddressOf(nodeId, address);
+  readonly nodeSubnets = () => this.#require("subsystems").cluster.subnets.claimed;
   readonly scopesOf = (workload: Workload) =>
-    this.#require("wings").scheduling.apps.replicaBackups.scopesOf(workload);
+    this.#require("subsystems").scheduling.apps.replicaBackups.scopesOf(workload);
   readonly contextsOf = (names: readonly string[]) =>
-    this.#require("wings").scheduling.apps.restorePoints.contextsOf(names);
+    this.#require("subsystems").scheduling.apps.restorePoints.contextsOf(names);
   readonly move = (id: string, signal: AbortSignal) =>
-    this.#require("wings").scheduling.moves.mover.move(id, { to: "", signal });
-  readonly fitness: GroupFitness = {
-    ofGroup: (members, asked) => this.#require("wings").scheduling.placement.fitness.ofGroup(members, asked),
+    this.#require("subsystems").scheduling.moves.mover.move(id, { to: "", signal });
+  readonly eligibility: GroupEligibility = {
+    ofGroup: (members, asked) =>
+      this.#require("subsystems").scheduling.placement.eligibility.ofGroup(members, asked),
   };
   readonly offsite: OffsiteBackups = {
-    listBackups: (signal) => this.#require("wings").operations.offsite.listBackups(signal),
-    readContexts: (id, signal) => this.#require("wings").operations.offsite.readContexts(id, signal),
-    openBackup: (volume, choice) => this.#require("wings").operations.offsite.openBackup(volume, choice),
+    listBackups: (signal) => this.#require("subsystems").operations.offsite.listBackups(signal),
+    readContexts: (id, signal) => this.#require("subsystems").operations.offsite.readContexts(id, signal),
+    openBackup: (volume, choice) => this.#require("subsystems").operations.offsite.openBackup(volume, choice),
   };
   readonly apiPin = async () => await (await this.#require("api")).pin();
   readonly createLogin = async (_request: unknown, context: HandlerContext) =>
@@ -124,14 +125,14 @@ export class LaterWings {
   }
 
   get membership(): SerfMember {
-    return this.#require("wings").cluster.membership;
+    return this.#require("subsystems").cluster.membership;
   }
 
   get #apps(): AppStore | undefined {
-    return this.opened.wings?.scheduling.desired.apps;
+    return this.opened.subsystems?.scheduling.desired.apps;
   }
 
-  #require<Name extends keyof LaterWings["opened"]>(name: Name) {
+  #require<Name extends keyof LaterSubsystems["opened"]>(name: Name) {
     const part = this.opened[name];
     if (part === undefined) throw new Error(`Cannot use the node's ${name} this early in its start`);
     return part;

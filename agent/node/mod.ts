@@ -40,7 +40,7 @@ import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, sayHowToJoin } from "./cluster_gossip.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
-import { LaterWings } from "./later_wings.ts";
+import { LaterSubsystems } from "./later_wings.ts";
 import { AgentMetrics } from "./metrics.ts";
 import type { RuntimeProcesses } from "../../runtime/container/runtime_processes.ts";
 import { NodeConditions } from "./conditions/mod.ts";
@@ -78,7 +78,7 @@ export interface NodeOptions {
   tunnel?: Tunnel;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
-  ballast: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
+  ballast: Pick<Ballast, "isFull" | "makeSpace" | "freeSpaceForWorkloads" | "requireSpace">;
   identity: RotatableIdentity;
   keys: NodeKeys;
   ownSubnet: OwnSubnet;
@@ -149,9 +149,9 @@ export async function startNode(
     log,
   };
   const audit = await openAudit(node);
-  const later = new LaterWings(node);
+  const later = new LaterSubsystems(node);
   networks.claimSubnet = later.claimSubnet;
-  const makeRoom = () => ballast.makeRoom("routine");
+  const makeSpace = () => ballast.makeSpace("routine");
 
   // 1. This machine. Its workloads run before the cluster is there, but those in private networks start only in step 5.
   const localTrust = await openLocalTrust(node, { ...machine, later });
@@ -168,11 +168,11 @@ export async function startNode(
 
   // 2. Membership, the records and what they hold, and gossip.
   const endWorkloads = () => manager.shutDown();
-  const member = await openMember(node, { ...machine, signatures, workloadSecrets, makeRoom, endWorkloads });
+  const member = await openMember(node, { ...machine, signatures, workloadSecrets, makeSpace, endWorkloads });
   const isAlone = member.members.enrolled.isAlone(nodeId);
   const addresses = stack.use(await NodeAddresses.open(config, { gateway: networks.gateway, isAlone, log }));
   const desired = await openDesiredState(node, member);
-  const stored = await openStorageRecords(node, { member, makeRoom, later });
+  const stored = await openStorageRecords(node, { member, makeSpace, later });
   const cluster = await openGossip(node, { ...machine, member, addresses, manager, desired, stored });
 
   // 3. The wings that need the cluster, from the bottom up. Nothing is awaited: no timer may fire before step 4 has connected them.
@@ -214,7 +214,7 @@ export async function startNode(
     }),
   );
   const tokens = openAccess(node, { cluster, audit });
-  later.opened.wings = { cluster, network, storage, scheduling, operations };
+  later.opened.subsystems = { cluster, network, storage, scheduling, operations };
 
   // 4. Connect the wings with the cluster, and join it.
   servePeers(node, { cluster, audit });
@@ -231,7 +231,7 @@ export async function startNode(
   await allowMounts();
 
   // 5. Start the background work, and serve clients.
-  storage.collectGarbage({ everyMs: GARBAGE_INTERVAL_MS, makeRoom });
+  storage.collectGarbage({ everyMs: GARBAGE_INTERVAL_MS, makeSpace });
   await network.followAddresses(addresses);
   later.subnets.resolve(cluster.subnets);
   later.isServing = true;

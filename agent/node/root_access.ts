@@ -4,21 +4,26 @@ import {
   type AllowedPath,
   Allowlist,
   entryFor,
-  opensFolder,
+  opensDirectory,
   parseAllowance,
   pathEntry,
   projectEntry,
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { CoverConsent } from "../../runtime/covers/consent.ts";
-import { leadsTo, mountsOfCover } from "../../runtime/covers/layers.ts";
+import { ManagedDirectoryConsent } from "../../runtime/covers/consent.ts";
+import { leadsTo, mountsOfManagedDirectory } from "../../runtime/covers/layers.ts";
 import { deleteOldDirectory, findOldDirectories } from "../../runtime/covers/old_directories.ts";
-import { CoverTransitions, type Remains } from "../../runtime/covers/transitions.ts";
-import { type Cover, CoverStore, locationOf, type VolumeAtPath } from "../../runtime/covers/cover_store.ts";
+import { ManagedDirectoryTransitions, type Remains } from "../../runtime/covers/transitions.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  ManagedDirectoryStore,
+  type VolumeAtPath,
+} from "../../runtime/covers/cover_store.ts";
 import { type Destination, PlainCopy } from "../../runtime/covers/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
-import { allowedFolder, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { allowedDirectory, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
 import type { Mount } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { openWithoutLinks } from "../../runtime/files/foreign_trees.ts";
@@ -26,10 +31,10 @@ import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
 import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
-import { CoverMounts } from "../../runtime/covers/mod.ts";
+import { ManagedMounts } from "../../runtime/covers/mod.ts";
 
 export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
-export type { Cover, DeclaredPath, Destination };
+export type { DeclaredPath, Destination, ManagedDirectory };
 export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
 export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
 export { packFiles, volumeSize } from "../../runtime/volumes/file_tools.ts";
@@ -60,7 +65,7 @@ export class RootAccess {
   ): Promise<string | undefined> {
     const wanted = { source: mount.source, isReadOnly: mount.readOnly, createsSource: mount.createSource };
     const unfiltered = { path: mount.source, access: "suid" as const };
-    const isFiltered = mount.allowsSetuid && !mount.readOnly && !allowedFolder(unfiltered, this.#paths());
+    const isFiltered = mount.allowsSetuid && !mount.readOnly && !allowedDirectory(unfiltered, this.#paths());
     const [entry] = isFiltered
       ? [pathEntry(unfiltered)]
       : await missingEntries([wanted], this.#paths()).catch((error) => {
@@ -75,7 +80,7 @@ export class RootAccess {
 
   /** Reports whether this node gives all workloads an access to a path without symbolic links. */
   isOpenToAll(wanted: AllowedPath): boolean {
-    return allowedFolder(wanted, new Allowlist({ dataDir: this.dataDir }).recordedPaths()) !== undefined;
+    return allowedDirectory(wanted, new Allowlist({ dataDir: this.dataDir }).recordedPaths()) !== undefined;
   }
 
   /** Returns the TCP and UDP ports of this node that all its workloads may reach. */
@@ -113,15 +118,15 @@ export class RootAccess {
   }
 
   /** Returns a path at, in or around a folder that all workloads may mount, and whether a flag of the agent allows it. */
-  openPathAt(folder: string): { path: string; isFlag: boolean } | undefined {
+  openPathAt(directory: string): { path: string; isFlag: boolean } | undefined {
     const { stored, flags } = this.#allowlist.list();
-    const entry = [...stored, ...flags].find((each) => opensFolder(each, folder));
+    const entry = [...stored, ...flags].find((each) => opensDirectory(each, directory));
     return entry === undefined ? undefined : { path: subjectOf(entry), isFlag: flags.includes(entry) };
   }
 
   /** Keeps a project's folder from being allowed to all workloads. */
-  async addProject(folder: string): Promise<void> {
-    const entry = parseAllowance(projectEntry(folder));
+  async addProject(directory: string): Promise<void> {
+    const entry = parseAllowance(projectEntry(directory));
     if (!this.#allowlist.list().stored.map(subjectOf).includes(entry)) await this.#allowlist.add([entry]);
   }
 
@@ -132,7 +137,7 @@ export class RootAccess {
   async recordWritable(paths: readonly string[]): Promise<void> {
     const provided = [
       ...this.writablePaths().map(({ path }) => path),
-      ...(await this.#covers.list()).map(locationOf),
+      ...(await this.#managedDirectories.list()).map(locationOf),
     ];
     const entries = paths.filter((path) => provided.some((each) => isWithin(path, each)))
       .map((path) => ({ path, fileId: fileIdOf(path), hasUnknownWriters: false }));
@@ -150,37 +155,39 @@ export class RootAccess {
   }
 
   /** Returns the application's covered folders on this node, also those that wait for a deployment. */
-  async covers(): Promise<Cover[]> {
-    return (await this.#covers.list()).filter(({ application }) => application === this.application);
+  async covers(): Promise<ManagedDirectory[]> {
+    return (await this.#managedDirectories.list()).filter(({ application }) =>
+      application === this.application
+    );
   }
 
   /** Returns the paths of the application's covered folders that no longer lead to their mounts, and where those are. */
   async strayPaths(): Promise<{ path: string; mountPath: string }[]> {
-    return (await this.covers()).flatMap((cover) => {
-      if (!cover.isTaken) return [];
-      const mountPath = mountsOfCover(cover).failing?.path ?? cover.path;
-      return leadsTo(cover.path, cover) ? [] : { path: cover.path, mountPath };
+    return (await this.covers()).flatMap((managed) => {
+      if (!managed.isTaken) return [];
+      const mountPath = mountsOfManagedDirectory(managed).failing?.path ?? managed.path;
+      return leadsTo(managed.path, managed) ? [] : { path: managed.path, mountPath };
     });
   }
 
-  /** See {@linkcode CoverConsent.obstacle}. */
-  coverObstacle(path: string): Promise<string | undefined> {
-    return new CoverConsent(this.#covers, this.application).obstacle(path);
+  /** See {@linkcode ManagedDirectoryConsent.obstacle}. */
+  managedDirectoryBlocker(path: string): Promise<string | undefined> {
+    return new ManagedDirectoryConsent(this.#managedDirectories, this.application).obstacle(path);
   }
 
-  /** See {@linkcode CoverConsent.give}. */
-  allowCovers(
-    folders: readonly VolumeAtPath[],
+  /** See {@linkcode ManagedDirectoryConsent.give}. */
+  allowManagedDirectories(
+    directories: readonly VolumeAtPath[],
     options?: { isAsked?: boolean },
   ): Promise<() => Promise<void>> {
-    return new CoverConsent(this.#covers, this.application).give(folders, options);
+    return new ManagedDirectoryConsent(this.#managedDirectories, this.application).give(directories, options);
   }
 
   /**
    * Creates a folder that only root can enter, with the files that `write` puts into a draft in the data directory. No workload that may write
    * around the folder can redirect that. Throws `AlreadyExists`, or `precondition` if a workload may have made a link in its path.
    */
-  async createFolder(path: string, write: (draft: string) => Promise<void>): Promise<void> {
+  async createDirectory(path: string, write: (draft: string) => Promise<void>): Promise<void> {
     const outer = await this.realPath(dirname(path));
     const name = basename(path);
     if (outer === undefined) {
@@ -190,13 +197,13 @@ export class RootAccess {
     await Deno.mkdir(`${parent.path}/${name}`, { mode: 0o700 });
     try {
       await using held = new AsyncDisposableStack();
-      const folder = held.use(parent.open(name));
+      const directory = held.use(parent.open(name));
       const draft = held.adopt(
         await Deno.makeTempDir({ dir: resolve(this.dataDir), prefix: "draft-" }),
         removeAll,
       );
       await write(draft);
-      await copyInto(folder, { source: draft });
+      await copyInto(directory, { source: draft });
     } catch (error) {
       await removeAll(`${parent.path}/${name}`);
       throw error;
@@ -210,21 +217,21 @@ export class RootAccess {
       fileId: "",
       hasUnknownWriters: true,
     }]);
-    return await PlainCopy.open(destination, this.#covers);
+    return await PlainCopy.open(destination, this.#managedDirectories);
   }
 
   /** See {@linkcode findOldDirectories}. */
   oldDirectories(convertedPaths: readonly string[]): Promise<string[]> {
-    return findOldDirectories(this.application, { store: this.#covers, convertedPaths });
+    return findOldDirectories(this.application, { store: this.#managedDirectories, convertedPaths });
   }
 
-  /** Ends a covered folder, so that its path is gone. See {@linkcode CoverTransitions.end}. */
-  endCover(path: string): Promise<void> {
+  /** Ends a covered folder, so that its path is gone. See {@linkcode ManagedDirectoryTransitions.end}. */
+  endManagedDirectory(path: string): Promise<void> {
     return this.#end([path], "nothing");
   }
 
   /** Ends these covered folders, by default all, and gives their paths back to the originals. Can be repeated. */
-  putOriginalsBack(paths?: readonly string[]): Promise<void> {
+  putOldDirectoriesBack(paths?: readonly string[]): Promise<void> {
     return this.#end(paths, "original");
   }
 
@@ -232,11 +239,11 @@ export class RootAccess {
     paths: readonly string[] | undefined,
     remains: Remains,
   ): Promise<void> {
-    const transitions = new CoverTransitions(new CoverMounts(this.dataDir));
-    for (const { id } of await this.#coversAt(paths)) await transitions.end(id, remains);
+    const transitions = new ManagedDirectoryTransitions(new ManagedMounts(this.dataDir));
+    for (const { id } of await this.#managedDirectoriesAt(paths)) await transitions.end(id, remains);
   }
 
-  async #coversAt(paths: readonly string[] | undefined): Promise<Cover[]> {
+  async #managedDirectoriesAt(paths: readonly string[] | undefined): Promise<ManagedDirectory[]> {
     return (await this.covers()).filter(({ path, movedTo }) =>
       paths?.some((each) => each === path || each === movedTo) ?? true
     );
@@ -246,8 +253,8 @@ export class RootAccess {
     return new Allowlist({ dataDir: this.dataDir });
   }
 
-  get #covers(): CoverStore {
-    return new CoverStore(this.dataDir);
+  get #managedDirectories(): ManagedDirectoryStore {
+    return new ManagedDirectoryStore(this.dataDir);
   }
 
   #paths(): AllowedPath[] {

@@ -9,11 +9,11 @@ Deno.test("no link around a new folder leads its files elsewhere", async () => {
   for (const name of ["open", "other"]) await Deno.mkdir(`${dir}/${name}`);
   await root.allow([`${dir}/open`]);
   const path = `${dir}/open/new`;
-  await root.createFolder(path, async (draft) => {
+  await root.createDirectory(path, async (draft) => {
     await Deno.rename(path, `${path}.moved`);
     await Deno.symlink(`${dir}/other`, path);
     await Deno.writeTextFile(`${draft}/.env`, "");
   });
-  await assert.rejects(root.createFolder(`${path}/inner`, assert.fail), /a workload can change/);
+  await assert.rejects(root.createDirectory(`${path}/inner`, assert.fail), /a workload can change/);
   assert.deepEqual([readdirSync(`${path}.moved`), readdirSync(`${dir}/other`)], [[".env"], []]);
 });

@@ -8,15 +8,15 @@
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
-import type { ClusterWing } from "../cluster/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
 import { SecretRecords } from "../cluster/secrets/secret_records.ts";
 import type { DomainNetwork } from "../network/certificates/domain_check.ts";
-import type { NetworkWing } from "../network/mod.ts";
+import type { NetworkSubsystem } from "../network/mod.ts";
 import type { PublishedPorts } from "../network/ports/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
-import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { Images } from "../storage/images/images.ts";
-import type { StorageWing } from "../storage/mod.ts";
+import type { StorageSubsystem } from "../storage/mod.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { type AdminOptions, openAdmin } from "./admin/mod.ts";
@@ -44,11 +44,11 @@ export interface OperationsOptions
   /** Clock for offsite backups, milliseconds since the epoch. */
   scheduleClock: () => number;
   domainNetwork: DomainNetwork;
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
   manager: WorkloadManager;
-  network: Pick<NetworkWing, "discovery" | "tunnel" | "domains" | "certificates">;
-  storage: StorageWing;
-  scheduling: SchedulingWing;
+  network: Pick<NetworkSubsystem, "discovery" | "tunnel" | "domains" | "certificates">;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
 }
 

@@ -8,19 +8,19 @@
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { ClusterWing, Member } from "../cluster/mod.ts";
+import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
-import type { Entry } from "../network/entry/mod.ts";
+import type { Ingress } from "../network/entry/mod.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
 import type { Images } from "../storage/images/images.ts";
 import { pinIfPrivileged } from "../storage/images/privileged_images.ts";
-import type { StorageWing } from "../storage/mod.ts";
+import type { StorageSubsystem } from "../storage/mod.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
-import type { TrustWing } from "../trust/mod.ts";
+import type { TrustSubsystem } from "../trust/mod.ts";
 import type { NodeContext } from "../wing.ts";
-import type { WorkloadsWing } from "../workloads/mod.ts";
+import type { WorkloadsSubsystem } from "../workloads/mod.ts";
 import { AppStore } from "./apps/app_store.ts";
 import { type Apps, openApps } from "./apps/mod.ts";
 import type { RunVotes } from "./cron/electors.ts";
@@ -78,15 +78,15 @@ export interface SchedulingOptions {
   scheduleClock: () => number;
   audit: Audit;
   desired: DesiredState;
-  cluster: ClusterWing;
-  workloads: WorkloadsWing;
-  trust: TrustWing;
-  storage: StorageWing;
+  cluster: ClusterSubsystem;
+  workloads: WorkloadsSubsystem;
+  trust: TrustSubsystem;
+  storage: StorageSubsystem;
   discovery: PrivateNetworks;
-  entry: Entry;
+  entry: Ingress;
 }
 
-export interface SchedulingWing {
+export interface SchedulingSubsystem {
   desired: DesiredState;
   transfers: Transfers;
   placement: Placement;
@@ -100,7 +100,7 @@ export interface SchedulingWing {
  * Opens the features of the scheduling subsystem. The application controller does not act until
  * `apps.watcher.start` is called.
  */
-export function openScheduling(node: NodeContext, options: SchedulingOptions): SchedulingWing {
+export function openScheduling(node: NodeContext, options: SchedulingOptions): SchedulingSubsystem {
   const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
   const { identity, engine, images, scheduleClock, audit, desired, cluster } = options;
   const { apps: appStore, schedules: scheduleRecords, runVotes } = desired;
@@ -284,7 +284,7 @@ function openPlacementAndMoves({ config, settings, stack, log }: NodeContext, op
       manager,
       groups: options.storage.groups,
       registers: options.storage.registers,
-      fitness: placement.fitness,
+      eligibility: placement.eligibility,
       mover: moves.mover,
       sendUnused: (names, target) => sendUnused(names, { ...target, manager, volumes, network }),
       placer: placement.placer,

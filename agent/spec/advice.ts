@@ -3,7 +3,7 @@
 import { shellWord } from "../../runtime/lib/text.ts";
 
 /** The advice for a node whose data directory is to go. Its covered folders would be left as empty ones. */
-export const RELEASE_FOLDERS =
+export const RELEASE_DIRECTORIES =
   'run "hypercore agent --release-folders", which unmounts the managed directories and deletes no data';
 
 /** Returns the advice to give up nodes, which begins with "run". `names` are the command's arguments. */

@@ -5,7 +5,7 @@ import {
   type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_HEARTBEAT_GAP_MS } from "../../runtime/mirror/contract.ts";
-import { namedNode, pinnedFolders } from "./folders.ts";
+import { namedNode, pinnedDirectories } from "./folders.ts";
 import { requestedVolumes } from "./mounts.ts";
 import { usesHttp } from "./routing.ts";
 
@@ -21,10 +21,10 @@ export type FailoverDecision =
     /** The node that a placement constraint names. Only a machine that replaces it under this name can take the workload. */
     onlyOn?: string;
   }
-  | { failsOver: false } & FailoverObstacle;
+  | { failsOver: false } & FailoverBlocker;
 
 /** Why a workload does not fail over. The first that applies is given. */
-export type FailoverObstacle =
+export type FailoverBlocker =
   /** It, or a workload of its group, has data in a folder of the node, which no mirror or backup contains. */
   | { reason: "pinned-folder"; folder: string }
   /** It has completed, has failed for good, or is being removed. */
@@ -82,7 +82,7 @@ export interface FailoverFacts {
 export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): FailoverDecision {
   const { isMirrored, status = "running", group = [], respawns = true, absence = DEAD } = facts;
   const { hasVolumes = requestedVolumes(request).length > 0 } = facts;
-  const [folder] = [request, ...group].flatMap(pinnedFolders);
+  const [folder] = [request, ...group].flatMap(pinnedDirectories);
   if (folder !== undefined) return { failsOver: false, reason: "pinned-folder", folder };
   if (["completed", "failed", "stopping"].includes(status)) return { failsOver: false, reason: "ended" };
   if (status === "stopped") return { failsOver: false, reason: "stopped" };

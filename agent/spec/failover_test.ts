@@ -5,17 +5,17 @@ import {
   type Absence,
   AGENT_GRACE_MS,
   decideFailover,
+  type FailoverBlocker,
   type FailoverDecision,
   type FailoverFacts,
-  type FailoverObstacle,
 } from "./failover.ts";
 
-const VOLUME = { type: "volume", source: "pg" }, FOLDER = { type: "bind", source: "/srv" };
+const VOLUME = { type: "volume", source: "pg" }, DIRECTORY = { type: "bind", source: "/srv" };
 const BACKED_UP = { mounts: [VOLUME], backup: { everySeconds: 60 } };
 const MIRRORED = { isMirrored: true };
 
 const yes = (afterMs = 0) => ({ failsOver: true, afterMs } as const);
-const no = (obstacle: FailoverObstacle): FailoverDecision => ({ failsOver: false, ...obstacle });
+const no = (blocker: FailoverBlocker): FailoverDecision => ({ failsOver: false, ...blocker });
 const PINNED = no({ reason: "pinned-folder", folder: "/srv" });
 const away = (agent: Absence["agent"], writes: Absence["writes"], isCutOff = false) => (
   { ...MIRRORED, hasVolumes: true, absence: { agent, writes, isCutOff } }
@@ -51,10 +51,14 @@ const ROWS: [MessageInitShape<typeof VmSpawnRequestSchema>, Partial<FailoverFact
   [{ mounts: [VOLUME] }, MIRRORED, yes()],
   [{ mounts: [VOLUME] }, {}, no({ reason: "no-mirror" })],
   [{ mounts: [VOLUME], backup: {} }, { respawns: false }, no({ reason: "no-mirror" })],
-  [{ mounts: [VOLUME, FOLDER] }, MIRRORED, PINNED],
-  [BACKED_UP, { ...MIRRORED, group: [create(VmSpawnRequestSchema, { mounts: [VOLUME, FOLDER] })] }, PINNED],
-  [{ mounts: [{ ...FOLDER, readOnly: true }] }, {}, yes()],
-  [{ mounts: [{ ...FOLDER, pinned: false }] }, {}, yes()],
+  [{ mounts: [VOLUME, DIRECTORY] }, MIRRORED, PINNED],
+  [
+    BACKED_UP,
+    { ...MIRRORED, group: [create(VmSpawnRequestSchema, { mounts: [VOLUME, DIRECTORY] })] },
+    PINNED,
+  ],
+  [{ mounts: [{ ...DIRECTORY, readOnly: true }] }, {}, yes()],
+  [{ mounts: [{ ...DIRECTORY, pinned: false }] }, {}, yes()],
   [{}, { status: "starting" }, yes()],
   [{}, { status: "sleeping" }, yes()],
   [{}, { status: "completed" }, no({ reason: "ended" })],

@@ -15,25 +15,25 @@ export function isPinned({ type, source, readOnly, pinned }: Mount): boolean {
 }
 
 /** Returns the normalized paths of the folders that keep a workload on its node. */
-export function pinnedFolders({ mounts }: Mounting): string[] {
+export function pinnedDirectories({ mounts }: Mounting): string[] {
   return [...new Set(mounts.filter(isPinned).map(({ source }) => posix.resolve("/", source)))];
 }
 
 /** Returns the pinned folders to which a workload can write. Its successor must not start before it has stopped. */
-export function writtenFolders({ mounts }: Mounting): string[] {
-  return pinnedFolders({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
+export function writtenDirectories({ mounts }: Mounting): string[] {
+  return pinnedDirectories({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
 }
 
-/** Like {@linkcode writtenFolders}, without sockets and the other paths of the system. */
+/** Like {@linkcode writtenDirectories}, without sockets and the other paths of the system. */
 export function dataPaths(request: Mounting): string[] {
-  return writtenFolders(request).filter((path) => !belongsToNode(path));
+  return writtenDirectories(request).filter((path) => !belongsToNode(path));
 }
 
 /** Returns the real paths that services write, except for those that they exclude, and those in the `settled` folders. */
 export function unprotectedPaths(services: readonly Service[], settled: readonly string[]): string[] {
   const left = [...settled, ...services.flatMap(({ excludedFolders }) => excludedFolders)];
   return [...new Set(services.flatMap(({ template }) => dataPaths(template!)))]
-    .filter((path) => !left.some((folder) => isWithin(path, folder)));
+    .filter((path) => !left.some((directory) => isWithin(path, directory)));
 }
 
 /** Returns the choices about a real path that offsite backups lack, for messages. */
@@ -51,7 +51,7 @@ export function unpinnedPaths({ mounts }: Mounting): string[] {
 
 /** Reports whether a workload has data that outlives it: a volume, or a pinned folder to which it can write. */
 export function hasData(request: Mounting): boolean {
-  return requestedVolumes(request).length > 0 || writtenFolders(request).length > 0;
+  return requestedVolumes(request).length > 0 || writtenDirectories(request).length > 0;
 }
 
 /** Reports whether two normalized paths are the same folder, or one contains the other. */
@@ -61,7 +61,7 @@ export function overlaps(a: string, b: string): boolean {
 }
 
 /** Returns the first of `paths` that overlaps one of `others`; undefined if there is none. */
-export function commonFolder(paths: readonly string[], others: readonly string[]): string | undefined {
+export function commonDirectory(paths: readonly string[], others: readonly string[]): string | undefined {
   return paths.find((path) => others.some((other) => overlaps(path, other)));
 }
 
@@ -103,7 +103,7 @@ export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" |
 /** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */
 export function isPortable(request: VmSpawnRequest): boolean {
   return !request.replica?.isGlobal && namedNode(request) === undefined &&
-    pinnedFolders(request).length === 0;
+    pinnedDirectories(request).length === 0;
 }
 
 /** Returns the setting with which the user names the node of a service or workload. */

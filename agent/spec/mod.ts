@@ -13,7 +13,7 @@ import type { PathRule } from "../proxy/rules/path_rule.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
 import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";
-import { writtenFolders } from "./folders.ts";
+import { writtenDirectories } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
@@ -111,7 +111,7 @@ export interface WorkloadSpec extends ContainerOptions {
   /** Mounts besides the volumes that the image declares. */
   mounts: readonly ContainerMount[];
   /** Paths of the pinned folders to which it can write; absent if there are none. */
-  writtenFolders?: readonly string[];
+  writtenDirectories?: readonly string[];
   /** Secrets and file contents that are read at each start. */
   secrets: SecretSources;
   /** Periodic backups of the workload's volumes; absent for none. */
@@ -189,7 +189,7 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
   );
   const published = parsePublished({ ports: httpPortsOf(request), publish: request.publish });
   const mounts = mountsOf(request);
-  const folders = writtenFolders(request);
+  const directories = writtenDirectories(request);
   checkCopies(request.volumeCopies, request.volumeMinCopies);
   checkTtl(request);
   const spec: WorkloadSpec = {
@@ -230,7 +230,7 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
     idleTimeoutMs: parseTimeout("idle_timeout_ms", request.idleTimeoutMs),
     sleepAfterMs: parseSleep(request),
     mounts,
-    ...(folders.length > 0 && { writtenFolders: folders }),
+    ...(directories.length > 0 && { writtenDirectories: directories }),
     secrets: parseSecrets(request),
     backup: parseBackup(request.backup, context.isService || request.replica ? undefined : mounts),
     ...(request.volumeCopies > 0 && { volumeCopies: request.volumeCopies }),

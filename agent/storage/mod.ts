@@ -10,9 +10,9 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
-import { blockCovers } from "../../runtime/covers/transitions.ts";
+import { blockManagedDirectories } from "../../runtime/covers/transitions.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
-import type { ClusterWing, Member } from "../cluster/mod.ts";
+import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { ServiceDependencies, ServiceGroups, VolumeWriters } from "../spec/service_groups.ts";
@@ -34,11 +34,11 @@ import type { CopyFiles } from "./mirrors/copy_files.ts";
 import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.ts";
 import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
-import { Covers, type CoversOptions } from "./covers/mod.ts";
-import { FolderSharers } from "./volumes/folder_sharers.ts";
+import { ManagedDirectories, type ManagedDirectoriesOptions } from "./covers/mod.ts";
+import { DirectorySharers } from "./volumes/folder_sharers.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
-import { ReadFolders, type ReadFoldersOptions } from "./volumes/read_folders.ts";
+import { ReadDirectories, type ReadDirectoriesOptions } from "./volumes/read_folders.ts";
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
 import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";
@@ -72,7 +72,7 @@ export async function openLocalStorage(
     evict: (name, reason) => later.manager.evict(name, reason),
     log,
   });
-  for (const reason of await blockCovers(config.dataDir)) {
+  for (const reason of await blockManagedDirectories(config.dataDir)) {
     log.warn("cannot block access to a managed directory whose volume is not mounted", { reason });
   }
   await volumes.copies.findMirrored();
@@ -83,7 +83,7 @@ export async function openLocalStorage(
 export interface StorageRecordsOptions {
   member: Member;
   /** Called before a vote is written to a full disk. */
-  makeRoom: () => Promise<void>;
+  makeSpace: () => Promise<void>;
   /** Gossip opens afterwards, because it announces the id of this node's votes. */
   later: { readonly membership: SerfMember };
 }
@@ -100,7 +100,7 @@ export interface StorageRecords {
 /** Opens the records of this wing, and this node's votes on volumes. */
 export async function openStorageRecords(
   { nodeId, stack, log }: NodeContext,
-  { member: { dir, records, network }, makeRoom, later }: StorageRecordsOptions,
+  { member: { dir, records, network }, makeSpace, later }: StorageRecordsOptions,
 ): Promise<StorageRecords> {
   const backupRecords = new BackupRecords(records);
   const { registers } = stack.add(
@@ -111,7 +111,7 @@ export async function openStorageRecords(
       network,
       isAlive: (voter) => isAliveVoter(later.membership, voter),
       hasBackups: (id) => backupRecords.hasKey(id),
-      makeRoom,
+      makeSpace,
       log,
     }),
   );
@@ -125,7 +125,7 @@ export async function openStorageRecords(
 
 export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "images" | "manager" | "audit"> {
   ballast: MirrorsOptions["ballast"];
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
   localTrust: { policies: { gate: Pick<ShareImagesOptions, "signatureRules"> } };
   disk: LocalStorage;
   stored: StorageRecords;
@@ -135,21 +135,21 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
       & ServiceGroups
       & ServiceDependencies
       & VolumeWriters
-      & CoversOptions["apps"]
+      & ManagedDirectoriesOptions["apps"]
       & ShareImagesOptions["apps"]
-      & ReadFoldersOptions["apps"]
+      & ReadDirectoriesOptions["apps"]
       & Pick<ClusterVolumesOptions, "coveredFolders">;
     requiredImages(core: ClusterCore): Promise<RequiredImages>;
   };
   later:
     & Pick<NodeBackupsOptions, "scopesOf" | "contextsOf" | "offsite">
-    & Pick<MirrorsOptions, "move" | "fitness">
+    & Pick<MirrorsOptions, "move" | "eligibility">
     & {
       onChange(): void;
     };
 }
 
-export interface StorageWing extends LocalStorage, StorageRecords {
+export interface StorageSubsystem extends LocalStorage, StorageRecords {
   backups: NodeBackups;
   takeovers: Takeovers;
   groups: VolumeGroups;
@@ -162,13 +162,13 @@ export interface StorageWing extends LocalStorage, StorageRecords {
   /** Loads the restores that the last agent left unfinished. After the join, call the result: it lets workloads mount volumes. */
   prepareJoin(): Promise<() => Promise<void>>;
   /** Deletes the copies of failed moves and unused images periodically, until the agent stops. */
-  collectGarbage(options: { everyMs: number; makeRoom: () => Promise<void> }): void;
+  collectGarbage(options: { everyMs: number; makeSpace: () => Promise<void> }): void;
   /** Unmounts the mirrored volumes after their workloads have stopped. Never throws. */
   shutDown(): Promise<void>;
 }
 
 /** Shares images, backups and mirrors with the other nodes, and serves the volumes. */
-export function openStorage(node: NodeContext, options: StorageOptions): StorageWing {
+export function openStorage(node: NodeContext, options: StorageOptions): StorageSubsystem {
   const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
   const { engine, images, manager, audit, cluster, disk, stored, desired, later } = options;
   const { core, view, network, records, locks, registryLogins, members: { enrolled } } = cluster;
@@ -176,8 +176,10 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   const { apps, schedules } = desired;
   // Disposed after the backups, which use them, and before the node leaves.
   const volumes = stack.use(disk.volumes);
-  volumes.sharers = stack.use(new FolderSharers({ manager, homes: volumeRecords.homes, log }));
-  volumes.readFolders = stack.add(new ReadFolders({ nodeId, nodeName, records, core, manager, apps, log }));
+  volumes.sharers = stack.use(new DirectorySharers({ manager, homes: volumeRecords.homes, log }));
+  volumes.readDirectories = stack.add(
+    new ReadDirectories({ nodeId, nodeName, records, core, manager, apps, log }),
+  );
   const sharedImages = stack.add(shareImages({
     config,
     nodeId,
@@ -227,12 +229,12 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     volumes,
     apps,
     move: later.move,
-    fitness: later.fitness,
+    eligibility: later.eligibility,
     registry,
     log,
   }));
-  const covers = volumes.copies.covers = stack.add(
-    new Covers({
+  const managedDirectories = volumes.copies.covers = stack.add(
+    new ManagedDirectories({
       nodeId,
       nodeName,
       dataDir: config.dataDir,
@@ -271,7 +273,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     garbage: sharedImages.garbage,
     platforms: new ImagePlatforms({ core, images, signal: cluster.signal }),
     async prepareJoin() {
-      await covers.load();
+      await managedDirectories.load();
       const continueRestores = await backups.inPlace.load();
       return async () => {
         await volumes.join(
@@ -281,12 +283,12 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
         later.onChange();
       };
     },
-    collectGarbage({ everyMs, makeRoom }) {
+    collectGarbage({ everyMs, makeSpace }) {
       const timer = setInterval(() => {
         volumes.removeAbandonedCopies().catch((error) =>
           log.warn("cannot delete expired copies of volumes", { reason: reasonOf(error) })
         );
-        void makeRoom().then(() => sharedImages.garbage.collect());
+        void makeSpace().then(() => sharedImages.garbage.collect());
       }, everyMs);
       stack.adopt(timer, clearInterval);
     },

@@ -3,7 +3,7 @@
  * All three work before the node has a cluster, because its workloads do; {@linkcode openTrust} then extends them to the other nodes.
  */
 
-import type { ClusterWing } from "../cluster/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { Signatures } from "../cluster/signatures.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -74,10 +74,10 @@ export interface TrustOptions {
   localTrust: LocalTrust;
   proofs: Proofs;
   manager: WorkloadManager;
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
 }
 
-export interface TrustWing extends LocalTrust {
+export interface TrustSubsystem extends LocalTrust {
   /** Verifies the commands of other nodes. */
   signedCalls: SignedCalls;
   attestations: Attestations;
@@ -85,7 +85,7 @@ export interface TrustWing extends LocalTrust {
 }
 
 /** Lets this node verify the commands, measurements and proofs of the others, and serves its own. */
-export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions): TrustWing {
+export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions): TrustSubsystem {
   const { localTrust, proofs, manager, cluster } = options;
   const { beacons, beacons: { beacon } } = localTrust;
   const { network, pins, members: { enrolled } } = cluster;

@@ -1,19 +1,19 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SignatureRule } from "../../runtime/image/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { isOfCoveredFolder } from "../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
 import type { NetworkRules } from "../../runtime/network/mod.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
-import { commonFolder } from "../spec/folders.ts";
+import { commonDirectory } from "../spec/folders.ts";
 import { type LimitUse, MAX_HOST_PORTS, MAX_WORKLOADS, REMEDIES } from "../spec/limits.ts";
 import { allocatedBytes, askedMemoryText, claimedBytes } from "../spec/resources.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
 import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
-import type { MemoryRoom } from "./memory_room.ts";
+import type { FreeMemory } from "./memory_room.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 
@@ -43,7 +43,7 @@ export type Allocation =
     | "ownPorts"
     | "published"
     | "mounts"
-    | "writtenFolders"
+    | "writtenDirectories"
     | "replica"
     | "job"
   >
@@ -53,7 +53,7 @@ interface LedgerSources {
   /** Returns how many addresses the node can have. They are not counted while it returns undefined. */
   addressSupply?: () => AddressSupply | undefined;
   /** Without it, only reservations count. */
-  memory?: MemoryRoom;
+  memory?: FreeMemory;
 }
 
 /**
@@ -176,8 +176,8 @@ export class AdmissionLedger {
         return refuse("already-exists", `the host port "${port}" belongs to ${id}`);
       }
       const volume = volumeNames(allocation.mounts).find((name) =>
-        isShared && isOfCoveredFolder(name)
-          ? commonFolder(writtenIn(name, allocation), writtenIn(name, other)) !== undefined
+        isShared && isOfManagedDirectory(name)
+          ? commonDirectory(writtenIn(name, allocation), writtenIn(name, other)) !== undefined
           : volumeNames(other.mounts).includes(name)
       );
       if (
@@ -187,9 +187,9 @@ export class AdmissionLedger {
         return refuse("already-exists", `the volume "${volume}" belongs to ${id}`);
       }
       // Other workloads may share a folder, as with Docker, but a replica and its successor never do.
-      const folder = commonFolder(allocation.writtenFolders ?? [], other.writtenFolders ?? []);
-      if (folder !== undefined && isShared && !canShareData(allocation.replica, other.replica)) {
-        return refuse("already-exists", `the directory "${folder}" belongs to ${id}`);
+      const directory = commonDirectory(allocation.writtenDirectories ?? [], other.writtenDirectories ?? []);
+      if (directory !== undefined && isShared && !canShareData(allocation.replica, other.replica)) {
+        return refuse("already-exists", `the directory "${directory}" belongs to ${id}`);
       }
     }
   }
@@ -252,7 +252,7 @@ export class AdmissionLedger {
         ownPorts: [],
         published: [],
         mounts: [],
-        writtenFolders: [],
+        writtenDirectories: [],
       });
     }
   }

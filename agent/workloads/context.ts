@@ -19,7 +19,7 @@ import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
-import { MemoryRoom } from "./memory_room.ts";
+import { FreeMemory } from "./memory_room.ts";
 import { encodeLabels, encodeState } from "./labels.ts";
 import {
   isForwarded,
@@ -78,7 +78,7 @@ export interface WorkloadManagerOptions {
   /** Returns the conditions for which this node admits no workload. */
   conditions?: () => readonly Condition[];
   /** Disk space for the time when the disk is full; absent for none. */
-  ballast?: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
+  ballast?: Pick<Ballast, "isFull" | "makeSpace" | "freeSpaceForWorkloads" | "requireSpace">;
   /** Throws `precondition` if the image of a request is not for this node's CPU. */
   checkPlatform?: (request: VmSpawnRequest) => Promise<void>;
   /** What workloads may use of this node. */
@@ -106,7 +106,7 @@ export interface WorkloadManagerOptions {
   onChange: () => void;
   /**
    * Returns the changed routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
-   * `LaterWings.routes` in agent/node/later_wings.ts adds the others.
+   * `LaterSubsystems.routes` in agent/node/later_wings.ts adds the others.
    */
   routes: (own: OwnRoutes) => RouteUpdate;
 }
@@ -150,7 +150,7 @@ export class WorkloadContext {
   readonly events = new EventFanout<WorkloadEvent>();
   readonly closing = new AbortController();
   readonly startFailures = new StartFailures();
-  readonly memory: MemoryRoom;
+  readonly memory: FreeMemory;
   readonly ledger: AdmissionLedger;
   readonly routes: RouteSync;
   readonly health: HealthChecks;
@@ -164,7 +164,7 @@ export class WorkloadContext {
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
   constructor(readonly options: WorkloadManagerOptions) {
-    this.memory = new MemoryRoom(options.engine.memory, options.steadyMs);
+    this.memory = new FreeMemory(options.engine.memory, options.steadyMs);
     this.ledger = new AdmissionLedger(options.capacity, {
       addressSupply: options.addressSupply,
       memory: this.memory,

@@ -281,7 +281,7 @@ Deno.test("a URL uses port 443 with TLS, else 80, else the lowest one", () => {
 
 Deno.test("a replica and its successor are never admitted to write to one folder", () => {
   const ledger = new AdmissionLedger({ milliCpus: 10_000, memoryBytes: 10_000 });
-  const writer = (folder: string, fields: Partial<ReplicaSpec> = {}) => {
+  const writer = (directory: string, fields: Partial<ReplicaSpec> = {}) => {
     const replica = {
       application: "shop",
       service: "db",
@@ -290,7 +290,7 @@ Deno.test("a replica and its successor are never admitted to write to one folder
       isSticky: false,
       sharers: [],
     };
-    return { ...claim, name: undefined, replica: { ...replica, ...fields }, writtenFolders: [folder] };
+    return { ...claim, name: undefined, replica: { ...replica, ...fields }, writtenDirectories: [directory] };
   };
   ledger.reserve("old", writer("/srv/db"));
   for (const successor of [writer("/srv/db/wal"), writer("/srv/db", { service: "renamed", slotId: "b" })]) {

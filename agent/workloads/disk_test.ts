@@ -13,9 +13,9 @@ async function startWatch(engine = new MemoryEngine(), options: Partial<DiskWatc
   const ballast = {
     isReleased: false,
     isFull: () => Promise.resolve(false),
-    makeRoom: () => Promise.resolve(),
-    requireRoom: () => Promise.resolve(),
-    makeRoomForWorkloads() {
+    makeSpace: () => Promise.resolve(),
+    requireSpace: () => Promise.resolve(),
+    freeSpaceForWorkloads() {
       this.isReleased = true;
       return Promise.resolve();
     },

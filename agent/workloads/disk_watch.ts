@@ -273,7 +273,7 @@ export class DiskWatch implements AsyncDisposable {
     });
     this.#stop(
       stops,
-      disk === "data" && resource === "bytes" ? () => ballast?.makeRoomForWorkloads() : undefined,
+      disk === "data" && resource === "bytes" ? () => ballast?.freeSpaceForWorkloads() : undefined,
     );
   }
 
@@ -286,18 +286,18 @@ export class DiskWatch implements AsyncDisposable {
     this.#stop([{ id, reason }]);
   }
 
-  /** Stops workloads in the background. `makeRoom` is called once none of them runs, before the outcomes are stored. */
-  #stop(stops: readonly { id: string; reason: string }[], makeRoom?: () => Promise<void> | undefined): void {
+  /** Stops workloads in the background. `makeSpace` is called once none of them runs, before the outcomes are stored. */
+  #stop(stops: readonly { id: string; reason: string }[], makeSpace?: () => Promise<void> | undefined): void {
     const { log, ballast } = this.#context.options;
     const ends = stops.map(() => Promise.withResolvers<void>());
-    const room = Promise.all(ends.map(({ promise }) => promise)).then(makeRoom);
-    this.#track(room);
+    const freeSpace = Promise.all(ends.map(({ promise }) => promise)).then(makeSpace);
+    this.#track(freeSpace);
     for (const [index, { id, reason }] of stops.entries()) {
       const { resolve } = ends[index];
       const onEnded = async () => {
         resolve();
-        await room;
-        await ballast?.makeRoom("routine");
+        await freeSpace;
+        await ballast?.makeSpace("routine");
       };
       this.#track(
         this.#supervisor.fail(id, { reason, onEnded }).catch((error) => {

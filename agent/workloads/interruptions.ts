@@ -75,14 +75,14 @@ export async function restartWorkload(
  * Stops the process of a workload until {@linkcode restartWorkload}, also across reboots. Does nothing if it is stopped or has ended.
  * Throws `precondition` for a job, and during a move.
  */
-export function suspendWorkload(
+export function stopInPlace(
   context: WorkloadContext,
   workload: Workload,
   { graceMs }: { graceMs?: number },
 ): Promise<void> {
   return context.queue.run(workload.id, async () => {
     if (!["running", "sleeping", "backing-off"].includes(workload.phase)) return;
-    requireSuspendable(workload);
+    requireStoppable(workload);
     const wasRunning = workload.phase === "running";
     try {
       await endRun(context, workload, { reason: STOPPED_ON_REQUEST, code: "stopped-on-request", graceMs });
@@ -172,16 +172,16 @@ export async function endRun(
  * Stops the processes of all workloads that have one of these volumes, until {@linkcode resumeUsers} or the next start of the agent. The
  * volumes must refuse new starts. Throws `precondition` for a job, which cannot start again, and for a workload that is moving.
  */
-export async function suspendUsers(
+export async function stopVolumeUsers(
   context: WorkloadContext,
   { names, reason }: { names: readonly string[]; reason: string },
 ): Promise<void> {
   const users = usersOf(context, names).filter(({ record }) => record.outcome === undefined);
-  users.forEach(requireSuspendable);
+  users.forEach(requireStoppable);
   const results = await Promise.allSettled(users.map(async (workload) => {
     await context.queue.run(workload.id, async () => {
       if (!["running", "sleeping", "backing-off"].includes(workload.phase)) return;
-      requireSuspendable(workload);
+      requireStoppable(workload);
       await endRun(context, workload, { reason });
     });
     if (workload.phase === "stopping") await stopWorkload(context, workload);
@@ -189,7 +189,7 @@ export async function suspendUsers(
   for (const result of results) if (result.status === "rejected") throw result.reason;
 }
 
-/** Starts the workloads that {@linkcode suspendUsers} has stopped, regardless of their restart policy. */
+/** Starts the workloads that {@linkcode stopVolumeUsers} has stopped, regardless of their restart policy. */
 export async function resumeUsers(context: WorkloadContext, names: readonly string[]): Promise<void> {
   await Promise.all(
     usersOf(context, names).filter(({ record }) => record.isHeld).map((workload) =>
@@ -228,7 +228,7 @@ function problemOf({ id, spec, phase, reason, health }: Workload): string {
   return `${listedName(spec) ?? id} is ${state.filter(Boolean).join(": ")}`;
 }
 
-function requireSuspendable({ id, spec, record, hold, phase }: Workload): void {
+function requireStoppable({ id, spec, record, hold, phase }: Workload): void {
   const isMoving = (hold ?? record.takenFrom ?? record.givenTo) !== undefined;
   if (phase === "stopping" || (!isMoving && spec.job === undefined)) return;
   const reason = isMoving ? "it is being moved" : "it is a job, which must finish first";

@@ -65,7 +65,7 @@ Deno.test("a suspended workload starts again whatever its restart policy is", as
   const { manager, engine, clock } = await startManager();
   await using _manager = manager;
   const workload = await manager.spawn(request({ mounts, restart: "no" }));
-  await manager.suspendUsers(["pg"], "a test");
+  await manager.stopVolumeUsers(["pg"], "a test");
   clock.advance(600_000);
   await settle();
   assert.notEqual((await engine.get(workload.id)).status, "running");
@@ -87,7 +87,7 @@ Deno.test("a sleeping workload does not wake with the mounts from before a suspe
   await settle();
   const prepared = await engine.get(workload.id);
   assert.equal(prepared.status, "created");
-  await manager.suspendUsers(["pg"], "a test");
+  await manager.stopVolumeUsers(["pg"], "a test");
   await manager.resumeUsers(["pg"]);
   clock.advance(0);
   await settle();
@@ -99,7 +99,7 @@ Deno.test("a job is not suspended, because it would run twice", async () => {
   const { manager } = await startManager();
   await using _manager = manager;
   const job = await manager.spawn(request({ mounts, ports: {}, restart: "no", job: {} }));
-  await assert.rejects(manager.suspendUsers(["pg"], "a test"), /it is a job, which must finish first/);
+  await assert.rejects(manager.stopVolumeUsers(["pg"], "a test"), /it is a job, which must finish first/);
   assert.equal(job.phase, "running");
 });
 

@@ -18,8 +18,8 @@ import {
   interruptWorkload,
   restartWorkload,
   resumeUsers,
-  suspendUsers,
-  suspendWorkload,
+  stopInPlace,
+  stopVolumeUsers,
 } from "./interruptions.ts";
 import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, type ResumingWork, whilePaused } from "./pause.ts";
@@ -194,12 +194,12 @@ export class WorkloadManager implements AsyncDisposable {
     return changeSources(this.#context, workload, options);
   }
 
-  /** Stops the processes that have one of these volumes; see {@linkcode suspendUsers}. `reason` is for the operator. */
-  async suspendUsers(names: readonly string[], reason: string): Promise<void> {
-    await suspendUsers(this.#context, { names, reason });
+  /** Stops the processes that have one of these volumes; see {@linkcode stopVolumeUsers}. `reason` is for the operator. */
+  async stopVolumeUsers(names: readonly string[], reason: string): Promise<void> {
+    await stopVolumeUsers(this.#context, { names, reason });
   }
 
-  /** Starts the processes again that {@linkcode suspendUsers} has stopped. */
+  /** Starts the processes again that {@linkcode stopVolumeUsers} has stopped. */
   resumeUsers(names: readonly string[]): Promise<void> {
     return resumeUsers(this.#context, names);
   }
@@ -305,7 +305,7 @@ export class WorkloadManager implements AsyncDisposable {
     if (owner !== undefined) {
       throw new RuntimeError("precondition", `Cannot remove volume "${name}": workload ${owner} uses it`);
     }
-    await this.#context.options.ballast?.makeRoom("removal");
+    await this.#context.options.ballast?.makeSpace("removal");
     await this.#context.options.volumes.remove(name);
   }
 
@@ -322,9 +322,9 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
-  /** Stops the process of a workload until {@linkcode resume}; see {@linkcode suspendWorkload}. */
+  /** Stops the process of a workload until {@linkcode resume}; see {@linkcode stopInPlace}. */
   suspend(idOrName: string, { graceMs }: { graceMs?: number } = {}): Promise<void> {
-    return suspendWorkload(this.#context, this.get(idOrName), {
+    return stopInPlace(this.#context, this.get(idOrName), {
       graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS),
     });
   }

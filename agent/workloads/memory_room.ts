@@ -5,7 +5,7 @@ import { DEFAULT_RESERVATION_MIB } from "../spec/limits.ts";
 const KEPT_MS = 1_000;
 
 /** Tells from measurements how much memory a node has left for further workloads. */
-export class MemoryRoom {
+export class FreeMemory {
   readonly #used = new Map<string, number>();
   #sinceMs = 0;
 

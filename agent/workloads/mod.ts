@@ -63,14 +63,17 @@ export interface WorkloadsOptions extends
   >;
 }
 
-export interface WorkloadsWing {
+export interface WorkloadsSubsystem {
   manager: WorkloadManager;
   /** Workloads with secrets wait to start until this has the cluster's records. */
   workloadSecrets: WorkloadSecrets;
 }
 
 /** Opens the workload manager. It knows no workload before {@linkcode adoptWorkloads}. */
-export async function openWorkloads(node: NodeContext, options: WorkloadsOptions): Promise<WorkloadsWing> {
+export async function openWorkloads(
+  node: NodeContext,
+  options: WorkloadsOptions,
+): Promise<WorkloadsSubsystem> {
   const { config, settings, stack, registry, log } = node;
   const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
   const { addressSupply, transfers, dependenciesOf, groupOf, isRemoving, isRollingOut, routes, onChange } =

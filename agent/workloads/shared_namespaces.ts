@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { notAllowed } from "../../runtime/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { allowedFolder, missingEntries } from "../../runtime/volumes/node_paths.ts";
+import { allowedDirectory, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { hostPrivileges } from "../spec/host_privileges.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -58,7 +58,7 @@ export function filterLabels(
   if (request.userns !== "host" || hostPrivileges(request).length > 0 || !canBeFiltered(spec)) return {};
   const allowed = allowlist.paths(owningApplication(request));
   const isTrusted = spec.mounts.some((mount) =>
-    mount.type === "bind" && allowedFolder({ path: mount.source, access: "suid" }, allowed) !== undefined
+    mount.type === "bind" && allowedDirectory({ path: mount.source, access: "suid" }, allowed) !== undefined
   );
   return isTrusted ? {} : FILTERED;
 }

@@ -99,7 +99,7 @@ export async function checkAdmission(
   await checkSharing(context, request, spec.mounts);
   const chosen = await policies.choose(request);
   await Promise.all([checkMounts(context, spec), devices.check(spec)]);
-  await context.options.volumes.readFolders?.require(request);
+  await context.options.volumes.readDirectories?.require(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
@@ -121,7 +121,7 @@ export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec
   const failure = runtimeCheck?.failure ?? conditionRefusal(context.options.conditions?.() ?? []);
   if (failure !== undefined) throw new RuntimeError("precondition", `Cannot admit the workload: ${failure}`);
   checkRunning(context);
-  await ballast?.requireRoom("spawn the workload");
+  await ballast?.requireSpace("spawn the workload");
   if (runtime !== undefined && isVm({ runtime })) await engine.checkRuntime(runtime);
 }
 
@@ -137,7 +137,7 @@ async function admit(
   await checkSharing(context, request, spec.mounts);
   await devices.check(spec);
   await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
-  await context.options.volumes.readFolders?.require(request);
+  await context.options.volumes.readDirectories?.require(request);
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
@@ -163,8 +163,9 @@ export async function checkMounts(
   { options: { engine, volumes } }: WorkloadContext,
   spec: WorkloadSpec,
 ): Promise<void> {
-  const hasFolders = spec.mounts.some(({ type }) => type === "bind");
-  const hasHostUsers = spec.hasHostUsers || (hasFolders && Boolean((await engine.health()).usernsObstacle));
+  const hasDirectories = spec.mounts.some(({ type }) => type === "bind");
+  const hasHostUsers = spec.hasHostUsers ||
+    (hasDirectories && Boolean((await engine.health()).usernsObstacle));
   await volumes.check(spec.mounts, {
     application: owningApplication(spec),
     ...containmentOf({ ...spec, hasHostUsers }),
@@ -244,7 +245,7 @@ async function createContainer(
 ): Promise<ContainerInfo> {
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
-  await volumes.readFolders?.note(record.request);
+  await volumes.readDirectories?.note(record.request);
   const acquired = await volumes.acquire(spec.mounts, {
     application: owningApplication(spec),
     volumeCopies: record.request.volumeCopies,

@@ -51,7 +51,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
         // The process ends first, because it may be the one that takes all space that is released.
         await context.drain(workload, { address, withinMs: options.graceMs });
         await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // the removal reports it
-        await ballast?.makeRoom("removal");
+        await ballast?.makeSpace("removal");
       }
       await Promise.all([
         markStopping(context, workload, disk),

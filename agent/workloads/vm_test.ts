@@ -73,7 +73,7 @@ Deno.test("booting VMs keep no container waiting, and can be stopped", async () 
 /** Starts a node with a virtual machine that has just been suspended. */
 async function nodeWithSuspendedVm(given: Parameters<typeof startNode>[0] = {}) {
   const node = await startNode(given);
-  node.engine.suspendObstacle = undefined;
+  node.engine.suspendBlocker = undefined;
   const workload = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000 }));
   node.clock.advance(1_000);
   await settle();
@@ -115,7 +115,7 @@ Deno.test("a VM that cannot be suspended is stopped, and says why", async () => 
   const { node: started, workload } = await nodeWithSuspendedVm();
   await using node = started;
   (await node.manager.keepAwake(workload.id))[Symbol.dispose]();
-  node.engine.suspendObstacle = "a deleted file is open";
+  node.engine.suspendBlocker = "a deleted file is open";
   node.clock.advance(1_000);
   await settle();
   assert.deepEqual(
@@ -127,7 +127,7 @@ Deno.test("a VM that cannot be suspended is stopped, and says why", async () => 
 Deno.test("a suspended VM keeps the leases of its volumes, whose end would kill it", async () => {
   const mounts = [{ type: "volume", source: "data", target: "/data" }];
   await using node = await startNode({ volumes: UNCHECKED_VOLUMES });
-  node.engine.suspendObstacle = undefined;
+  node.engine.suspendBlocker = undefined;
   const { id } = await node.manager.spawn(request({ ...VM, sleepAfterMs: 1_000, mounts }));
   node.clock.advance(1_000);
   await settle();
@@ -178,7 +178,7 @@ Deno.test("a VM whose agent has died just after its wake is not said to be suspe
 /** Starts a node with a healthy virtual machine that is checked every 10 s, and sleeps after a minute. */
 async function nodeWithCheckedVm() {
   const node = await startNode();
-  node.engine.suspendObstacle = undefined;
+  node.engine.suspendBlocker = undefined;
   node.engine.healthchecks.set("web:1", { args: ["check"], intervalMs: 10_000, timeoutMs: 600_000 });
   node.engine.onExec = withoutShell();
   const workload = await node.manager.spawn(request({ ...VM, sleepAfterMs: 60_000 }));

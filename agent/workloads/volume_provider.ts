@@ -43,8 +43,8 @@ export interface VolumeProvider {
   /** Deletes a volume and its data. It must not be mounted. */
   remove(name: string): Promise<void>;
   readonly handover: VolumeHandover;
-  /** See `ReadFolders` in agent/storage/volumes/read_folders.ts. */
-  readonly readFolders?: Record<"require" | "note", (request: VmSpawnRequest) => Promise<void>>;
+  /** See `ReadDirectories` in agent/storage/volumes/read_folders.ts. */
+  readonly readDirectories?: Record<"require" | "note", (request: VmSpawnRequest) => Promise<void>>;
 }
 
 /** The step of a move at which volumes change their node. Implemented by `Handover` in agent/storage/volumes/handover.ts. */

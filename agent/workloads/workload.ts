@@ -57,7 +57,7 @@ export interface WorkloadBackup {
 }
 
 /** Why a node cannot serve a workload, and asks the others to take it over. */
-export interface GivenUp {
+export interface WorkloadEviction {
   reason: string;
   /** Whether its processes have ended, which the runtime may be unable to report. */
   hasEnded: boolean;
@@ -120,7 +120,7 @@ export class Workload {
   /** Warning that the workload is near its disk limit; absent otherwise. */
   diskWarning?: string;
   /** Set while a fault of the node keeps it from serving. */
-  givenUp?: GivenUp;
+  givenUp?: WorkloadEviction;
   /** Set while one of its mirrored volumes takes no writes, or the runtime has missed the end of its process. */
   stall?: Stall;
   /** Stop in progress, shared by concurrent stop calls; absent otherwise. */
@@ -265,7 +265,7 @@ export class Workload {
     this.#changed(this);
   }
 
-  setGivenUp(givenUp: GivenUp | undefined): void {
+  setEvicted(givenUp: WorkloadEviction | undefined): void {
     if (this.givenUp?.reason === givenUp?.reason && this.givenUp?.hasEnded === givenUp?.hasEnded) return;
     this.givenUp = givenUp;
     this.version++;

@@ -2,22 +2,22 @@
 
 import { resolve } from "node:path";
 import { connectApi } from "../client/mod.ts";
-import { enteredFolder } from "../compose/covered_folders.ts";
+import { enteredDirectory } from "../compose/covered_folders.ts";
 import type { ComposeInput } from "../compose/types.ts";
 import { CommandError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
-import { type MountedCover, mountedCovers } from "../../runtime/volumes/mount_table.ts";
+import { type ManagedMount, managedMounts } from "../../runtime/volumes/mount_table.ts";
 
 /** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
-export function awayFolder(
+export function awayDirectory(
   { files, projectDirectory, cwd }: Pick<ComposeInput, "files" | "projectDirectory" | "cwd">,
-): MountedCover | undefined {
+): ManagedMount | undefined {
   if (Deno.build.os !== "linux") return undefined;
-  return enteredFolder(
+  return enteredDirectory(
     resolve(cwd, files.at(0) ?? projectDirectory ?? "."),
-    mountedCovers().filter(({ live }) => !live),
+    managedMounts().filter(({ live }) => !live),
   );
 }
 
@@ -26,7 +26,7 @@ export async function requireFilesHere(
   input: ComposeInput,
   { options, io }: { options: ClientOptions; io: Io },
 ): Promise<void> {
-  const away = awayFolder(input);
+  const away = awayDirectory(input);
   if (away === undefined) return;
   const { path, application } = away;
   const action = `Cannot read the managed directory ${printable(path, Infinity)}`;

@@ -13,7 +13,7 @@ import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
 import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
-import { awayFolder } from "./away_folder.ts";
+import { awayDirectory } from "./away_folder.ts";
 import { homeOfSudoUser } from "./sudo_user.ts";
 
 /** The command for which names are resolved. */
@@ -60,7 +60,7 @@ export function composeFlags(options: ClientOptions & ProjectOptions, io: Io): s
 export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const { grpcBindAddr, dataDir, project } = options;
   const input = composeInput({ grpcBindAddr, dataDir, project }, io);
-  const away = awayFolder(input);
+  const away = awayDirectory(input);
   if (away !== undefined) {
     return await deployedOutline(givenName({ options, io }) ?? away.application, { options, io });
   }
@@ -157,7 +157,7 @@ export function ambiguity(text: string, spellings: Readonly<Record<string, strin
 
 /** Keeps a stranger's Compose file from directing a command such as `down -v` at another application. */
 async function requireOwn(
-  { name, namingFolder: folder }: ProjectOutline,
+  { name, namingDirectory: folder }: ProjectOutline,
   { io, isReadOnly }: Lookup,
 ): Promise<void> {
   if (isReadOnly || folder === undefined) return;

@@ -74,7 +74,7 @@ Deno.test("a read-only path that is too large for a record becomes an image", as
   const { copies } = await readFiles({ "compose.yaml": text, "large/x": large, ...many });
   assert.deepEqual(copies.mounts.map(({ mount }) => mount?.type), ["image", "image"]);
   const mounted = await readFiles({ "compose.yaml": volumes("./x:/x"), x: `${large}x` });
-  assert.deepEqual(mounted.copies.mounts.map(({ filled }) => filled?.volume), ["shop.x"]);
+  assert.deepEqual(mounted.copies.mounts.map(({ seeded }) => seeded?.volume), ["shop.x"]);
   const tooLarge = {
     "compose.yaml": "{services: {a: {image: x, configs: [x]}}, configs: {x: {file: ./x}}}",
     x: `${large}x`,

@@ -21,7 +21,7 @@ export class Contents {
   }
 
   /** Whether `data` can be added without exceeding the application's limits on file count and total size. */
-  hasRoomFor(data: Uint8Array): boolean {
+  hasSpaceFor(data: Uint8Array): boolean {
     return this.#contents.size < MAX_CONTENTS && this.#bytes + data.length <= MAX_CONTENTS_BYTES;
   }
 

@@ -5,9 +5,9 @@
  */
 
 import { dirname, join, resolve } from "node:path";
-import { mountedCovers } from "../../runtime/volumes/mount_table.ts";
+import { managedMounts } from "../../runtime/volumes/mount_table.ts";
 import { isLink } from "./local_files.ts";
-import type { CoveredFolder } from "./types.ts";
+import type { ManagedDirectorySpec } from "./types.ts";
 
 /** Maximum number of symbolic links in a path, as in Linux. */
 const MAX_LINKS = 40;
@@ -16,9 +16,9 @@ const MAX_LINKS = 40;
  * Returns the managed directories of all applications on this machine. Needs no privileges, because they are
  * recognized by their mounts.
  */
-export function coveredFolders(): CoveredFolder[] {
+export function managedDirectories(): ManagedDirectorySpec[] {
   if (Deno.build.os !== "linux") return [];
-  return mountedCovers().map(({ path, application }) => ({ path, application }));
+  return managedMounts().map(({ path, application }) => ({ path, application }));
 }
 
 /**
@@ -26,15 +26,15 @@ export function coveredFolders(): CoveredFolder[] {
  * free of symbolic links. Returns that directory and the unresolved `rest` of the path, or undefined if the
  * path enters none of them. Never looks inside the directory.
  */
-export function enteredFolder<T extends { path: string }>(
+export function enteredDirectory<T extends { path: string }>(
   path: string,
-  folders: readonly T[],
+  directories: readonly T[],
 ): (T & { rest: string }) | undefined {
-  const names = folders.length === 0 ? [] : path.split("/");
+  const names = directories.length === 0 ? [] : path.split("/");
   for (let reached = "/", links = 0; names.length > 0 && links <= MAX_LINKS;) {
     reached = join(reached, names.shift()!);
-    const folder = folders.find((each) => each.path === reached);
-    if (folder !== undefined) return { ...folder, rest: resolve("/", ...names).slice(1) };
+    const directory = directories.find((each) => each.path === reached);
+    if (directory !== undefined) return { ...directory, rest: resolve("/", ...names).slice(1) };
     if (!isLink(reached)) continue;
     const target = Deno.readLinkSync(reached);
     names.unshift(...target.split("/"));

@@ -95,8 +95,8 @@ function addMounts(project: Project, { services, localMounts }: Parts): void {
   }
 }
 
-function pathIn(folder: string, path: string): string {
-  return isWithin(path, folder) ? relative(folder, path) || "." : path;
+function pathIn(directory: string, path: string): string {
+  return isWithin(path, directory) ? relative(directory, path) || "." : path;
 }
 
 function isFile(path: string): boolean {

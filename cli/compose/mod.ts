@@ -23,7 +23,7 @@ import { refuseNamedAddresses } from "./fixed_addresses.ts";
 import { ModelReader } from "./model/mod.ts";
 import {
   findProjectFiles,
-  nameOfFolder,
+  nameOfDirectory,
   normalizedName,
   parseApplicationName,
 } from "./model/project_files.ts";
@@ -169,7 +169,7 @@ export function readOutline(input: ComposeInput): ProjectOutline {
     ),
     orphans: orphanSetting(variables),
     folder: reaches.folder,
-    namingFolder: isNamedByFiles ? reaches.folder : undefined,
+    namingDirectory: isNamedByFiles ? reaches.folder : undefined,
   };
 }
 
@@ -194,7 +194,7 @@ export function readModel(input: ComposeInput) {
       variables: all,
     };
   };
-  const expected = given || nameOfFolder(folder);
+  const expected = given || nameOfDirectory(folder);
   let result = read(expected);
   const own = entryOf(result.model, "name");
   const name = given || own === undefined

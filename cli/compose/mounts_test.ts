@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { pinnedFolders } from "../../agent/spec/folders.ts";
+import { pinnedDirectories } from "../../agent/spec/folders.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
 import { parseSpawn } from "../../agent/spec/mod.ts";
 
@@ -13,7 +13,7 @@ async function mountsOf(files: TestFiles) {
   return {
     application,
     notes: notes.filter((note) => /\.volumes|: volumes|no file/.test(note)),
-    filled: copies.mounts.flatMap(({ filled }) => filled?.label ?? []),
+    seeded: copies.mounts.flatMap(({ seeded }) => seeded?.label ?? []),
     mounts: mounts.map(({ type, source, target }) => `${type} ${source} ${target}`),
     contents: contents.map(({ target, mode, isDirectory }) => [target, mode.toString(8), isDirectory]),
     devices,
@@ -39,11 +39,11 @@ Deno.test("files and folders that a service only reads are sent with the applica
 });
 
 Deno.test("folders that a service writes become volumes with their files", async () => {
-  const { mounts, filled } = await mountsOf({
+  const { mounts, seeded } = await mountsOf({
     "compose.yaml": withVolumes("./data/db:/db", "./new:/new", "../up:/up", "/cache", "/cache"),
     "data/db/rows": "1",
   });
-  assert.deepEqual(filled, ["./data/db"]);
+  assert.deepEqual(seeded, ["./data/db"]);
   assert.deepEqual(mounts, [
     "volume shop.data.db /db",
     "volume shop.new /new",
@@ -121,7 +121,7 @@ Deno.test("folders of the same name beside different files become different volu
   });
   const volumes = application.services.map(({ template }) => template!.mounts[0].source);
   assert.deepEqual(volumes, ["shop.one.data", "shop.two.data"]);
-  assert.deepEqual(copies.mounts.map(({ filled }) => filled?.path), [
+  assert.deepEqual(copies.mounts.map(({ seeded }) => seeded?.path), [
     `${folder}/one/data`,
     `${folder}/two/data`,
   ]);
@@ -169,7 +169,7 @@ volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m
     { type: "tmpfs", sizeBytes: 1n << 20n, tmpfsOptions: ["exec", "gid=5"] },
     { target: "/run", readOnly: true, tmpfsOptions: ["exec", "uid=5"] },
   ]);
-  assert.deepEqual(pinnedFolders(template!), []);
+  assert.deepEqual(pinnedDirectories(template!), []);
   assert.match(
     await errorOf("services: {a: {image: x, tmpfs: '/a:rbind'}}"),
     /"rbind" is not a tmpfs option/,
@@ -263,7 +263,7 @@ Deno.test("folders of the node are pinned for their writers and readers, unless 
       ring: {image: x, volumes: ["/srv/ring:/data"], deploy: {placement: {max_replicas_per_node: 1}}}`,
   });
   const templates = application.services.map(({ template }) => template!);
-  assert.deepEqual(templates.map(pinnedFolders), [["/srv/db"], ["/srv/db/dumps"], [], ["/srv/ring"]]);
+  assert.deepEqual(templates.map(pinnedDirectories), [["/srv/db"], ["/srv/db/dumps"], [], ["/srv/ring"]]);
   assert.deepEqual(templates.map(({ onePerNode }) => onePerNode), [false, false, false, true]);
   assert.match(
     notes.join("\n"),

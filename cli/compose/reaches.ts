@@ -6,12 +6,12 @@ import type { FileAccess } from "./contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { fileProblem, isLink, statOf } from "./local_files.ts";
 import { openPath, type ResolvedPath, resolvePath } from "./project_path.ts";
-import type { CoveredFolder, Reach } from "./types.ts";
+import type { ManagedDirectorySpec, Reach } from "./types.ts";
 
 /** Matches the paths through which a shell passes a pipe, such as /dev/stdin and /dev/fd/63. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
 /** Matches the directories that list open file descriptors: /dev/fd and /proc/self/fd. */
-const STREAM_FOLDER = /^\/(dev|proc\/self)\/fd$/;
+const STREAM_DIRECTORY = /^\/(dev|proc\/self)\/fd$/;
 /** The sticky bit, which marks directories that all users share, such as /tmp. */
 const STICKY = 0o1000;
 
@@ -42,17 +42,20 @@ export class Reaches {
    * resolved only once.
    */
   readonly sourcePaths = new Map<string, ResolvedPath>();
-  readonly covered: readonly CoveredFolder[];
+  readonly covered: readonly ManagedDirectorySpec[];
 
   /** Takes the absolute path of the project directory. `home` is the user's home directory. */
-  constructor(folder: string, { home, covered }: { home?: string; covered: readonly CoveredFolder[] }) {
+  constructor(
+    directory: string,
+    { home, covered }: { home?: string; covered: readonly ManagedDirectorySpec[] },
+  ) {
     this.covered = covered;
-    this.#given = folder;
-    const resolved = STREAM_FOLDER.test(folder) ? undefined : this.source(folder);
-    this.folder = resolved?.realPath ?? folder;
+    this.#given = directory;
+    const resolved = STREAM_DIRECTORY.test(directory) ? undefined : this.source(directory);
+    this.folder = resolved?.realPath ?? directory;
     // Keep the project path as a source only if it contains a symbolic link. Such a link decides which files
     // belong to the project, so the consent check must see it.
-    if (resolved?.links.length === 0) this.sourcePaths.delete(folder);
+    if (resolved?.links.length === 0) this.sourcePaths.delete(directory);
     // A Compose file that was downloaded to a shared directory, such as /tmp or the home directory, does not
     // own the files around it.
     const isShared = /^\/($|(dev|proc)(\/|$))/.test(this.folder) ||
@@ -149,8 +152,8 @@ export class Reaches {
   }
 }
 
-function isWithin(path: string, folder: string): boolean {
-  return `${path}/`.startsWith(`${folder}/`);
+function isWithin(path: string, directory: string): boolean {
+  return `${path}/`.startsWith(`${directory}/`);
 }
 
 /** Resolves the symbolic links in an absolute path, as far as it exists. */

@@ -20,16 +20,16 @@ export async function readFiles(
   input: Partial<ComposeInput> = {},
 ): Promise<ComposeApplication & { noteTexts: string[]; copies: CopyPlan }> {
   const root = await Deno.realPath(await Deno.makeTempDir());
-  const folder = join(root, "shop");
+  const directory = join(root, "shop");
   try {
     for (const [path, content] of Object.entries(files)) {
-      const file = join(folder, path);
+      const file = join(directory, path);
       await Deno.mkdir(content === null ? file : dirname(file), { recursive: true });
       if (typeof content === "string") await Deno.writeTextFile(file, content);
       else if (content instanceof Uint8Array) await Deno.writeFile(file, content);
       else if (content !== null) await Deno.symlink(content.link, file);
     }
-    const defaults = { files: [], profiles: [], envFiles: [], environment: {}, cwd: folder };
+    const defaults = { files: [], profiles: [], envFiles: [], environment: {}, cwd: directory };
     const project = readApplication({ ...defaults, ...input });
     const copies = await planMountsOffline(project, "Cannot deploy");
     return { ...project, copies, noteTexts: project.notes.map(({ text }) => text) };

@@ -38,7 +38,7 @@ export interface ComposeInput {
  * A managed directory on this machine. It exposes the live files of an application; access fails while the
  * files are on another node.
  */
-export interface CoveredFolder {
+export interface ManagedDirectorySpec {
   /** Absolute path, without symbolic links. */
   path: string;
   application: string;
@@ -92,7 +92,7 @@ export interface ComposeApplication {
   /** Local paths that services mount or get copies of. Empty until the mounts are planned. */
   mountedPaths: readonly ResolvedPath[];
   /** The managed directories of all applications on this machine. */
-  covered: readonly CoveredFolder[];
+  covered: readonly ManagedDirectorySpec[];
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */
@@ -189,5 +189,5 @@ export interface ProjectOutline {
   /** Path of the project directory, with symbolic links resolved. Absent if there are no Compose files. */
   folder?: string;
   /** Path of the project directory. Set only if the Compose files chose the application's name. */
-  namingFolder?: string;
+  namingDirectory?: string;
 }

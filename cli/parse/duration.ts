@@ -29,14 +29,14 @@ export function parseDuration(text: string, bounds: { minMs: number; maxMs: numb
   return ms;
 }
 
-/** Maximum age that {@linkcode parseMoment} accepts, in milliseconds: ten years. */
+/** Maximum age that {@linkcode parsePointInTime} accepts, in milliseconds: ten years. */
 export const MAX_AGO_MS = 10 * 366 * UNITS_MS.d;
 
 /**
  * Parses a time such as `2026-12-01T10:00:00Z`, or an age such as `10m` (ten minutes ago), to milliseconds since the epoch. Times
  * without a zone are local. A date alone means midnight, local time. Throws an Error for any other text.
  */
-export function parseMoment(text: string): number {
+export function parsePointInTime(text: string): number {
   if (/^[0-9]+[a-z]+$/.test(text)) return Date.now() - parseDuration(text, { minMs: 0, maxMs: MAX_AGO_MS });
   const isDate = /^\d{4}-\d\d-\d\d$/.test(text);
   const ms = isDate || /^\d{4}-\d\d-\d\dT/.test(text) ? Date.parse(isDate ? `${text}T00:00` : text) : NaN;

@@ -4,7 +4,7 @@ import { publishedText } from "../../agent/spec/ports.ts";
 import { PublishedPortSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { parseBackupPolicy } from "./backup.ts";
-import { parseMoment } from "./duration.ts";
+import { parsePointInTime } from "./duration.ts";
 import { parseSecurityOpt, parseUlimit } from "../commands/workloads/spawn_options.ts";
 import { isHostName } from "../../runtime/lib/hosts.ts";
 import { parseAdvertiseAddress, parseHostPort } from "./host_port.ts";
@@ -180,9 +180,9 @@ Deno.test("image references with spaces, flags or control characters are refused
 });
 
 Deno.test("a date means its local midnight, as a time without a zone does", () => {
-  assert.equal(parseMoment("2026-12-01"), new Date(2026, 11, 1).getTime());
-  assert.equal(parseMoment("2026-12-01T00:00"), new Date(2026, 11, 1).getTime());
-  assert.throws(() => parseMoment("2026-12-01 10:00"), /is neither a time/);
+  assert.equal(parsePointInTime("2026-12-01"), new Date(2026, 11, 1).getTime());
+  assert.equal(parsePointInTime("2026-12-01T00:00"), new Date(2026, 11, 1).getTime());
+  assert.throws(() => parsePointInTime("2026-12-01 10:00"), /is neither a time/);
 });
 
 Deno.test("a failed node's workloads are restored before the cluster forgets them", () => {

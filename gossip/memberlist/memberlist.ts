@@ -147,7 +147,7 @@ export class Memberlist {
   }
 
   /** Maximum total size of the messages in one packet, with their headers, bytes. */
-  get packetRoom(): number {
+  get packetCapacity(): number {
     return this.#ctx.config.udpBufferBytes - this.#ctx.packets.overhead;
   }
 

@@ -117,7 +117,7 @@ export class Broadcasts {
 
   /** Maximum size of a Serf message that fits into a packet, bytes. */
   get packetMessageBytes(): number {
-    return this.#memberlist.packetRoom - COMPOUND_HEADS - 1;
+    return this.#memberlist.packetCapacity - COMPOUND_HEADS - 1;
   }
 
   #fitsPacket(message: Uint8Array): boolean {

@@ -15,7 +15,7 @@ import type { HostSpecBuilder } from "../oci/mod.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
-import type { FolderMounts } from "../volumes/folder_mounts.ts";
+import type { DirectoryMounts } from "../volumes/folder_mounts.ts";
 import type { OwnDisks } from "./own_disks.ts";
 import { findInitProcess } from "./processes.ts";
 
@@ -62,7 +62,7 @@ export interface EngineContext {
     | "collectGarbage"
   >;
   mounts: Pick<ContainerMounts, "prepare" | "writableVolumes" | "requireMounted">;
-  folders: Pick<FolderMounts, "of" | "split" | "isNeeded" | "needsFilter" | "check" | "mount">;
+  folders: Pick<DirectoryMounts, "of" | "split" | "isNeeded" | "needsFilter" | "check" | "mount">;
   ownDisks: OwnDisks;
   userNamespaces: Pick<
     UserNamespaces,

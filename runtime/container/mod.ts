@@ -54,7 +54,7 @@ import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { areApart } from "./network_modes.ts";
-import { PauseGuards } from "./pause_guards.ts";
+import { PauseCleanupProcesses } from "./pause_guards.ts";
 import { pauseTask } from "./pause_task.ts";
 import { processAgeMs } from "./processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
@@ -99,7 +99,7 @@ export class ContainerdEngine implements ContainerEngine {
   readonly #mutex = new KeyedLock();
   readonly #stopped = new AbortController();
   readonly #leftovers: Leftovers;
-  readonly #pauseGuards: PauseGuards;
+  readonly #pauseCleanup: PauseCleanupProcesses;
   /**
    * Ids of containers whose rollback is incomplete because containerd was unreachable. A garbage collection is requested at the
    * end of the operation.
@@ -116,7 +116,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);
     this.#context = { ...options, metrics: this.#metrics, onLeft };
-    this.#pauseGuards = new PauseGuards(client);
+    this.#pauseCleanup = new PauseCleanupProcesses(client);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
 
@@ -223,7 +223,7 @@ export class ContainerdEngine implements ContainerEngine {
         if (status !== "running") {
           throw new RuntimeError("precondition", `Cannot pause container "${id}": it is not running`);
         }
-        this.#pauseGuards.add(id);
+        this.#pauseCleanup.add(id);
         const { client, io } = this.#context;
         // Do not pause while an exec process is starting. The shim of containerd 1.6.20 has been seen to hang
         // during a pause.
@@ -236,7 +236,9 @@ export class ContainerdEngine implements ContainerEngine {
     return this.#change("resume", id, {
       work: async (signal) => {
         const { status } = await this.get(id).catch(async (error) => {
-          if (error instanceof RuntimeError && error.code === "not-found") await this.#pauseGuards.remove(id);
+          if (error instanceof RuntimeError && error.code === "not-found") {
+            await this.#pauseCleanup.remove(id);
+          }
           throw error;
         });
         // A task whose shim does not answer is listed as missing, but may well be paused.
@@ -244,7 +246,7 @@ export class ContainerdEngine implements ContainerEngine {
         if (status === "paused" || isSilent) {
           await this.#context.client.tasks.resume({ containerId: id }, { signal });
         }
-        await this.#pauseGuards.remove(id);
+        await this.#pauseCleanup.remove(id);
         return { wasRunning: status === "running" };
       },
     });
@@ -477,7 +479,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.#stopped.abort(new RuntimeError("canceled", "The container engine is closed"));
     await this.#leftovers[Symbol.asyncDispose]();
     await this.#mutex.idle();
-    await this.#pauseGuards[Symbol.asyncDispose]();
+    await this.#pauseCleanup[Symbol.asyncDispose]();
     this.#counters[Symbol.dispose]();
   }
 

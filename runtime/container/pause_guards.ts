@@ -10,7 +10,7 @@ const SILENCE_SECONDS = 10;
  * Shell script that resumes a paused task when stdin closes or stays silent. The arguments are containerd's
  * socket, the namespace and the container's id.
  */
-const GUARD = /* sh */ `trap '' HUP INT TERM
+const CLEANUP_SCRIPT = /* sh */ `trap '' HUP INT TERM
 while [ -n "$(timeout -s KILL ${SILENCE_SECONDS} head -c 1)" ]; do :; done
 exec ctr --address "$1" --namespace "$2" tasks resume "$3"`;
 
@@ -19,9 +19,9 @@ exec ctr --address "$1" --namespace "$2" tasks resume "$3"`;
  * cleanup process, which reads the agent's heartbeats from a pipe and resumes the container when they stop.
  * The process needs containerd's `ctr`; without `ctr`, only an agent can resume the container.
  */
-export class PauseGuards implements AsyncDisposable {
+export class PauseCleanupProcesses implements AsyncDisposable {
   readonly #client: Pick<ContainerdClient, "socket" | "namespace">;
-  readonly #guards = new Map<string, { process: Deno.ChildProcess; heartbeats: AsyncDisposable }>();
+  readonly #cleanupProcesses = new Map<string, { process: Deno.ChildProcess; heartbeats: AsyncDisposable }>();
 
   constructor(client: Pick<ContainerdClient, "socket" | "namespace">) {
     this.#client = client;
@@ -29,9 +29,9 @@ export class PauseGuards implements AsyncDisposable {
 
   /** Starts the cleanup process for a container that is about to be paused. */
   add(id: string): void {
-    if (this.#guards.has(id)) return;
+    if (this.#cleanupProcesses.has(id)) return;
     const command = new Deno.Command("/bin/sh", {
-      args: ["-c", GUARD, "hypercore-pause-guard", this.#client.socket, this.#client.namespace, id],
+      args: ["-c", CLEANUP_SCRIPT, "hypercore-pause-guard", this.#client.socket, this.#client.namespace, id],
       env: helperEnvironment(),
       clearEnv: true,
       stdin: "piped",
@@ -39,17 +39,17 @@ export class PauseGuards implements AsyncDisposable {
       stderr: "null",
     });
     const process = command.spawn();
-    this.#guards.set(id, { process, heartbeats: sendHeartbeats(process.stdin) });
+    this.#cleanupProcesses.set(id, { process, heartbeats: sendHeartbeats(process.stdin) });
   }
 
   /** Kills the cleanup process of a container that is no longer paused, if there is one. */
   async remove(id: string): Promise<void> {
-    const guard = this.#guards.get(id);
-    if (guard === undefined) return;
-    this.#guards.delete(id);
-    killChild(guard.process);
-    await guard.heartbeats[Symbol.asyncDispose]();
-    await guard.process.status;
+    const cleanupProcess = this.#cleanupProcesses.get(id);
+    if (cleanupProcess === undefined) return;
+    this.#cleanupProcesses.delete(id);
+    killChild(cleanupProcess.process);
+    await cleanupProcess.heartbeats[Symbol.asyncDispose]();
+    await cleanupProcess.process.status;
   }
 
   /**
@@ -57,11 +57,11 @@ export class PauseGuards implements AsyncDisposable {
    * containerd may hang.
    */
   async [Symbol.asyncDispose](): Promise<void> {
-    for (const { process, heartbeats } of this.#guards.values()) {
+    for (const { process, heartbeats } of this.#cleanupProcesses.values()) {
       process.unref();
       await heartbeats[Symbol.asyncDispose]();
     }
-    this.#guards.clear();
+    this.#cleanupProcesses.clear();
   }
 }
 

@@ -22,7 +22,7 @@ import { UserNamespaces } from "../userns/mod.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { VirtualMachines } from "../vm/mod.ts";
 import { ContainerMounts } from "../volumes/container_mounts.ts";
-import { FolderMounts } from "../volumes/folder_mounts.ts";
+import { DirectoryMounts } from "../volumes/folder_mounts.ts";
 import { VolumeStore } from "../volumes/mod.ts";
 import { type EngineContext, type Images, listContainers } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";
@@ -151,7 +151,7 @@ export class EngineBench implements AsyncDisposable {
       assert.equal(userNamespaces.obstacle, undefined);
     }
     const allowlist = new Allowlist({ dataDir: scratch, allowedMounts: this.allowedMounts ?? [scratch] });
-    const folders = new FolderMounts({ allowlist, volumesDir: this.volumes.dir, calls: mountCalls });
+    const folders = new DirectoryMounts({ allowlist, volumesDir: this.volumes.dir, calls: mountCalls });
     this.engine = new ContainerdEngine({
       userNamespaces,
       ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),

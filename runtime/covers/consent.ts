@@ -3,17 +3,22 @@ import { exists, ignoreMissing } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isSystemPath, isVolumeName, isWithin } from "../volumes/names.ts";
 import { follow } from "../volumes/node_paths.ts";
-import { type Cover, type CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  type ManagedDirectoryStore,
+  type VolumeAtPath,
+} from "./cover_store.ts";
 import { isOnNetwork } from "./systemd.ts";
 import { hasDiskAt } from "./layers.ts";
-import { CoverMounts } from "./mod.ts";
-import { CoverTransitions } from "./transitions.ts";
+import { ManagedMounts } from "./mod.ts";
+import { ManagedDirectoryTransitions } from "./transitions.ts";
 
 const DOCKER_DIR = "/var/lib/docker";
 
 /** Records root's consent to convert host directories to managed directories of one application. */
-export class CoverConsent {
-  constructor(private readonly store: CoverStore, private readonly application: string) {}
+export class ManagedDirectoryConsent {
+  constructor(private readonly store: ManagedDirectoryStore, private readonly application: string) {}
 
   /**
    * Returns the reason why a host path cannot be converted to a managed directory. Returns undefined if it
@@ -46,12 +51,12 @@ export class CoverConsent {
    * the application's home node again. Returns a function that withdraws the new consents that the agent has
    * not acted on yet. Throws `precondition`.
    */
-  async give(folders: readonly VolumeAtPath[], { isAsked = false } = {}): Promise<() => Promise<void>> {
+  async give(directories: readonly VolumeAtPath[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;
     const own = (await store.list()).filter((each) => each.application === application);
     const askedAtMs = isAsked || own.length === 0 ? Date.now() : own[0].askedAtMs;
     await using added = new AsyncDisposableStack();
-    for (const { path, volume } of folders) {
+    for (const { path, volume } of directories) {
       const id = own.find((each) => locationOf(each) === path)?.id ?? store.idOf(path);
       using _lock = await store.lock(id);
       const known = await this.#recover(id);
@@ -67,24 +72,24 @@ export class CoverConsent {
         throw new RuntimeError("precondition", `Cannot cover "${path}": ${reason}`);
       }
       if (known?.isTaken) continue;
-      const original = {
+      const oldDirectory = {
         inode: (await Deno.lstat(path).catch(ignoreMissing))?.ino ?? undefined,
         isMountPoint: hasDiskAt(path),
       };
-      await store.put({ ...original, id, application, path, volume, askedAtMs, isAsked });
+      await store.put({ ...oldDirectory, id, application, path, volume, askedAtMs, isAsked });
       added.defer(() => this.#withdraw(id));
     }
     for (const { id } of isAsked ? own : []) {
       using _lock = await store.lock(id);
-      const cover = await store.get(id);
-      if (cover !== undefined) await store.put({ ...cover, askedAtMs, isAsked });
+      const managed = await store.get(id);
+      if (managed !== undefined) await store.put({ ...managed, askedAtMs, isAsked });
     }
     const kept = added.move();
     return () => kept.disposeAsync();
   }
 
-  #recover(id: string): Promise<Cover | undefined> {
-    return new CoverTransitions(new CoverMounts(this.store.dataDir)).recover(id);
+  #recover(id: string): Promise<ManagedDirectory | undefined> {
+    return new ManagedDirectoryTransitions(new ManagedMounts(this.store.dataDir)).recover(id);
   }
 
   async #withdraw(id: string): Promise<void> {

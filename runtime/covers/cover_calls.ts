@@ -24,7 +24,7 @@ export interface Entry {
  * redirect them. They are synchronous, so that intermediate states are visible at a path only for an instant.
  * Each method throws `failed` or `exhausted`.
  */
-export class CoverCalls {
+export class ManagedMountCalls {
   /** Mounts a FUSE file system that has no server, so that every access fails with ENOTCONN. */
   mountFailing(target: ForeignFile, { source, type }: { source: string; type: string }): void {
     const { open, mount } = libc;

@@ -11,7 +11,7 @@ import {
 } from "../lib/files.ts";
 
 /** Prefix of the id of every managed directory. No container id has this prefix. */
-export const COVER_PREFIX = "cover_";
+export const MANAGED_DIRECTORY_PREFIX = "cover_";
 
 /** A host directory, and the volume that is to be mounted there. */
 export interface VolumeAtPath {
@@ -24,7 +24,7 @@ export interface VolumeAtPath {
  * The stored state of one managed directory: root's consent to the conversion, and how far the agent has
  * carried it out.
  */
-export interface Cover extends VolumeAtPath {
+export interface ManagedDirectory extends VolumeAtPath {
   id: string;
   application: string;
   /**
@@ -86,7 +86,7 @@ export interface Cover extends VolumeAtPath {
  * Stores the managed directories of a node, as one file each in the data directory. Only a command run by
  * root adds one; see docs/trust.md.
  */
-export class CoverStore {
+export class ManagedDirectoryStore {
   readonly #dir: string;
 
   constructor(readonly dataDir: string) {
@@ -95,19 +95,20 @@ export class CoverStore {
 
   /** Returns the id of the managed directory at a path. Different agents on one machine get different ids. */
   idOf(path: string): string {
-    return COVER_PREFIX + createHash("sha256").update(`${this.dataDir}\0${path}`).digest("hex").slice(0, 16);
+    return MANAGED_DIRECTORY_PREFIX +
+      createHash("sha256").update(`${this.dataDir}\0${path}`).digest("hex").slice(0, 16);
   }
 
   /** Returns all managed directories, ordered by path. */
-  async list(): Promise<Cover[]> {
+  async list(): Promise<ManagedDirectory[]> {
     const ids = (await readdir(this.#dir).catch(ignoreMissing) ?? []).flatMap((name) =>
       /^(\w+)\.json$/.exec(name)?.[1] ?? []
     );
-    const covers = await Promise.all(ids.map((id) => this.get(id)));
-    return covers.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
+    const managedDirectories = await Promise.all(ids.map((id) => this.get(id)));
+    return managedDirectories.filter((each) => each !== undefined).sort((a, b) => a.path < b.path ? -1 : 1);
   }
 
-  async get(id: string): Promise<Cover | undefined> {
+  async get(id: string): Promise<ManagedDirectory | undefined> {
     const text = await readIfExists(`${this.#dir}/${id}.json`);
     return text === undefined ? undefined : JSON.parse(text);
   }
@@ -116,16 +117,16 @@ export class CoverStore {
    * Stores the state of a managed directory durably, and returns it. The caller must hold the directory's
    * lock.
    */
-  async put(cover: Cover): Promise<Cover> {
-    await writeAtomically(`${this.#dir}/${cover.id}.json`, JSON.stringify(cover));
-    return cover;
+  async put(managed: ManagedDirectory): Promise<ManagedDirectory> {
+    await writeAtomically(`${this.#dir}/${managed.id}.json`, JSON.stringify(managed));
+    return managed;
   }
 
   /**
    * Locks a managed directory and updates these fields. Does nothing if the directory has been converted back
    * in the meantime.
    */
-  async update({ id, original }: Cover, fields: Partial<Cover>): Promise<void> {
+  async update({ id, original }: ManagedDirectory, fields: Partial<ManagedDirectory>): Promise<void> {
     using _lock = await this.lock(id);
     const present = await this.get(id);
     if (present?.isTaken && present.original === original) await this.put({ ...present, ...fields });
@@ -170,6 +171,6 @@ export class CoverStore {
 }
 
 /** Returns the current path of a managed directory. */
-export function locationOf({ path, movedTo }: Cover): string {
+export function locationOf({ path, movedTo }: ManagedDirectory): string {
   return movedTo ?? path;
 }

@@ -2,14 +2,14 @@ import { type ForeignFile, openWithoutLinks } from "../files/foreign_trees.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { exists, isEmptyDirectory, removeAll } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
-import { mountsOfCover } from "./layers.ts";
+import { mountsOfManagedDirectory } from "./layers.ts";
 import { forgetLastPass, lastPassMs, listEdits, summarizeEdits } from "./late_edits.ts";
-import type { CoverMounts } from "./mod.ts";
+import type { ManagedMounts } from "./mod.ts";
 import { shutOutShells } from "./stale_shells.ts";
 import { DISK_ENTRIES } from "../volumes/names.ts";
 
 interface Inspecting {
-  mounts: CoverMounts;
+  mounts: ManagedMounts;
   /**
    * The opened old directory, if it is a mount point. The managed directory hides that mount, so it can no
    * longer be reached by a path.
@@ -24,25 +24,25 @@ interface Inspecting {
  * that are still inside. This visits all files, so it runs after the live mount is set up, which other
  * applications may be waiting for. Call it repeatedly until `lateChanges` is stored.
  */
-export async function inspectOriginal(id: string, inspecting: Inspecting): Promise<void> {
+export async function inspectOldDirectory(id: string, inspecting: Inspecting): Promise<void> {
   const { mounts: { store, volumes }, below, log, signal } = inspecting;
-  const cover = await store.get(id);
-  if (!cover?.isTaken || cover.lateChanges !== undefined) return;
-  const { volume, original, path } = cover;
+  const managed = await store.get(id);
+  if (!managed?.isTaken || managed.lateChanges !== undefined) return;
+  const { volume, original, path } = managed;
   if (below === undefined && (original === undefined || !await exists(original))) {
-    if (!cover.isMountPoint) await store.update(cover, { lateChanges: [] });
+    if (!managed.isMountPoint) await store.update(managed, { lateChanges: [] });
     return;
   }
   const open = () => below?.open(".") ?? openWithoutLinks(original!);
-  const sinceMs = await lastPassMs({ store: volumes, volume }) ?? cover.askedAtMs;
-  const search = { sinceMs, skipped: cover.isMountPoint ? DISK_ENTRIES : [], signal };
+  const sinceMs = await lastPassMs({ store: volumes, volume }) ?? managed.askedAtMs;
+  const search = { sinceMs, skipped: managed.isMountPoint ? DISK_ENTRIES : [], signal };
   const { list, earlier } = store.editLists(id);
-  if (!cover.isSearched) {
+  if (!managed.isSearched) {
     using before = open();
     await listEdits(before, { ...search, list: earlier });
     // Never repeat this search. The next step changes ctimes, which then no longer distinguish the user's
     // changes from ours.
-    await store.update(cover, { isSearched: true });
+    await store.update(managed, { isSearched: true });
   }
   if (original !== undefined) {
     using _lock = await store.lock(id);
@@ -54,13 +54,13 @@ export async function inspectOriginal(id: string, inspecting: Inspecting): Promi
       })
     );
   }
-  if (mountsOfCover(cover).live === undefined) return;
+  if (mountsOfManagedDirectory(managed).live === undefined) return;
   using after = open();
   await listEdits(after, { ...search, list, earlier, ignoresRenames: true });
   const { examples, ...counts } = await summarizeEdits(list);
   // An empty old directory, such as one that `checkout` created, contains nothing that the volume could lack.
   const isEdited = examples.length > 0 && !await isEmptyDirectory(after.path);
-  await store.update(cover, isEdited ? { lateChanges: examples, lateEdits: counts } : { lateChanges: [] });
+  await store.update(managed, isEdited ? { lateChanges: examples, lateEdits: counts } : { lateChanges: [] });
   await removeAll(earlier);
   await forgetLastPass({ store: volumes, volume });
 }

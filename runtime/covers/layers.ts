@@ -6,13 +6,13 @@
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { type Cover, COVER_PREFIX, locationOf } from "./cover_store.ts";
+import { locationOf, MANAGED_DIRECTORY_PREFIX, type ManagedDirectory } from "./cover_store.ts";
 import {
   type HostMount,
   isFailingMount,
   isHidden,
+  managedMounts,
   mayBeLive,
-  mountedCovers,
   mountId,
   parseMountTable,
   readMountTable,
@@ -29,16 +29,16 @@ const MAX_MOUNT_TABLE_BYTES = 64 << 20;
  * Returns the failing mount of a managed directory, and the live mount on top of it. Each is absent if it
  * does not exist, or if a later mount hides it.
  */
-export function mountsOfCover(
-  cover: Cover,
+export function mountsOfManagedDirectory(
+  managed: ManagedDirectory,
   table = readMountTable(),
 ): { failing?: HostMount; live?: HostMount } {
-  const all = mountedCovers(table).filter(({ failing }) => failing.type === `fuse.${cover.id}`);
-  return all.find(({ path }) => path === locationOf(cover)) ?? all.at(0) ?? {};
+  const all = managedMounts(table).filter(({ failing }) => failing.type === `fuse.${managed.id}`);
+  return all.find(({ path }) => path === locationOf(managed)) ?? all.at(0) ?? {};
 }
 
 /** Returns the live mounts of a managed directory, except for any that a later mount hides. */
-export function coversOf({ id }: Cover): HostMount[] {
+export function managedDirectoriesOf({ id }: ManagedDirectory): HostMount[] {
   const table = readMountTable();
   return liveMountsIn(table, id).filter((live) => !isHidden(live, table));
 }
@@ -49,7 +49,7 @@ export function coversOf({ id }: Cover): HostMount[] {
  */
 export function hasDiskAt(path: string): boolean {
   const table = readMountTable();
-  const id = mountedCovers(table).find((each) => each.path === path)?.failing.parentId;
+  const id = managedMounts(table).find((each) => each.path === path)?.failing.parentId;
   return table.some((each) =>
     each.path === path && (id === undefined ? !isHidden(each, table) : each.id === id)
   );
@@ -59,10 +59,10 @@ export function hasDiskAt(path: string): boolean {
  * Returns whether a path leads to a mount of the managed directory. This is no longer so after an ancestor
  * directory was renamed, or mounted over.
  */
-export function leadsTo(path: string, cover: Cover): boolean {
+export function leadsTo(path: string, managed: ManagedDirectory): boolean {
   try {
     using opened = openRoot(path);
-    const { failing, live } = mountsOfCover(cover);
+    const { failing, live } = mountsOfManagedDirectory(managed);
     return [failing?.id, live?.id].includes(mountId(opened.fd));
   } catch (error) {
     if (error instanceof PathError) return false;
@@ -74,9 +74,14 @@ export function leadsTo(path: string, cover: Cover): boolean {
  * Returns the live mounts of one managed directory, or by default of all. There can be several, because a
  * bind mount of an ancestor directory copies the mounts.
  */
-export function liveMountsIn(table: readonly HostMount[], coverId = COVER_PREFIX): HostMount[] {
+export function liveMountsIn(
+  table: readonly HostMount[],
+  managedDirectoryId = MANAGED_DIRECTORY_PREFIX,
+): HostMount[] {
   const failing = new Set(
-    table.filter(isFailingMount).filter(({ type }) => type.startsWith(`fuse.${coverId}`)).map(({ id }) => id),
+    table.filter(isFailingMount).filter(({ type }) => type.startsWith(`fuse.${managedDirectoryId}`)).map((
+      { id },
+    ) => id),
   );
   return table.filter((mount) => failing.has(mount.parentId) && mayBeLive(mount));
 }
@@ -85,7 +90,7 @@ export function liveMountsIn(table: readonly HostMount[], coverId = COVER_PREFIX
  * Returns whether a live mount stays unbindable in a new mount namespace, which is where a container runtime
  * creates its bind mounts. Some kernels drop the flag in a new namespace.
  */
-export async function barsContainers(cover: Cover): Promise<boolean> {
+export async function barsContainers(managed: ManagedDirectory): Promise<boolean> {
   const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];
   const { stdout } = await runCommand({
     program: "unshare",
@@ -93,7 +98,7 @@ export async function barsContainers(cover: Cover): Promise<boolean> {
     timeoutMs: PROBE_TIMEOUT_MS,
     maxOutputBytes: MAX_MOUNT_TABLE_BYTES,
   });
-  return mountsOfCover(cover, parseMountTable(stdout)).live?.isUnbindable === true;
+  return mountsOfManagedDirectory(managed, parseMountTable(stdout)).live?.isUnbindable === true;
 }
 
 /**

@@ -19,10 +19,21 @@ import { RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import { VOLUMES_DIR, VolumeStore } from "../volumes/mod.ts";
 import { type HostMount, mountId, mountsAt, readMountTable } from "../volumes/mount_table.ts";
-import { ORIGINALS } from "../volumes/names.ts";
-import { coversOf, hasDiskAt, liveMountsIn, mountsOfCover, openMount } from "./layers.ts";
-import { CoverCalls } from "./cover_calls.ts";
-import { type Cover, CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
+import { OLD_DIRECTORIES } from "../volumes/names.ts";
+import {
+  hasDiskAt,
+  liveMountsIn,
+  managedDirectoriesOf,
+  mountsOfManagedDirectory,
+  openMount,
+} from "./layers.ts";
+import { ManagedMountCalls } from "./cover_calls.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  ManagedDirectoryStore,
+  type VolumeAtPath,
+} from "./cover_store.ts";
 import { programsIn, remainingWriters } from "./programs.ts";
 import { UNMAPPED_ID } from "../userns/id_ranges.ts";
 
@@ -33,13 +44,13 @@ const CLOSING = { giveUpAfterMs: 3_000, pause: () => sleep(200) };
  * Manages the mounts of this machine's managed directories. No method follows a symbolic link, either in the
  * path or in the volume.
  */
-export class CoverMounts {
-  readonly calls = new CoverCalls();
+export class ManagedMounts {
+  readonly calls = new ManagedMountCalls();
   readonly volumes: VolumeStore;
-  readonly store: CoverStore;
+  readonly store: ManagedDirectoryStore;
 
   constructor(dataDir: string) {
-    this.store = new CoverStore(dataDir);
+    this.store = new ManagedDirectoryStore(dataDir);
     this.volumes = new VolumeStore(`${dataDir}/${VOLUMES_DIR}`);
   }
 
@@ -48,17 +59,17 @@ export class CoverMounts {
    * the underlying directory is missing. That directory is not created, because a disk that is mounted later
    * would hide it.
    */
-  block(cover: Cover): void {
-    if (mountsOfCover(cover).failing !== undefined) return;
-    const { id, application, isMountPoint } = cover;
-    const path = locationOf(cover);
+  block(managed: ManagedDirectory): void {
+    if (mountsOfManagedDirectory(managed).failing !== undefined) return;
+    const { id, application, isMountPoint } = managed;
+    const path = locationOf(managed);
     if (!existsSync(path)) {
-      throw refusal(cover, "it is missing; mount its disk, or else create it as an empty directory");
+      throw refusal(managed, "it is missing; mount its disk, or else create it as an empty directory");
     }
     using parent = openWithoutLinks(dirname(path));
     using bare = parent.open(basename(path));
     if (!isMountPoint && (hasDiskAt(path) || !isBare(bare))) {
-      throw refusal(cover, "other files are at that path now; unmount them, or move them away");
+      throw refusal(managed, "other files are at that path now; unmount them, or move them away");
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
     if (!isMountPoint) this.calls.setImmutable(bare, true);
@@ -72,12 +83,12 @@ export class CoverMounts {
    * Opens the file system that lies below a managed directory, if the path was a mount point. Afterwards,
    * access to the path fails until the live mount is restored.
    */
-  openBelow(cover: Cover): ForeignFile {
-    this.unblock(cover);
+  openBelow(managed: ManagedDirectory): ForeignFile {
+    this.unblock(managed);
     try {
-      return openWithoutLinks(locationOf(cover));
+      return openWithoutLinks(locationOf(managed));
     } finally {
-      this.block(cover);
+      this.block(managed);
     }
   }
 
@@ -85,48 +96,48 @@ export class CoverMounts {
    * Makes the file system from {@linkcode openBelow} read-only, and stores that it did so. This is the only
    * way to stop a shell from writing there, because the root of a file system cannot be deleted.
    */
-  async freeze(cover: Cover, below: ForeignFile): Promise<Cover> {
+  async freeze(managed: ManagedDirectory, below: ForeignFile): Promise<ManagedDirectory> {
     const mount = readMountTable().find(({ id }) => id === mountId(below.fd));
-    if (mount?.path !== locationOf(cover) || mount.options[0] !== "rw") return cover;
-    const frozen = await this.store.put({ ...cover, isFrozen: true });
+    if (mount?.path !== locationOf(managed) || mount.options[0] !== "rw") return managed;
+    const frozen = await this.store.put({ ...managed, isFrozen: true });
     this.calls.makeReadOnly(below);
     return frozen;
   }
 
   /** Undoes {@linkcode freeze}. */
-  thaw(cover: Cover, below: ForeignFile): void {
-    if (cover.isFrozen && hasDiskAt(locationOf(cover))) this.calls.makeWritable(below);
+  thaw(managed: ManagedDirectory, below: ForeignFile): void {
+    if (managed.isFrozen && hasDiskAt(locationOf(managed))) this.calls.makeWritable(below);
   }
 
   /**
    * Removes all mounts of a managed directory. The caller must replace the underlying empty directory at
    * once.
    */
-  unblock(cover: Cover): void {
-    this.uncover(cover);
-    for (let failing; (failing = mountsOfCover(cover).failing);) this.#detach(failing);
+  unblock(managed: ManagedDirectory): void {
+    this.uncover(managed);
+    for (let failing; (failing = mountsOfManagedDirectory(managed).failing);) this.#detach(failing);
   }
 
   /**
    * Opens the files of a managed directory through its volume. Throws if the files are missing, or if the
    * volume's disk image is not mounted.
    */
-  async openFiles(cover: VolumeAtPath): Promise<ForeignFile> {
-    const { volume } = cover;
+  async openFiles(managed: VolumeAtPath): Promise<ForeignFile> {
+    const { volume } = managed;
     const isImage = (await this.volumes.get(volume))?.isMirrored;
     using opened = new DisposableStack();
     const outer = opened.use(openRoot(this.volumes.path(volume)));
     const files = opened.use(openRoot(this.volumes.dataPath(volume)));
     if (isImage && mountId(files.fd) === mountId(outer.fd)) {
-      throw new AbsentFiles(cover, "its volume is not mounted");
+      throw new AbsentFiles(managed, "its volume is not mounted");
     }
     return files.open(".");
   }
 
   /** Mounts the result of {@linkcode openFiles} over the failing mount. */
-  cover(cover: Cover, files: ForeignFile): void {
-    this.block(cover);
-    using failing = openMount(mountsOfCover(cover).failing!);
+  cover(managed: ManagedDirectory, files: ForeignFile): void {
+    this.block(managed);
+    using failing = openMount(mountsOfManagedDirectory(managed).failing!);
     this.calls.bind(files, failing);
   }
 
@@ -141,8 +152,8 @@ export class CoverMounts {
    * Removes the live mounts of a managed directory, so that access to the path fails. Open files stay usable.
    * If no file is open for writing, a shell in the directory can no longer write either.
    */
-  uncover(cover: Cover): void {
-    for (let live; (live = coversOf(cover).at(0));) {
+  uncover(managed: ManagedDirectory): void {
+    for (let live; (live = managedDirectoriesOf(managed).at(0));) {
       using opened = openMount(live);
       this.calls.makeReadOnly(opened);
       this.calls.detach(opened);
@@ -154,23 +165,23 @@ export class CoverMounts {
    * to its files, as the final pass of a copy requires. Throws `precondition` with the programs that have
    * files open for writing.
    */
-  async seal(cover: Cover, stopContainers?: () => Promise<void> | undefined): Promise<void> {
+  async seal(managed: ManagedDirectory, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
-      for (const live of coversOf(cover)) {
+      for (const live of managedDirectoriesOf(managed)) {
         using opened = openMount(live);
         if (!this.calls.makeReadOnly(opened)) {
-          throw busy(cover, await programsIn(live.path, { isWriting: true }));
+          throw busy(managed, await programsIn(live.path, { isWriting: true }));
         }
       }
-      this.uncover(cover);
+      this.uncover(managed);
       await stopContainers?.();
-      using files = await this.openFiles(cover).catch(ignoreAbsentFiles);
-      const writers = await remainingWriters(cover.id, files);
+      using files = await this.openFiles(managed).catch(ignoreAbsentFiles);
+      const writers = await remainingWriters(managed.id, files);
       // Also check the remaining live mounts, which could not be removed because later mounts hide them.
-      for (const { path } of liveMountsIn(readMountTable(), cover.id)) {
+      for (const { path } of liveMountsIn(readMountTable(), managed.id)) {
         writers.push(...await programsIn(path, { isWriting: true }));
       }
-      if (writers.length > 0) throw busy(cover, writers);
+      if (writers.length > 0) throw busy(managed, writers);
     }, CLOSING);
   }
 
@@ -179,23 +190,25 @@ export class CoverMounts {
    * entries can be renamed into it. The directory is as far from `parent` as possible, so that Git, builds
    * and backups of the project do not find it.
    */
-  async openOriginals(parent: ForeignFile): Promise<ForeignFile> {
+  async openOldDirectories(parent: ForeignFile): Promise<ForeignFile> {
     const path = await Deno.readLink(parent.path);
     const { dev } = await Deno.stat(parent.path);
     const dataDir = await Deno.realPath(this.store.dataDir);
     for (const candidate of [dataDir, mountsAt(path)[0].path, path]) {
       using outer = candidate === path ? parent.open(".") : openWithoutLinks(candidate);
       if (mountId(outer.fd) !== mountId(parent.fd) || (await Deno.stat(outer.path)).dev !== dev) continue;
-      using originals = this.calls.openOrCreate({ parent: outer, name: ORIGINALS });
-      if (candidate !== dataDir && !closeToWorkloads(originals)) continue;
-      await Deno.writeTextFile(`${originals.path}/.gitignore`, "*\n", { createNew: true }).catch((error) => {
-        if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
-      });
-      return originals.open(".");
+      using oldDirectories = this.calls.openOrCreate({ parent: outer, name: OLD_DIRECTORIES });
+      if (candidate !== dataDir && !closeToWorkloads(oldDirectories)) continue;
+      await Deno.writeTextFile(`${oldDirectories.path}/.gitignore`, "*\n", { createNew: true }).catch(
+        (error) => {
+          if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+        },
+      );
+      return oldDirectories.open(".");
     }
     throw new RuntimeError(
       "precondition",
-      `Cannot use "${path}/${ORIGINALS}": users other than root may have access to it; rename it`,
+      `Cannot use "${path}/${OLD_DIRECTORIES}": users other than root may have access to it; rename it`,
     );
   }
 
@@ -229,8 +242,8 @@ function closeToWorkloads({ path }: ForeignFile): boolean {
 
 /** Error for a managed directory whose files are definitely not present in the volume on this node. */
 class AbsentFiles extends RuntimeError {
-  constructor(cover: VolumeAtPath, reason: string) {
-    super("precondition", refusal(cover, reason).message);
+  constructor(managed: VolumeAtPath, reason: string) {
+    super("precondition", refusal(managed, reason).message);
   }
 }
 
@@ -245,12 +258,12 @@ export function refusal({ path }: VolumeAtPath, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot mount the managed directory "${path}": ${reason}`);
 }
 
-function busy(cover: Cover, programs: readonly string[]): RuntimeError {
+function busy(managed: ManagedDirectory, programs: readonly string[]): RuntimeError {
   const who = programs.join(", ") || "a program on this machine";
   return new RuntimeError(
     "precondition",
     `Cannot unmount the managed directory "${
-      locationOf(cover)
+      locationOf(managed)
     }": ${who} is still writing there, and those writes would be lost; stop it, and try again`,
   );
 }

@@ -11,8 +11,8 @@ import { openWithoutLinks } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, removeAll, syncDirectory } from "../lib/files.ts";
 import { mountsAt, readMountTable } from "../volumes/mount_table.ts";
-import { isNameWithTime, isWithin, ORIGINALS } from "../volumes/names.ts";
-import type { CoverStore } from "./cover_store.ts";
+import { isNameWithTime, isWithin, OLD_DIRECTORIES } from "../volumes/names.ts";
+import type { ManagedDirectoryStore } from "./cover_store.ts";
 import { programsIn } from "./programs.ts";
 
 /**
@@ -22,13 +22,15 @@ import { programsIn } from "./programs.ts";
  */
 export async function findOldDirectories(
   application: string,
-  { store, convertedPaths }: { store: CoverStore; convertedPaths: readonly string[] },
+  { store, convertedPaths }: { store: ManagedDirectoryStore; convertedPaths: readonly string[] },
 ): Promise<string[]> {
-  const covers = await store.list();
-  const own = covers.filter((cover) => cover.application === application && cover.isTaken);
+  const managedDirectories = await store.list();
+  const own = managedDirectories.filter((managed) => managed.application === application && managed.isTaken);
   const earlier = await Promise.all(convertedPaths.map((path) => search(path, store)));
   const found = new Set([...own.flatMap(({ original }) => original ?? []), ...earlier.flat()]);
-  for (const { original = "" } of covers.filter((cover) => !own.includes(cover))) found.delete(original);
+  for (const { original = "" } of managedDirectories.filter((managed) => !own.includes(managed))) {
+    found.delete(original);
+  }
   const existing: string[] = [];
   // Test for the parent directory, because an interrupted deletion can leave only the parent.
   for (const path of found) if (await exists(dirname(path))) existing.push(path);
@@ -42,26 +44,26 @@ export async function findOldDirectories(
 export async function deleteOldDirectory(path: string): Promise<void> {
   const refuse = (reason: string) => new RuntimeError("precondition", `Cannot delete "${path}": ${reason}`);
   const wrapper = dirname(path);
-  if (basename(dirname(wrapper)) !== ORIGINALS) throw refuse("it is not an old directory");
+  if (basename(dirname(wrapper)) !== OLD_DIRECTORIES) throw refuse("it is not an old directory");
   const inner = readMountTable().find((mount) => isWithin(mount.path, wrapper));
   if (inner !== undefined) throw refuse(`a file system is mounted at ${inner.path}; unmount it`);
   const programs = await programsIn(wrapper);
   if (programs.length > 0) throw refuse(`it is in use by ${programs.join(", ")}; stop that first`);
-  using originals = openWithoutLinks(dirname(wrapper));
-  await removeAll(`${originals.path}/${basename(wrapper)}`);
-  await syncDirectory(originals.path);
+  using oldDirectories = openWithoutLinks(dirname(wrapper));
+  await removeAll(`${oldDirectories.path}/${basename(wrapper)}`);
+  await syncDirectory(oldDirectories.path);
 }
 
 /** Searches for the old directories of a path, in every place where a conversion may have put them. */
-async function search(path: string, store: CoverStore): Promise<string[]> {
+async function search(path: string, store: ManagedDirectoryStore): Promise<string[]> {
   const parent = dirname(path);
   const name = store.idOf(path).slice(-6);
   const found: string[] = [];
   for (const place of new Set([await Deno.realPath(store.dataDir), mountsAt(parent)[0].path, parent])) {
-    const originals = join(place, ORIGINALS);
-    const entries = await readdir(originals).catch(ignoreMissing) ?? [];
+    const oldDirectories = join(place, OLD_DIRECTORIES);
+    const entries = await readdir(oldDirectories).catch(ignoreMissing) ?? [];
     const own = entries.filter((entry) => isNameWithTime(entry, { name, sinceMs: 0 }));
-    for (const candidate of own.map((entry) => join(originals, entry, basename(path)))) {
+    for (const candidate of own.map((entry) => join(oldDirectories, entry, basename(path)))) {
       if (await exists(candidate)) found.push(candidate);
     }
   }

@@ -11,10 +11,15 @@ import { mountsAt } from "../volumes/mount_table.ts";
 import { DISK_ENTRIES, nameWithTime } from "../volumes/names.ts";
 import { disarm } from "../volumes/setuid_files.ts";
 import { UnsyncedChanges } from "../volumes/sync_changes.ts";
-import { CoverMounts } from "./mod.ts";
+import { ManagedMounts } from "./mod.ts";
 import type { Entry } from "./cover_calls.ts";
-import { type Cover, type CoverStore, locationOf, type VolumeAtPath } from "./cover_store.ts";
-import { CoverTransitions } from "./transitions.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  type ManagedDirectoryStore,
+  type VolumeAtPath,
+} from "./cover_store.ts";
+import { ManagedDirectoryTransitions } from "./transitions.ts";
 
 /**
  * Name of the copied files' directory inside the draft directory. Only root can enter the draft directory.
@@ -52,27 +57,27 @@ export interface Destination extends VolumeAtPath {
  */
 export class PlainCopy implements Disposable {
   readonly #held = new DisposableStack();
-  readonly #store: CoverStore;
-  readonly #mounts: CoverMounts;
-  #cover: Cover | undefined;
+  readonly #store: ManagedDirectoryStore;
+  readonly #mounts: ManagedMounts;
+  #managed: ManagedDirectory | undefined;
   #target!: Entry;
   /** The destination directory, if it cannot be renamed. Its entries are then replaced one by one. */
   #fixed: ForeignFile | undefined;
   /** The directory that holds the draft, and afterwards the files that the draft has replaced. */
-  #originals!: ForeignFile;
+  #oldDirectories!: ForeignFile;
   #draft!: ForeignFile;
   #live: { files: ForeignFile; copy: LiveCopy } | undefined;
 
-  private constructor(readonly destination: Destination, store: CoverStore) {
+  private constructor(readonly destination: Destination, store: ManagedDirectoryStore) {
     this.#store = store;
-    this.#mounts = new CoverMounts(store.dataDir);
+    this.#mounts = new ManagedMounts(store.dataDir);
   }
 
   /**
    * Opens a copy to `destination`, and creates the missing parent directories. Throws `precondition` if the
    * path cannot be replaced.
    */
-  static async open(destination: Destination, store: CoverStore): Promise<PlainCopy> {
+  static async open(destination: Destination, store: ManagedDirectoryStore): Promise<PlainCopy> {
     using opening = new DisposableStack();
     const copy = opening.use(new PlainCopy(destination, store));
     await copy.#openTarget();
@@ -85,7 +90,7 @@ export class PlainCopy implements Disposable {
    * Throws `exhausted` unless the disks have enough free space for all these copies. If a disk is short of
    * space, first calls `reclaim` with the number of bytes needed there.
    */
-  static async requireRoom(
+  static async requireSpace(
     copies: readonly PlainCopy[],
     { reclaim, signal }: { reclaim: (bytes: number) => Promise<void>; signal: AbortSignal },
   ): Promise<void> {
@@ -110,7 +115,7 @@ export class PlainCopy implements Disposable {
 
   /** Whether the destination was a managed directory when this copy was opened. */
   get isCovered(): boolean {
-    return this.#cover !== undefined;
+    return this.#managed !== undefined;
   }
 
   /**
@@ -118,7 +123,7 @@ export class PlainCopy implements Disposable {
    * installed, or the destination is still a managed directory, missing or empty.
    */
   async isPending(): Promise<boolean> {
-    if (this.#cover !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
+    if (this.#managed !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
     return !await exists(this.destination.path) || await isEmptyDirectory(this.destination.path);
   }
 
@@ -171,30 +176,32 @@ export class PlainCopy implements Disposable {
    */
   async install(): Promise<string | undefined> {
     const from = await this.#checked();
-    const cover = this.#cover;
+    const managed = this.#managed;
     const name = nameWithTime(`${crypto.randomUUID().slice(0, 6)}-${this.#target.name}`, Date.now());
-    const aside = { parent: this.#originals, name };
+    const aside = { parent: this.#oldDirectories, name };
     if (this.#fixed !== undefined) await this.#swapEntries(from, { folder: this.#fixed, aside });
-    else if (cover === undefined) this.#swap(from, { to: this.#target, aside });
-    for (const { path } of [from.parent, this.#draft, this.#originals, this.#fixed ?? this.#target.parent]) {
+    else if (managed === undefined) this.#swap(from, { to: this.#target, aside });
+    for (
+      const { path } of [from.parent, this.#draft, this.#oldDirectories, this.#fixed ?? this.#target.parent]
+    ) {
       await syncDirectory(path);
     }
-    if (cover !== undefined) {
-      await new CoverTransitions(this.#mounts).release(
-        cover,
+    if (managed !== undefined) {
+      await new ManagedDirectoryTransitions(this.#mounts).release(
+        managed,
         join(await Deno.readLink(from.parent.path), from.name),
       );
     }
     await this.discard();
-    const kept = await this.#originals.stat(name);
-    const path = `${await Deno.readLink(this.#originals.path)}/${name}`;
+    const kept = await this.#oldDirectories.stat(name);
+    const path = `${await Deno.readLink(this.#oldDirectories.path)}/${name}`;
     if (!kept?.isDirectory || !await isEmptyDirectory(path)) return kept && path;
     this.#mounts.calls.removeEmpty(aside);
   }
 
   /** Deletes the draft. */
   discard(): Promise<void> {
-    return removeAll(`${this.#originals.path}/${this.#draftName}`);
+    return removeAll(`${this.#oldDirectories.path}/${this.#draftName}`);
   }
 
   [Symbol.dispose](): void {
@@ -208,33 +215,35 @@ export class PlainCopy implements Disposable {
   async #openTarget(): Promise<void> {
     const { path } = this.destination;
     const mounts = this.#mounts;
-    const cover = this.#cover = (await this.#store.list()).find((each) =>
+    const managed = this.#managed = (await this.#store.list()).find((each) =>
       each.isTaken && locationOf(each) === path
     );
-    if (cover?.successor !== undefined) {
+    if (managed?.successor !== undefined) {
       throw this.#refusal("the agent is still converting it back to a plain directory; try again");
     }
-    if (cover !== undefined) mounts.block(cover);
+    if (managed !== undefined) mounts.block(managed);
     const [outer, other] = mountsAt(path);
     if (other !== undefined) throw this.#refusal(`a file system is mounted at ${other.path}; unmount it`);
     using root = openRoot("/");
     const parent = this.#held.use(root.openOrCreate(dirname(path)));
     const name = basename(path);
     this.#target = { parent, name };
-    if (cover?.isMountPoint) {
-      using _lock = await this.#store.lock(cover.id);
-      this.#fixed = this.#held.use(mounts.openBelow(cover));
-      mounts.thaw(cover, this.#fixed);
-    } else if (cover === undefined && outer.path === path) {
+    if (managed?.isMountPoint) {
+      using _lock = await this.#store.lock(managed.id);
+      this.#fixed = this.#held.use(mounts.openBelow(managed));
+      mounts.thaw(managed, this.#fixed);
+    } else if (managed === undefined && outer.path === path) {
       this.#fixed = this.#held.use(parent.openOrCreate(name));
     }
   }
 
   async #openDraft(): Promise<void> {
     const mounts = this.#mounts;
-    this.#originals = this.#held.use(await mounts.openOriginals(this.#fixed ?? this.#target.parent));
+    this.#oldDirectories = this.#held.use(
+      await mounts.openOldDirectories(this.#fixed ?? this.#target.parent),
+    );
     this.#draft = this.#held.use(
-      mounts.calls.openOrCreate({ parent: this.#originals, name: this.#draftName }),
+      mounts.calls.openOrCreate({ parent: this.#oldDirectories, name: this.#draftName }),
     );
     if (!await this.#held.use(await Deno.open(this.#draft.path)).tryLock(true)) {
       throw this.#refusal("another command is writing to it; wait until that command has finished");
@@ -260,9 +269,9 @@ export class PlainCopy implements Disposable {
   }
 
   async #seal(): Promise<void> {
-    if (this.#cover === undefined) return;
-    this.#held.use(await this.#store.lock(this.#cover.id));
-    await this.#mounts.seal(this.#cover);
+    if (this.#managed === undefined) return;
+    this.#held.use(await this.#store.lock(this.#managed.id));
+    await this.#mounts.seal(this.#managed);
   }
 
   /**
@@ -275,11 +284,11 @@ export class PlainCopy implements Disposable {
     const target = this.#target;
     const parent = this.#held.use(this.#draft.open(dirname(path)));
     const info = await parent.stat(name);
-    const isFolder = this.#cover !== undefined ||
+    const isDirectory = this.#managed !== undefined ||
       (await target.parent.stat(target.name) ?? info)?.isDirectory;
-    if (isFolder ? info?.isDirectory : info?.isFile) return { parent, name };
+    if (isDirectory ? info?.isDirectory : info?.isFile) return { parent, name };
     throw this.#refusal(
-      `the volume ${this.destination.volume} has no such ${isFolder ? "directory" : "file"}`,
+      `the volume ${this.destination.volume} has no such ${isDirectory ? "directory" : "file"}`,
     );
   }
 

@@ -37,10 +37,12 @@ interface Handle {
  * Returns the programs whose working directory is in a directory, or that have one of its files open for
  * writing, each as `NAME (pid N)`. With `isWriting`, returns only the writers.
  */
-export async function programsIn(folder: string, { isWriting = false } = {}): Promise<string[]> {
+export async function programsIn(directory: string, { isWriting = false } = {}): Promise<string[]> {
   const pids = new Set<string>();
   await visitHandles(({ pid, target, isFile }) => {
-    if (isWithin(target, folder) && (isFile || (!isWriting && !target.endsWith(" (deleted)")))) pids.add(pid);
+    if (isWithin(target, directory) && (isFile || (!isWriting && !target.endsWith(" (deleted)")))) {
+      pids.add(pid);
+    }
   }, { withFiles: true });
   return await describe(pids);
 }
@@ -49,12 +51,12 @@ export async function programsIn(folder: string, { isWriting = false } = {}): Pr
  * Returns the working directories of all processes that are inside a directory, as relative paths. Includes
  * processes that entered through a live mount that has since been detached.
  */
-export async function enteredDirectories(folder: ForeignFile): Promise<string[]> {
-  const root = await Deno.readLink(folder.path);
+export async function enteredDirectories(directory: ForeignFile): Promise<string[]> {
+  const root = await Deno.readLink(directory.path);
   const paths: string[] = [];
   await visitHandles(async ({ link, target }) => {
     const inner = isWithin(target, root) ? target.slice(root.length) : target;
-    if (await isDetachedIn({ link, target: inner }, folder)) paths.push(inner.slice(1) || ".");
+    if (await isDetachedIn({ link, target: inner }, directory)) paths.push(inner.slice(1) || ".");
   }, { withFiles: false });
   return paths;
 }
@@ -65,7 +67,10 @@ export async function enteredDirectories(folder: ForeignFile): Promise<string[]>
  * mount, and because the watchdog detaches a live mount while it is writable. Without `files`, only the other
  * mount namespaces are checked.
  */
-export async function remainingWriters(coverId: string, files: ForeignFile | undefined): Promise<string[]> {
+export async function remainingWriters(
+  managedDirectoryId: string,
+  files: ForeignFile | undefined,
+): Promise<string[]> {
   const own = await namespaceOf("self");
   const seen = new Set([own]);
   const pids = new Set<string>();
@@ -74,8 +79,10 @@ export async function remainingWriters(coverId: string, files: ForeignFile | und
     if (seen.has(namespace)) continue;
     seen.add(namespace);
     const table = parseMountTable(await readOf(pid, "mountinfo"));
-    const covers = liveMountsIn(table, coverId).filter((live) => !isHidden(live, table));
-    if (covers.some(({ options }) => options.includes("rw"))) pids.add(pid);
+    const managedDirectories = liveMountsIn(table, managedDirectoryId).filter((live) =>
+      !isHidden(live, table)
+    );
+    if (managedDirectories.some(({ options }) => options.includes("rw"))) pids.add(pid);
   }
   if (files === undefined) return await describe(pids);
   await visitHandles(async (handle) => {

@@ -10,8 +10,8 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { exists } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isWithin } from "../volumes/names.ts";
-import { blockCovers } from "./transitions.ts";
-import { CoverStore, locationOf } from "./cover_store.ts";
+import { blockManagedDirectories } from "./transitions.ts";
+import { locationOf, ManagedDirectoryStore } from "./cover_store.ts";
 
 const COMMAND_TIMEOUT_MS = 60_000;
 /** How long the boot waits for a file system that contains a managed directory, in seconds. */
@@ -44,10 +44,10 @@ interface DueMount {
  */
 export async function blockAtBoot(dataDir: string, again: string): Promise<string[]> {
   const due = await dueMounts();
-  const problems = await blockCovers(dataDir, { except: due.map(({ path }) => path) });
+  const problems = await blockManagedDirectories(dataDir, { except: due.map(({ path }) => path) });
   const paths = [
     await output("realpath", ["--canonicalize-missing", dataDir]),
-    ...(await new CoverStore(dataDir).list()).map(locationOf),
+    ...(await new ManagedDirectoryStore(dataDir).list()).map(locationOf),
   ];
   for (const mount of due.filter(({ path }) => paths.some((each) => isWithin(each, path)))) {
     await runAfter(mount, again).catch((error) => problems.push(reasonOf(error)));
@@ -60,7 +60,7 @@ export async function blockAtBoot(dataDir: string, again: string): Promise<strin
  * systemd would kill them too, but only after it has unmounted the managed directories.
  */
 export async function endLeftJobs(dataDir: string): Promise<void> {
-  if ((await new CoverStore(dataDir).list()).length === 0) return;
+  if ((await new ManagedDirectoryStore(dataDir).list()).length === 0) return;
   for (const pid of await leftJobs()) signalProcess(pid, "SIGTERM");
   const endMs = performance.now() + GRACE_MS;
   while (performance.now() < endMs && (await leftJobs()).length > 0) await sleep(POLL_MS);

@@ -5,9 +5,9 @@ import { reasonOf } from "../lib/errors.ts";
 import { exists, ignoreMissing, syncDirectory } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isWithin, nameWithTime } from "../volumes/names.ts";
-import { hasDiskAt, mountsOfCover } from "./layers.ts";
-import { CoverMounts, isBare, refusal } from "./mod.ts";
-import { type Cover, locationOf } from "./cover_store.ts";
+import { hasDiskAt, mountsOfManagedDirectory } from "./layers.ts";
+import { isBare, ManagedMounts, refusal } from "./mod.ts";
+import { locationOf, type ManagedDirectory } from "./cover_store.ts";
 import { mendTree } from "./stale_shells.ts";
 
 /**
@@ -21,10 +21,10 @@ export type Remains = "original" | "nothing";
  * directory's new path is stored before the rename, so {@linkcode recover} finds all files after a crash. The
  * caller must hold the managed directory's lock, except for {@linkcode end}.
  */
-export class CoverTransitions {
-  readonly #mounts: CoverMounts;
+export class ManagedDirectoryTransitions {
+  readonly #mounts: ManagedMounts;
 
-  constructor(mounts: CoverMounts) {
+  constructor(mounts: ManagedMounts) {
     this.#mounts = mounts;
   }
 
@@ -32,7 +32,7 @@ export class CoverTransitions {
    * Converts a path to a managed directory: renames the old directory aside, mounts the failing mount at the
    * path, and stores the new state. After a failure, the old directory is restored.
    */
-  async take(pending: Cover): Promise<Cover> {
+  async take(pending: ManagedDirectory): Promise<ManagedDirectory> {
     const mounts = this.#mounts;
     const { path, inode } = pending;
     const inner = mountsAt(path).at(1);
@@ -45,29 +45,29 @@ export class CoverTransitions {
         "it is missing; mount its disk, or give a renamed parent directory its old name back",
       );
     }
-    const cover: Cover = { ...pending, isMountPoint: hasDiskAt(path), original: undefined };
+    const managed: ManagedDirectory = { ...pending, isMountPoint: hasDiskAt(path), original: undefined };
     using root = openRoot("/");
     using parent = root.openOrCreate(dirname(path));
     const entry = { parent, name: basename(path) };
     try {
-      if (found !== undefined && !cover.isMountPoint) {
-        using originals = await mounts.openOriginals(parent);
-        const name = nameWithTime(cover.id.slice(-6), Date.now());
+      if (found !== undefined && !managed.isMountPoint) {
+        using oldDirectories = await mounts.openOldDirectories(parent);
+        const name = nameWithTime(managed.id.slice(-6), Date.now());
         // The old directory keeps its name, by which tools/launcher.sh recognizes the path of a shell that is
         // still inside.
-        cover.original = `${await Deno.realPath(originals.path)}/${name}/${entry.name}`;
-        await mounts.store.put(cover);
-        using aside = mounts.calls.openOrCreate({ parent: originals, name });
-        await syncDirectory(originals.path);
+        managed.original = `${await Deno.realPath(oldDirectories.path)}/${name}/${entry.name}`;
+        await mounts.store.put(managed);
+        using aside = mounts.calls.openOrCreate({ parent: oldDirectories, name });
+        await syncDirectory(oldDirectories.path);
         mounts.calls.rename(entry, { ...entry, parent: aside });
       }
       using _bare = mounts.calls.openOrCreate(entry);
-      mounts.block(cover);
+      mounts.block(managed);
       await syncDirectory(parent.path);
-      if (cover.original !== undefined) await syncDirectory(dirname(cover.original));
-      return await mounts.store.put({ ...cover, isTaken: true });
+      if (managed.original !== undefined) await syncDirectory(dirname(managed.original));
+      return await mounts.store.put({ ...managed, isTaken: true });
     } catch (error) {
-      await this.#untake(cover);
+      await this.#untake(managed);
       throw error;
     }
   }
@@ -76,13 +76,13 @@ export class CoverTransitions {
    * Returns the stored state of a managed directory, after undoing an interrupted {@linkcode take} or
    * completing an interrupted {@linkcode release}.
    */
-  async recover(id: string): Promise<Cover | undefined> {
+  async recover(id: string): Promise<ManagedDirectory | undefined> {
     const { store } = this.#mounts;
-    const cover = await store.get(id);
-    if (cover !== undefined && !cover.isTaken) await this.#untake(cover);
-    if (cover?.successor === undefined) return cover;
-    if (!await exists(dirname(locationOf(cover)))) throw refusal(cover, "its disk is not mounted");
-    await this.#vacate(cover, cover.isMountPoint ? undefined : cover.successor);
+    const managed = await store.get(id);
+    if (managed !== undefined && !managed.isTaken) await this.#untake(managed);
+    if (managed?.successor === undefined) return managed;
+    if (!await exists(dirname(locationOf(managed)))) throw refusal(managed, "its disk is not mounted");
+    await this.#vacate(managed, managed.isMountPoint ? undefined : managed.successor);
     await store.remove(id);
   }
 
@@ -90,9 +90,9 @@ export class CoverTransitions {
    * Converts a managed directory back to an ordinary one, by renaming the complete, synced directory
    * `successor` to its path. If the path is a mount point, the files must already be there.
    */
-  async release(cover: Cover, successor: string): Promise<void> {
-    await this.#mounts.store.put({ ...cover, successor });
-    await this.recover(cover.id);
+  async release(managed: ManagedDirectory, successor: string): Promise<void> {
+    await this.#mounts.store.put({ ...managed, successor });
+    await this.recover(managed.id);
   }
 
   /**
@@ -102,51 +102,51 @@ export class CoverTransitions {
   async end(id: string, remains: Remains): Promise<void> {
     const { store } = this.#mounts;
     using _lock = await store.lock(id);
-    const cover = await this.recover(id);
-    if (cover?.isTaken) {
-      if (remains === "original" && cover.original !== undefined) await this.#putBack(cover);
-      else await this.#vacate(cover);
+    const managed = await this.recover(id);
+    if (managed?.isTaken) {
+      if (remains === "original" && managed.original !== undefined) await this.#putBack(managed);
+      else await this.#vacate(managed);
     }
     await store.remove(id);
   }
 
-  async #untake(cover: Cover): Promise<void> {
-    if (cover.original !== undefined) await this.#putBack(cover);
-    else if (mountsOfCover(cover).failing !== undefined) {
-      await this.#vacate({ ...cover, isMountPoint: hasDiskAt(cover.path) });
+  async #untake(managed: ManagedDirectory): Promise<void> {
+    if (managed.original !== undefined) await this.#putBack(managed);
+    else if (mountsOfManagedDirectory(managed).failing !== undefined) {
+      await this.#vacate({ ...managed, isMountPoint: hasDiskAt(managed.path) });
     }
   }
 
-  async #putBack(cover: Cover): Promise<void> {
-    const original = cover.original!;
-    if (await exists(original)) await mendTree(original);
-    await this.#vacate(cover, original);
-    await Deno.remove(dirname(original)).catch(ignoreMissing);
+  async #putBack(managed: ManagedDirectory): Promise<void> {
+    const oldDirectory = managed.original!;
+    if (await exists(oldDirectory)) await mendTree(oldDirectory);
+    await this.#vacate(managed, oldDirectory);
+    await Deno.remove(dirname(oldDirectory)).catch(ignoreMissing);
   }
 
   /**
    * Replaces a managed directory's mounts and the empty directory beneath them with the given directory, or
    * with nothing. If the given directory is missing, an earlier attempt has already moved it.
    */
-  async #vacate(cover: Cover, folder?: string): Promise<void> {
+  async #vacate(managed: ManagedDirectory, directory?: string): Promise<void> {
     const mounts = this.#mounts;
     const { calls } = mounts;
-    const { failing } = mountsOfCover(cover);
-    const path = failing?.path ?? locationOf(cover);
-    if (!await exists(dirname(path)) && folder === undefined) return;
-    if (folder !== undefined && failing === undefined && !await exists(folder)) return;
-    using source = folder === undefined ? undefined : openWithoutLinks(dirname(folder));
+    const { failing } = mountsOfManagedDirectory(managed);
+    const path = failing?.path ?? locationOf(managed);
+    if (!await exists(dirname(path)) && directory === undefined) return;
+    if (directory !== undefined && failing === undefined && !await exists(directory)) return;
+    using source = directory === undefined ? undefined : openWithoutLinks(dirname(directory));
     using parent = openWithoutLinks(dirname(path));
     const entry = { parent, name: basename(path) };
-    mounts.unblock(cover);
+    mounts.unblock(managed);
     try {
       using bare = existsSync(path) ? parent.open(entry.name) : undefined;
-      if (cover.isMountPoint) return bare && mounts.thaw(cover, bare);
+      if (managed.isMountPoint) return bare && mounts.thaw(managed, bare);
       if (bare !== undefined) calls.setImmutable(bare, false);
-      if (source !== undefined) calls.rename({ parent: source, name: basename(folder!) }, entry);
+      if (source !== undefined) calls.rename({ parent: source, name: basename(directory!) }, entry);
       else if (bare !== undefined && isBare(bare)) calls.removeEmpty(entry);
     } catch (error) {
-      if (failing !== undefined) mounts.block({ ...cover, movedTo: path });
+      if (failing !== undefined) mounts.block({ ...managed, movedTo: path });
       throw error;
     }
     await syncDirectory(parent.path);
@@ -157,18 +157,18 @@ export class CoverTransitions {
  * Sets up the failing mounts of all managed directories after a boot, without the agent. Skips directories at
  * or below the paths in `except`. Returns a message for each failure. Idempotent.
  */
-export async function blockCovers(
+export async function blockManagedDirectories(
   dataDir: string,
   { except = [] }: { except?: readonly string[] } = {},
 ): Promise<string[]> {
   const problems: string[] = [];
-  const mounts = new CoverMounts(dataDir);
+  const mounts = new ManagedMounts(dataDir);
   for (const stored of await mounts.store.list()) {
     if (except.some((each) => isWithin(locationOf(stored), each))) continue;
     try {
       using lock = await mounts.store.tryLock(stored.id);
-      const cover = lock && await new CoverTransitions(mounts).recover(stored.id);
-      if (cover?.isTaken) mounts.block(cover);
+      const managed = lock && await new ManagedDirectoryTransitions(mounts).recover(stored.id);
+      if (managed?.isTaken) mounts.block(managed);
     } catch (error) {
       problems.push(`Cannot block "${stored.path}": ${reasonOf(error)}`);
     }

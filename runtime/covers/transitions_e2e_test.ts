@@ -4,16 +4,16 @@ import { until } from "../../tests/support/until.ts";
 import { exists } from "../lib/files.ts";
 import { silentLog } from "../lib/log.ts";
 import { run } from "../mirror/context.ts";
-import { CoverConsent } from "./consent.ts";
-import { leadsTo, mountsOfCover } from "./layers.ts";
-import { inspectOriginal } from "./inspection.ts";
+import { ManagedDirectoryConsent } from "./consent.ts";
+import { leadsTo, mountsOfManagedDirectory } from "./layers.ts";
+import { inspectOldDirectory } from "./inspection.ts";
 import { lastPassMs, noteLastPass } from "./late_edits.ts";
-import { CoverMounts } from "./mod.ts";
-import type { Cover } from "./cover_store.ts";
+import { ManagedMounts } from "./mod.ts";
+import type { ManagedDirectory } from "./cover_store.ts";
 import { PlainCopy } from "./plain_copy.ts";
 import { shutOutShells } from "./stale_shells.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
-import { blockCovers, CoverTransitions } from "./transitions.ts";
+import { blockManagedDirectories, ManagedDirectoryTransitions } from "./transitions.ts";
 
 const { signal } = new AbortController();
 const OWN_DISK = "mount -t tmpfs tmpfs disk/blog";
@@ -25,7 +25,7 @@ async function copiedProject(prepare = "") {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await makeStateDir("hc-cover-"), (dir) => Deno.remove(dir));
   const path = `${dir}/disk/blog`;
-  const mounts = new CoverMounts(`${dir}/agent`);
+  const mounts = new ManagedMounts(`${dir}/agent`);
   const { store } = mounts;
   const volume = mounts.volumes.dataPath("blog.files");
   /** Runs a script in the project's folder, in which $1 is the volume's directory and $2 the machine's. */
@@ -37,24 +37,24 @@ async function copiedProject(prepare = "") {
     volume,
     dir,
   );
-  await new CoverConsent(store, "blog").give([{ path, volume: "blog.files" }]);
+  await new ManagedDirectoryConsent(store, "blog").give([{ path, volume: "blog.files" }]);
   const [pending] = await store.list();
-  const transitions = new CoverTransitions(mounts);
-  const show = async (cover: Cover) => {
-    using files = await mounts.openFiles(cover);
-    mounts.cover(cover, files);
-    return cover;
+  const transitions = new ManagedDirectoryTransitions(mounts);
+  const show = async (managed: ManagedDirectory) => {
+    using files = await mounts.openFiles(managed);
+    mounts.cover(managed, files);
+    return managed;
   };
   const take = async () => await show(await transitions.take(pending));
   const inspect = async () => {
-    await inspectOriginal(pending.id, { mounts, log: silentLog, signal });
+    await inspectOldDirectory(pending.id, { mounts, log: silentLog, signal });
     return (await store.get(pending.id))!.lateChanges;
   };
   /** Does what a starting agent does, short of taking the folder. */
   const restart = async () => {
-    assert.deepEqual(await blockCovers(store.dataDir), []);
-    const cover = await store.get(pending.id);
-    if (cover?.isTaken && !mountsOfCover(cover).live) await show(cover);
+    assert.deepEqual(await blockManagedDirectories(store.dataDir), []);
+    const managed = await store.get(pending.id);
+    if (managed?.isTaken && !mountsOfManagedDirectory(managed).live) await show(managed);
   };
   const lastPass = async () => {
     const target = { store: mounts.volumes, volume: "blog.files" };
@@ -76,8 +76,11 @@ async function nextFileTime(dir: string): Promise<void> {
 }
 
 /** Returns transitions whose change number `at` fails. If they `die`, so do all later ones, which leaves what a kill leaves. */
-function interrupted(dataDir: string, { at, dies }: { at: number; dies: boolean }): CoverTransitions {
-  const mounts = new CoverMounts(dataDir);
+function interrupted(
+  dataDir: string,
+  { at, dies }: { at: number; dies: boolean },
+): ManagedDirectoryTransitions {
+  const mounts = new ManagedMounts(dataDir);
   const calls = ["openOrCreate", "rename", "mountFailing", "setImmutable", "detach", "removeEmpty"];
   let count = 0;
   for (const [target, names] of [[mounts.calls, calls], [mounts.store, ["put", "remove"]]] as const) {
@@ -89,7 +92,7 @@ function interrupted(dataDir: string, { at, dies }: { at: number; dies: boolean 
       });
     }
   }
-  return new CoverTransitions(mounts);
+  return new ManagedDirectoryTransitions(mounts);
 }
 
 for (const change of ["covering", "undoing", "releasing"]) {
@@ -98,20 +101,20 @@ for (const change of ["covering", "undoing", "releasing"]) {
       for (const fault of ["full disk", "kill", "power cut"]) {
         for (let at = 1, isDone = false; !isDone; at++) {
           await using site = await copiedProject(prepare);
-          const cover = change === "covering" ? site.pending : await site.take();
+          const managed = change === "covering" ? site.pending : await site.take();
           if (change === "releasing") await site.sh('cp -a . "$2/draft"');
           const faulty = interrupted(site.store.dataDir, { at, dies: fault !== "full disk" });
           try {
-            if (change === "covering") await faulty.take(cover);
-            else if (change === "undoing") await faulty.end(cover.id, "original");
-            else await faulty.release(cover, `${site.dir}/draft`);
+            if (change === "covering") await faulty.take(managed);
+            else if (change === "undoing") await faulty.end(managed.id, "original");
+            else await faulty.release(managed, `${site.dir}/draft`);
             isDone = true;
           } catch (error) {
             assert.match(String(error), /interrupted/);
           }
-          if (fault === "power cut") site.mounts.unblock(cover);
+          if (fault === "power cut") site.mounts.unblock(managed);
           // The guard of the journal repeats that.
-          if (change === "undoing") await site.transitions.end(cover.id, "original");
+          if (change === "undoing") await site.transitions.end(managed.id, "original");
           await site.restart();
           assert.equal(await site.sh(`touch new; ${FILES}`), AS_BEFORE, `${fault} at ${at} ${prepare}`);
         }
@@ -144,7 +147,7 @@ Deno.test("shells in a folder and its subfolders fail until they enter it anew",
   await top.run(`cd ${site.path}`);
   await inner.run(`cd ${site.path}/data`);
   await site.lastPass();
-  const cover = await site.take();
+  const managed = await site.take();
   await site.sh("echo live >data/rows");
   const assertShutOut = async () => {
     for (const command of ["cat data/rows", "cat rows", "cat ../compose.yaml", "touch new"]) {
@@ -157,15 +160,15 @@ Deno.test("shells in a folder and its subfolders fail until they enter it anew",
   assert.equal(await top.run("cd .; cat compose.yaml"), "file");
   assert.equal(await inner.run("cd .; cat rows"), "live");
   // As after a restore.
-  site.mounts.uncover(cover);
+  site.mounts.uncover(managed);
   await shutOutShells(site.volume);
   await assertShutOut();
   // As after a crash among the renames.
   await shell(
     'cd "$1/.."; ln -s /opened/blog/data blog.old; mkdir blog.new; mv blog/data/rows blog.new',
-    cover.original!,
+    managed.original!,
   );
-  await site.transitions.end(cover.id, "original");
+  await site.transitions.end(managed.id, "original");
   assert.equal(await site.sh(FILES), AS_BEFORE.replace("file", "file\nlate"));
 });
 
@@ -175,14 +178,14 @@ Deno.test("a shell below a covered mount point cannot write, and its edits are k
   await using user = new OpenShell();
   await site.lastPass();
   await user.run(`cd ${site.path}; echo late >compose.yaml`);
-  const cover = await site.take();
-  using below = mounts.openBelow(cover);
-  await site.show(await mounts.freeze(cover, below));
-  await inspectOriginal(cover.id, { mounts, below, log: silentLog, signal });
+  const managed = await site.take();
+  using below = mounts.openBelow(managed);
+  await site.show(await mounts.freeze(managed, below));
+  await inspectOldDirectory(managed.id, { mounts, below, log: silentLog, signal });
   assert.match(await user.run("touch new"), /Read-only/);
-  assert.deepEqual((await site.store.get(cover.id))!.lateChanges, ["compose.yaml"]);
+  assert.deepEqual((await site.store.get(managed.id))!.lateChanges, ["compose.yaml"]);
   assert.equal(await user.run("cd .; cat compose.yaml"), "file");
-  await site.transitions.end(cover.id, "original");
+  await site.transitions.end(managed.id, "original");
   assert.equal(await site.sh("touch new; cat compose.yaml"), "late");
 });
 
@@ -246,26 +249,26 @@ Deno.test("a missing bare folder is never created, and other files are never hid
   await shell('cd "$1"; mv disk renamed', dir);
   await assert.rejects(site.take, /it is missing/);
   await shell('cd "$1"; mv renamed disk', dir);
-  const cover = await site.take();
+  const managed = await site.take();
   await shell('mount -t tmpfs tmpfs "$1/disk"', dir);
-  assert.deepEqual(mountsOfCover(cover), {});
-  assert.match((await blockCovers(dataDir))[0], /it is missing; mount its disk/);
+  assert.deepEqual(mountsOfManagedDirectory(managed), {});
+  assert.match((await blockManagedDirectories(dataDir))[0], /it is missing; mount its disk/);
   assert.equal(await shell('mkdir "$1" "$1/other"', path), "");
-  assert.match((await blockCovers(dataDir))[0], /other files are at that path/);
+  assert.match((await blockManagedDirectories(dataDir))[0], /other files are at that path/);
   await Deno.remove(`${path}/other`);
   await site.restart();
   assert.equal(await site.sh(FILES), AS_BEFORE);
-  await site.mounts.seal(cover);
+  await site.mounts.seal(managed);
   assert.match(await shell('ls "$1"', path), FAILS);
 });
 
 Deno.test("a folder's own disk is covered again if it is mounted late", async () => {
   for (const isAway of [false, true]) {
     await using site = await copiedProject(OWN_DISK);
-    const cover = await site.take();
-    if (isAway) site.mounts.uncover(cover);
+    const managed = await site.take();
+    if (isAway) site.mounts.uncover(managed);
     await shell('mount -c -t tmpfs tmpfs "$1"', site.path);
-    assert(!leadsTo(site.path, cover));
+    assert(!leadsTo(site.path, managed));
     await site.restart();
     assert.equal(await site.sh(FILES), AS_BEFORE);
   }

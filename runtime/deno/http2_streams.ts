@@ -78,7 +78,7 @@ export function failWhenCut(stream: http2.ClientHttp2Stream): http2.ClientHttp2S
  *
  * Remove when Deno emits the `drain` event of an HTTP/2 response only after the connection's socket has drained.
  */
-export class ConnectionRoom {
+export class ConnectionCapacity {
   /**
    * Promises that resolve when a connection's socket has drained. The streams of a connection share one promise, so that the socket
    * has a single listener.

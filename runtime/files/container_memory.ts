@@ -29,7 +29,7 @@ export async function memoryCgroupOf(pid: number): Promise<string | undefined> {
  * Throws `exhausted` if a directory is on a tmpfs, and a new file of `sizeBytes` would exceed the cgroup's
  * memory limit and make the kernel kill a process.
  */
-export async function requireRoom(
+export async function requireSpace(
   directory: string,
   { cgroup, sizeBytes }: { cgroup: string; sizeBytes: number },
 ): Promise<void> {
@@ -44,9 +44,9 @@ export async function requireRoom(
   const roomBytes = held.reduce((room, [, bytes]) => room - Number(bytes), parseInt(limit2 || limit1)) -
     WRITER_BYTES;
   if (sizeBytes > roomBytes) {
-    const roomMiB = Math.max(0, Math.floor(roomBytes / 2 ** 20));
+    const freeMiB = Math.max(0, Math.floor(roomBytes / 2 ** 20));
     // The message begins with the kernel's text for a full tmpfs, so that `isDiskFull` recognizes it.
-    const reason = `No space left on device: its directory is in memory, of which ${roomMiB} MiB are left`;
+    const reason = `No space left on device: its directory is in memory, of which ${freeMiB} MiB are left`;
     throw new RuntimeError("exhausted", `${reason}; use another directory, or raise the memory limit`);
   }
 }

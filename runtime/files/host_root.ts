@@ -3,7 +3,7 @@ import { AbortScope, untilAborted } from "../lib/async.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
-import { memoryCgroupOf, requireRoom } from "./container_memory.ts";
+import { memoryCgroupOf, requireSpace } from "./container_memory.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
 import { type ForeignFile, openRoot, PathError } from "./foreign_trees.ts";
 import { WITHOUT_GROUPS, WITHOUT_SETUID } from "../volumes/set_id_guard.ts";
@@ -91,7 +91,7 @@ export function hostRoot(
     async run(path, { script, args, replaces, input, sizeBytes, signal }) {
       using directory = open(`${path}/.`);
       refuseMountPoint(directory, replaces);
-      if (cgroup !== undefined) await requireRoom(directory.path, { cgroup, sizeBytes });
+      if (cgroup !== undefined) await requireSpace(directory.path, { cgroup, sizeBytes });
       const command = ["/bin/sh", "-c", `${PRELUDE}\n${script}`, "sh", ...args];
       await using shell = new ConfinedProgram(command, {
         namespaces,

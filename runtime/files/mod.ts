@@ -189,8 +189,8 @@ export class ContainerFiles implements FileAccess {
       }
       throw new RuntimeError("precondition", `Cannot copy files to container "${id}": it is not running`);
     }
-    const folders = this.#context.folders.of(spec);
-    const writesToNode = folders.some(({ options }) => !options.includes("ro"));
+    const directories = this.#context.folders.of(spec);
+    const writesToNode = directories.some(({ options }) => !options.includes("ro"));
     const images = await Promise.all(this.#context.mounts.writableVolumes(mountsOf(spec)).map(imageUsage));
     const root = record.vm ? guestRoot(id, this.#context) : await openHostRoot(id, task.pid);
     return { ...root, writesToNode, runsOnImage: images.some(Boolean), owner: ownerOf(spec) };

@@ -90,7 +90,7 @@ async function write(path: string, file: RamFile, firstHostId: number | undefine
   const [uid, gid] = [file.uid, file.gid].map((id) => (firstHostId ?? 0) + id);
   if (isDirectory) {
     await Deno.mkdir(path);
-    await unpackFolder(data, { dir: path, uid, gid });
+    await unpackDirectory(data, { dir: path, uid, gid });
   } else await Deno.writeFile(path, data);
   await Deno.chown(path, uid, gid);
   await Deno.chmod(path, mode);
@@ -103,7 +103,7 @@ const DIRECTORY_MODE = 0o755;
  * Extracts a tar archive into `dir`, an empty directory without concurrent writers. All entries are owned by `uid:gid`. Throws
  * `invalid` for path traversal, and for entries other than regular files, directories and symbolic links.
  */
-export async function unpackFolder(
+export async function unpackDirectory(
   archive: Uint8Array,
   { dir, uid, gid }: { dir: string; uid: number; gid: number },
 ): Promise<void> {

@@ -4,7 +4,7 @@ import { Buffer } from "node:buffer";
 import { type Headers, pack } from "tar-stream";
 import { assertClean, EngineBench } from "../container/testing.ts";
 import type { RamFile } from "../engine.ts";
-import { unpackFolder } from "./ram_files.ts";
+import { unpackDirectory } from "./ram_files.ts";
 
 const utf8 = new TextEncoder();
 
@@ -27,12 +27,12 @@ async function shell(bench: EngineBench, id: string, script: string): Promise<st
 Deno.test("a container's secret files are read-only, only in memory, and new with each start", async () => {
   await using bench = await EngineBench.start();
   const { engine, containerd } = bench;
-  const folder = await archiveOf({ name: "./conf.d/", type: "directory", mode: 0o750 }, {
+  const directory = await archiveOf({ name: "./conf.d/", type: "directory", mode: 0o750 }, {
     name: "conf.d/web",
   });
   const filesWith = (text: string): RamFile[] => [
     { target: "/run/secrets/db", data: utf8.encode(text), uid: 33, gid: 34, mode: 0o400, isDirectory: false },
-    { target: "/etc/site", data: folder, uid: 0, gid: 0, mode: 0o755, isDirectory: true },
+    { target: "/etc/site", data: directory, uid: 0, gid: 0, mode: 0o755, isDirectory: true },
   ];
   const look = "cat /run/secrets/db; busybox stat -c ' %u:%g:%a' /run/secrets/db /etc/site/conf.d; " +
     "cat /etc/site/conf.d/web; echo; echo $KEY; echo new >/run/secrets/db; echo new >/etc/site/file";
@@ -79,7 +79,7 @@ Deno.test("an archive cannot write outside its folder, or have entries that are 
     for (const [name, entries] of cases) {
       const dir = `${root}/${name}`;
       await Deno.mkdir(dir);
-      await assert.rejects(unpackFolder(await archiveOf(...entries), { dir, uid: 0, gid: 0 }), {
+      await assert.rejects(unpackDirectory(await archiveOf(...entries), { dir, uid: 0, gid: 0 }), {
         code: "invalid",
         message: /^Cannot unpack a directory: /,
       });

@@ -136,7 +136,7 @@ class Pull {
       host,
       selected: image,
     });
-    await requireRoom(client, [...blobs.values()], { image: image.name, reclaim, signal });
+    await requireSpace(client, [...blobs.values()], { image: image.name, reclaim, signal });
     const layers = layersToUnpack(parsed, config);
     const slots = new Semaphore(MAX_PARALLEL_DOWNLOADS);
     const downloads = new Map<string, Promise<void>>();
@@ -496,7 +496,7 @@ const UNPACKED_FACTOR = 4;
  * Checks the sizes of an image's blobs before their download. Throws `invalid` for an implausible layer size, and `exhausted` if
  * the disk of containerd's content store has no space for the missing blobs, even after `reclaim`.
  */
-export async function requireRoom(
+export async function requireSpace(
   client: ContainerdClient,
   blobs: readonly Descriptor[],
   options: { image: string; reclaim?: Reclaim; signal?: AbortSignal },

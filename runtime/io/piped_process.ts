@@ -163,7 +163,7 @@ export const OUTPUT_HIGH_WATER_BYTES = 256 << 10;
 /** Queue of a process's output with backpressure, for one consumer and several producers. */
 export class OutputQueue implements AsyncIterable<OutputChunk> {
   readonly #chunks: OutputChunk[] = [];
-  readonly #roomWaiters = new Set<() => void>();
+  readonly #spaceWaiters = new Set<() => void>();
   #dataWaiter: (() => void) | undefined;
   #bytes = 0;
   #closed = false;
@@ -182,7 +182,7 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
     this.#bytes += chunk.data.length;
     this.#dataWaiter?.();
     while (this.#bytes > OUTPUT_HIGH_WATER_BYTES && !this.#unbounded && !this.#closed) {
-      await new Promise<void>((resolve) => this.#roomWaiters.add(resolve));
+      await new Promise<void>((resolve) => this.#spaceWaiters.add(resolve));
     }
   }
 
@@ -227,7 +227,7 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
   }
 
   #wakeProducers(): void {
-    for (const wake of this.#roomWaiters) wake();
-    this.#roomWaiters.clear();
+    for (const wake of this.#spaceWaiters) wake();
+    this.#spaceWaiters.clear();
   }
 }

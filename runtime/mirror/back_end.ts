@@ -3,7 +3,7 @@ import { AbortScope, Cached, sleep, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
-import { type HolderState, PeerError } from "./contract.ts";
+import { PeerError, type PrimaryState } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import type { Image } from "./image.ts";
 import { LOCAL_SERVER, type NbdClient, NbdPool } from "./nbd.ts";
@@ -138,7 +138,7 @@ export class BackEnds {
   }
 
   /** Returns the state of a back end, after probing its peers. */
-  async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
+  async check(back: BackEnd, options: ProbeOptions): Promise<PrimaryState> {
     const { name, peers, addresses } = back;
     if (this.#pool?.daemon.name !== name) this.disconnect();
     const pool = this.#pool ??= new NbdPool(new Daemon(this.#context, name));

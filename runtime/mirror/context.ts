@@ -4,7 +4,7 @@ import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import type { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import type { ExportSockets } from "./export_socket.ts";
-import type { Obstacle } from "./path/choice.ts";
+import type { Blocker } from "./path/choice.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
 /** Settings and services that are shared by all parts of one volume copy. */
@@ -18,7 +18,7 @@ export interface CopyContext {
    * Cached results of `checkDaemon`, by the inode and change time of the program. `turn` serializes
    * concurrent mounts, so that only one of them runs the test.
    */
-  checkedDaemons: { results: Map<string, Obstacle | undefined>; turn: Semaphore };
+  checkedDaemons: { results: Map<string, Blocker | undefined>; turn: Semaphore };
   /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
   daemonProgram?: string;
   /** Top-level cgroup for the daemons. By default they stay in the agent's cgroup. */

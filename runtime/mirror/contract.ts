@@ -100,7 +100,7 @@ export interface BlockCopy {
    * mounted with a data path that never frees such space. Does not wait for a stalled volume.
    */
   deletedSpace?(): Promise<DeletedSpace | undefined>;
-  readonly holder: Holder;
+  readonly holder: Primary;
   readonly mirror: Mirror;
 }
 
@@ -176,7 +176,7 @@ export interface DataPath {
  * Operations on the primary's copy of a volume. A peer is "served" while it receives each write
  * synchronously.
  */
-export interface Holder {
+export interface Primary {
   /**
    * Closes this copy's export, and mounts the copy. Each write is acknowledged by all `peers`. The peers must
    * be identical to this copy, as they are after a clean {@linkcode unmount} on any node, or after a resync.
@@ -217,7 +217,7 @@ export interface Holder {
    * Probes the daemons and peers, even if the volume is idle. Takes at most about `stallMs`. Call it twice a
    * second, also during other calls, or less often while {@linkcode isIdle} is true.
    */
-  check(stallMs: number): Promise<HolderState>;
+  check(stallMs: number): Promise<PrimaryState>;
   /**
    * Returns whether the mounted volume has had no request since the previous call, and has none pending. This
    * is far cheaper than {@linkcode check}.
@@ -248,7 +248,7 @@ export interface Holder {
    * Returns whether {@linkcode serve} can add a peer, because the peer's resync has finished and it has
    * missed no write since. Each call of `serve` resets this.
    */
-  hasCaughtUp(peerId: string): boolean;
+  hasResynced(peerId: string): boolean;
   /**
    * Makes this unmounted copy identical to a peer's copy, which must have a stamp. With `isOutdated`, this
    * copy is marked as incomplete before the first change. A copy that differs only in unacknowledged writes
@@ -358,7 +358,7 @@ export interface FileCopy extends Disposable {
 }
 
 /** The state of a primary's copy, as found by probing it. Peers are given by their ids. */
-export type HolderState =
+export type PrimaryState =
   | { kind: "unmounted" }
   /**
    * Writes are blocked if a peer is `stalled`: the peer is dead or cut off, or its disk is full, failing or
@@ -412,12 +412,12 @@ export interface PassOptions {
    */
   dataBytes?: number;
   /** Called after each batch of a resync. The resync pauses until the result resolves. */
-  onProgress?(progress: CatchUpProgress): unknown;
+  onProgress?(progress: ResyncProgress): unknown;
   signal: AbortSignal;
 }
 
 /** Progress of a resync. */
-export interface CatchUpProgress {
+export interface ResyncProgress {
   /** Number of bytes that were sent or found to be equal. */
   doneBytes: number;
   totalBytes: number;
@@ -555,7 +555,7 @@ export interface ExportAddresses {
   /** Address on which the export listens. */
   host: string;
   /** Address from which the primary connects. Packets from other addresses are dropped. */
-  holderHost: string;
+  primaryHost: string;
 }
 
 /** Consecutive blocks, by their numbers. */

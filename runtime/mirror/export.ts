@@ -62,7 +62,7 @@ export class MirrorExport implements Mirror {
   ): Promise<OpenExport> {
     return this.#turn.runExclusive(async () => {
       checkSize(sizeBytes);
-      if (!/^[0-9a-f]{64}$/.test(key) || isIP(addresses.host) === 0 || isIP(addresses.holderHost) === 0) {
+      if (!/^[0-9a-f]{64}$/.test(key) || isIP(addresses.host) === 0 || isIP(addresses.primaryHost) === 0) {
         throw refusal("invalid", "the key or address is invalid");
       }
       if (this.#isHeld()) throw refusal("precondition", "it is mounted");
@@ -74,7 +74,7 @@ export class MirrorExport implements Mirror {
       this.#isOpening = true;
       try {
         const recent = await this.#end({ wantsRecent: !isContinued });
-        const isOneTrip = await this.#image.setOneTrip(wantsOneTrip);
+        const isOneTrip = await this.#image.setFastPath(wantsOneTrip);
         // Sync the image here, because the new QEMU process ignores a flush until it has written something
         // itself.
         await file.sync();

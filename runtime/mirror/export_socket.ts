@@ -41,7 +41,7 @@ export class ExportSockets {
     }
   }
 
-  #listen({ host, holderHost }: ExportAddresses, port: number): ExportSocket | undefined {
+  #listen({ host, primaryHost }: ExportAddresses, port: number): ExportSocket | undefined {
     const { bind, close, listen, setsockopt, socket } = libc;
     const fd = socket(familyOf(host), SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0) throw this.#failure("socket");
@@ -54,7 +54,7 @@ export class ExportSockets {
     set("SO_REUSEADDR");
     // QEMU 7.2 leaves Nagle's algorithm on, which delays the second of two responses by 40 ms.
     set("TCP_NODELAY");
-    set("SO_ATTACH_FILTER", filterProgram(sourceFilter(this.#bytesOf(holderHost))));
+    set("SO_ATTACH_FILTER", filterProgram(sourceFilter(this.#bytesOf(primaryHost))));
     set("SO_LOCK_FILTER");
     const address = new Uint8Array(isIPv4(host) ? 16 : 28);
     address.set([familyOf(host), 0, port >> 8, port & 0xff]);

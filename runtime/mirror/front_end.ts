@@ -11,7 +11,7 @@ import { Daemon } from "./daemon.ts";
 import { heartbeatAgeMs } from "./heartbeat.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { formatOverlay } from "./overlay.ts";
-import { type FrontMode, NO_FUSE_CONTROL, type Obstacle } from "./path/choice.ts";
+import { type Blocker, type FrontMode, NO_FUSE_CONTROL } from "./path/choice.ts";
 import { createFuseFile, limitRequests, removeFuseFile, sideFile } from "./path/fuse_file.ts";
 import { deleteExports, describeNode, Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 import { SLOTS, SNAPSHOT_PREFIX, VOLUME_NODE } from "./snapshot/slot.ts";
@@ -28,7 +28,7 @@ const ENOSYS = 38;
  * punching holes, which QEMU 7.2 would acknowledge and then drop. After a rejection, the kernel writes zeros
  * instead.
  */
-const TWO_TRIP_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
+const SLOW_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
 /**
  * Requests that the front end rejects if commits take one round trip. After one rejected flush, the kernel
  * acknowledges all further flushes by itself. Holes arrive as `write-zeroes`, and only {@linkcode
@@ -37,7 +37,10 @@ const TWO_TRIP_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
  * Setting `write through` on the loop device would also stop the flushes. But that setting outlives the
  * mount, and the device's next user would lose its flushes.
  */
-const ONE_TRIP_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, { iotype: "write-zeroes", sector: 0 }];
+const FAST_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, {
+  iotype: "write-zeroes",
+  sector: 0,
+}];
 /**
  * Number of requests that QEMU's NBD client sends at a time. QEMU 10 answers a FUSE request only after all
  * later requests, so this limit bounds the delay.
@@ -85,19 +88,19 @@ export class FrontEnd {
    * the loop device may use direct I/O.
    */
   async start(
-    { obstacle, isParallel }: { obstacle?: Obstacle; isParallel: boolean },
+    { obstacle, isParallel }: { obstacle?: Blocker; isParallel: boolean },
     signal: AbortSignal,
   ): Promise<boolean> {
     const { dir, log } = this.#context;
-    const isOneTrip = obstacle === undefined;
+    const isFastPath = obstacle === undefined;
     const image = {
       ...RECONNECTING_CLIENT,
       "node-name": NODE,
       export: "all",
       server: { type: "unix", path: `../${BACK_END_SOCKET}` },
     };
-    const refusals = isOneTrip ? ONE_TRIP_REFUSALS : TWO_TRIP_REFUSALS;
-    const exported = { node: FILTER, writethrough: isOneTrip };
+    const refusals = isFastPath ? FAST_PATH_REFUSALS : SLOW_PATH_REFUSALS;
+    const exported = { node: FILTER, writethrough: isFastPath };
     await this.daemon.start([
       ...MONITOR_OPTIONS,
       LOCAL_SERVER,
@@ -109,7 +112,7 @@ export class FrontEnd {
         discard: "unmap",
         // Without `no-flush`, the filter passes each flush on twice. But `no-flush` would also drop FUA, on
         // which single-round-trip commits rely.
-        cache: { "no-flush": !isOneTrip },
+        cache: { "no-flush": !isFastPath },
         image: SLOTS[0].name,
         "inject-error": refusals.map((rule) => ({ ...rule, event: "none", errno: ENOSYS })),
       }],
@@ -123,7 +126,7 @@ export class FrontEnd {
       log.info("cannot set the number of parallel requests of a volume", { dir, reason: reasonOf(error) });
       return isParallel;
     });
-    await this.#setMode({ obstacle: isSafe ? obstacle : NO_FUSE_CONTROL, canTrim: isOneTrip });
+    await this.#setMode({ obstacle: isSafe ? obstacle : NO_FUSE_CONTROL, canTrim: isFastPath });
     return isSafe;
   }
 

@@ -14,11 +14,11 @@ import {
   type FileCopy,
   FileSystemError,
   type FileSystemState,
-  type Holder,
-  type HolderState,
   type Mirror,
   type PassOptions,
   type Peer,
+  type Primary,
+  type PrimaryState,
   type Snapshot,
   SNAPSHOT_REASONS,
 } from "./contract.ts";
@@ -27,7 +27,7 @@ import { Flusher } from "./flusher.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatAgeMs } from "./heartbeat.ts";
 import { type Image, INODE_BYTES } from "./image.ts";
-import { CatchUps } from "./resync/catch_ups.ts";
+import { Resyncs } from "./resync/catch_ups.ts";
 import { unmountedChannels } from "./resync/relay.ts";
 import { compare, equalize, fetchDifferences } from "./resync/passes.ts";
 import { describePath, SLOW_IMAGE, slowPeer } from "./path/choice.ts";
@@ -54,13 +54,13 @@ const REVIVE_MS = 5_000;
  * The layers that serve a volume on its primary: file system, front end and back end. This class serializes
  * their changes. The state of the layers is in the kernel and in files.
  */
-export class HolderStack implements Holder, Disposable {
+export class PrimaryStack implements Primary, Disposable {
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #mirror: Mirror;
   readonly #front: FrontEnd;
   readonly #backs: BackEnds;
-  readonly #catchUps: CatchUps;
+  readonly #resyncs: Resyncs;
   readonly #heartbeat: Heartbeat;
   readonly #flusher: Flusher;
   readonly #stamper: Stamper;
@@ -103,7 +103,7 @@ export class HolderStack implements Holder, Disposable {
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
-    this.#catchUps = new CatchUps(context, {
+    this.#resyncs = new Resyncs(context, {
       image,
       front: this.#front,
       backs: this.#backs,
@@ -160,7 +160,7 @@ export class HolderStack implements Holder, Disposable {
     return describePath({ mode, hasDirectIo: this.#fileSystem.hasDirectIo(), slowPeers: back.slowPeers });
   }
 
-  mount(...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Holder["mount"]>): Promise<void> {
+  mount(...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Primary["mount"]>): Promise<void> {
     return this.#change(async (signal) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
       await this.#mirror.close();
@@ -201,7 +201,7 @@ export class HolderStack implements Holder, Disposable {
         image: this.#image,
         front: this.#front,
         backs: this.#backs,
-        catchUps: this.#catchUps,
+        resyncs: this.#resyncs,
         signal,
         timeoutMs: this.#context.stepMs,
       });
@@ -209,7 +209,7 @@ export class HolderStack implements Holder, Disposable {
     });
   }
 
-  async check(stallMs: number): Promise<HolderState> {
+  async check(stallMs: number): Promise<PrimaryState> {
     const { ended } = this.#changes;
     const isSteady = () => this.#changes.begun === ended;
     const state = isSteady() ? await this.#observe(stallMs) : undefined;
@@ -224,7 +224,7 @@ export class HolderStack implements Holder, Disposable {
     return heartbeatAgeMs(this.#context.dir);
   }
 
-  async catchUp(...[peer, options]: Parameters<Holder["catchUp"]>): Promise<void> {
+  async catchUp(...[peer, options]: Parameters<Primary["catchUp"]>): Promise<void> {
     using scope = new AbortScope([options.signal, this.#calls.signal]);
     const { signal } = scope;
     const openChannel = unmountedChannels(this.#context, this.#image);
@@ -235,24 +235,24 @@ export class HolderStack implements Holder, Disposable {
         throw this.#refusal("resync a mirror of", "the mirror is already in sync");
       }
       if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
-      if (isMounted) return await this.#catchUps.run(peer, { ...pass, lifetime: options.signal });
+      if (isMounted) return await this.#resyncs.run(peer, { ...pass, lifetime: options.signal });
       await this.#mirror.close();
       const link = await openLink(peer, { ...await this.#image.layout(), isContinued: false }, { signal });
       await withRecentWrites(equalize, { link, own: this.#mirror.recent, options: pass });
     }, { signal });
   }
 
-  hasCaughtUp(peerId: string): boolean {
-    return this.#catchUps.completed(peerId) !== undefined;
+  hasResynced(peerId: string): boolean {
+    return this.#resyncs.completed(peerId) !== undefined;
   }
 
-  fetch(...[peer, { signal, ...options }]: Parameters<Holder["fetch"]>): Promise<void> {
+  fetch(...[peer, { signal, ...options }]: Parameters<Primary["fetch"]>): Promise<void> {
     return this.#change(async (calls) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("overwrite", "it is mounted");
       using scope = new AbortScope([signal, calls]);
       await this.#mirror.close();
       this.#mirror.recent = undefined;
-      await this.#image.setOneTrip(false);
+      await this.#image.setFastPath(false);
       const openChannel = unmountedChannels(this.#context, this.#image);
       await fetchDifferences(peer, { ...options, openChannel, image: this.#image, signal: scope.signal });
     });
@@ -297,7 +297,7 @@ export class HolderStack implements Holder, Disposable {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.growth);
     await this.#removeSnapshots(signal);
     await this.#change(async () => {
-      await this.#catchUps.fail("the volume has grown meanwhile");
+      await this.#resyncs.fail("the volume has grown meanwhile");
       await this.#image.setCapacity(sizeBytes);
     });
     await this.serve(peers);
@@ -330,7 +330,7 @@ export class HolderStack implements Holder, Disposable {
     await this.#fileSystem.limit(limitBytes);
   }
 
-  copyFiles(...[direction, dir, options]: Parameters<Holder["copyFiles"]>): FileCopy {
+  copyFiles(...[direction, dir, options]: Parameters<Primary["copyFiles"]>): FileCopy {
     let copy: LiveCopy | undefined;
     // Abort a copy out of the volume when the volume is unmounted, because the copy would miss changes made
     // through a new mount.
@@ -360,7 +360,7 @@ export class HolderStack implements Holder, Disposable {
 
   async unmount(): Promise<boolean> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
-    await this.#catchUps.fail("the volume is being unmounted");
+    await this.#resyncs.fail("the volume is being unmounted");
     // Abort the flush if a peer stalls. No peer can be dropped during an unmount, so waiting would not help.
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
@@ -420,7 +420,7 @@ export class HolderStack implements Holder, Disposable {
     const request = { ...await this.#image.layout(), isContinued: false };
     const limits = { signal, timeoutMs: this.#context.stepMs };
     const prepare = async (isWanted: boolean) => {
-      const wantsOneTrip = await this.#image.setOneTrip(isWanted);
+      const wantsOneTrip = await this.#image.setFastPath(isWanted);
       const links = await allDone(peers.map((peer) => openLink(peer, { ...request, wantsOneTrip }, limits)));
       const slow = links.find(({ isOneTrip }) => !isOneTrip);
       return { links, obstacle: wantsOneTrip ? slow && slowPeer(slow.peer.id) : SLOW_IMAGE };
@@ -464,14 +464,14 @@ export class HolderStack implements Holder, Disposable {
     return whileProgressing(work, { counter: () => this.#fileSystem.completedRequests(), idleMs, signal });
   }
 
-  async #observe(stallMs: number): Promise<HolderState> {
+  async #observe(stallMs: number): Promise<PrimaryState> {
     if (!this.#front.daemon.wasStarted && !this.#fileSystem.isMounted) return { kind: "unmounted" };
     const [back, front] = await allDone([this.#backs.current(), this.#front.daemon.process()]);
     const isBusy = this.#fileSystem.isBusy();
     const written = this.#fileSystem.writtenBytes();
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     if (performance.now() >= this.#reviveAtMs) void this.#reviveHelpers();
-    const isCatchingUp = this.#catchUps.isActive;
+    const isResyncing = this.#resyncs.isActive;
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
@@ -479,15 +479,15 @@ export class HolderStack implements Holder, Disposable {
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy) void this.#fitQueue();
     if (isHealthy) this.#snapshots.sweep();
-    if (isHealthy) void this.#catchUps.sweep(this.#calls.signal);
+    if (isHealthy) void this.#resyncs.sweep(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     if (state.kind !== "serving" || isHealthy) return state;
     // On a saturated disk, a probe is queued behind the data. If writes still complete, all peers have
     // answered them, so the volume is only slow.
     const isOnlySlow = this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
-    if (!isOnlySlow && !isCatchingUp && !this.#catchUps.isActive) return state;
+    if (!isOnlySlow && !isResyncing && !this.#resyncs.isActive) return state;
     // Blame no in-sync mirror while a resyncing mirror may be the cause. Cancel the resync instead.
-    if (!isOnlySlow) await this.#catchUps.fail("the writes of the volume have stalled");
+    if (!isOnlySlow) await this.#resyncs.fail("the writes of the volume have stalled");
     return { kind: "serving", peers: state.peers, stalled: [] };
   }
 
@@ -610,14 +610,14 @@ export class HolderStack implements Holder, Disposable {
     this.#queue = { rate: new WriteRate(), isLong: false };
     this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");
-    await this.#catchUps.fail("the volume is being unmounted");
+    await this.#resyncs.fail("the volume is being unmounted");
     await allDone([this.#heartbeat.remove(), this.#flusher.remove()]);
     await this.#front.remove();
     await allDone([
       this.#backs.remove(),
       this.#fileSystem.remove(),
       this.#snapshots.remove(),
-      this.#catchUps.removeRelays(),
+      this.#resyncs.removeRelays(),
     ]);
   }
 

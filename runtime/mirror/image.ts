@@ -102,7 +102,7 @@ export class Image {
    * true if each write is now durable when it returns, and holes can be punched. No daemon may be using the
    * file.
    */
-  async setOneTrip(isWanted: boolean): Promise<boolean> {
+  async setFastPath(isWanted: boolean): Promise<boolean> {
     await using file = await open(this.path, "r+");
     const behindEnd = { offset: (await file.stat()).size, bytes: BLOCK_BYTES };
     const isPossible = isWanted && (await statfs(this.path)).type !== FUSE_SUPER_MAGIC &&

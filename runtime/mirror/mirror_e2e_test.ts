@@ -7,7 +7,7 @@ import { untilAborted } from "../lib/async.ts";
 import { writeAll } from "../lib/streams.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { run } from "./context.ts";
-import { BLOCK_BYTES, FileSystemError, type HolderState, type Peer } from "./contract.ts";
+import { BLOCK_BYTES, FileSystemError, type Peer, type PrimaryState } from "./contract.ts";
 import { missingForCopies } from "./requirements.ts";
 import { type CopyNode, copyNodes, raiseError } from "./testing/qemu_nodes.ts";
 import { storeContract } from "./testing/store_contract.ts";
@@ -436,8 +436,8 @@ function record(index: number): string {
   return String(index).padEnd(RECORD_BYTES);
 }
 
-async function reaches(node: CopyNode, isExpected: (state: HolderState) => boolean): Promise<void> {
-  let state: HolderState;
+async function reaches(node: CopyNode, isExpected: (state: PrimaryState) => boolean): Promise<void> {
+  let state: PrimaryState;
   await until(() => JSON.stringify(state), async () => isExpected(state = await node.copy.holder.check(300)));
 }
 

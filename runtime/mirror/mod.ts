@@ -23,7 +23,7 @@ import {
 } from "./contract.ts";
 import { MirrorExport } from "./export.ts";
 import { ExportSockets } from "./export_socket.ts";
-import { HolderStack } from "./holder.ts";
+import { PrimaryStack } from "./holder.ts";
 import { Hashing, Image } from "./image.ts";
 import { installedDaemon } from "./path/daemon_check.ts";
 import { missingForCopies } from "./requirements.ts";
@@ -132,14 +132,14 @@ export class QemuBlockStore implements BlockStore, Disposable {
 class QemuCopy implements BlockCopy {
   readonly dir: string;
   readonly image: Image;
-  readonly holder: HolderStack;
+  readonly holder: PrimaryStack;
   readonly mirror: MirrorExport;
 
   constructor(context: CopyContext, hashing: Hashing) {
     this.dir = context.dir;
     const image = this.image = new Image("", context.calls, hashing);
     this.mirror = new MirrorExport(context, { image, isHeld: () => this.holder.isActive });
-    this.holder = new HolderStack(context, { image, mirror: this.mirror });
+    this.holder = new PrimaryStack(context, { image, mirror: this.mirror });
   }
 
   create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void> {

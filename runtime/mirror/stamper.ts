@@ -98,7 +98,7 @@ export class Stamper {
    * Returns the blocks in which a peer may differ beside those in its bitmap. Unless its copy has reached the baseline, that takes a
    * new bitmap and a call of `compare`. Does not change that copy.
    */
-  async beginCatchUp(
+  async beginResync(
     peer: Peer,
     { compare, signal }: { compare: () => Promise<BlockRange[]>; signal: AbortSignal },
   ): Promise<BlockRange[]> {
@@ -123,7 +123,7 @@ export class Stamper {
   }
 
   /** Restarts the bitmap of a peer that gets each write through `channel`, and lacks only the `pending` blocks. */
-  async recordCatchUp(
+  async recordResync(
     peerId: string,
     { pending, channel, signal }: { pending: readonly BlockRange[]; channel: Channel; signal: AbortSignal },
   ): Promise<void> {

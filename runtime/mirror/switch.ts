@@ -4,14 +4,14 @@ import { type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
 import { type CallLimits, callPeer, openLink, type PeerLink } from "./peer_link.ts";
-import type { CatchUps } from "./resync/catch_ups.ts";
+import type { Resyncs } from "./resync/catch_ups.ts";
 
 /** The parts of a mounted volume, and the limits of each step of a peer. */
 interface Parts extends Required<CallLimits> {
   image: Image;
   front: FrontEnd;
   backs: BackEnds;
-  catchUps: CatchUps;
+  resyncs: Resyncs;
 }
 
 /**
@@ -19,7 +19,7 @@ interface Parts extends Required<CallLimits> {
  * are equal now except for their stamp. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<PeerLink[]> {
-  const { image, front, backs, catchUps, signal, timeoutMs } = parts;
+  const { image, front, backs, resyncs, signal, timeoutMs } = parts;
   const limits = { signal, timeoutMs };
   const layout = await image.layout();
   const served = (await backs.current())?.peers ?? [];
@@ -32,7 +32,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
     ({ id }) => served.includes(id) ? "staying" : "added",
   );
   const relays = added.map(({ id }) => {
-    const relay = catchUps.completed(id);
+    const relay = resyncs.completed(id);
     if (relay === undefined) throw new PeerError(id, "it has not finished its resync");
     return relay;
   });
@@ -40,7 +40,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   try {
     // Writes wait from the call of `open` on, so first see that the agent answers.
     await allDone(added.map((peer) => callPeer(peer, (signal) => peer.inspect(signal), limits)));
-    await catchUps.suspend(added);
+    await resyncs.suspend(added);
     for (const relay of relays) relay.stopProbing();
     joining = await open(added);
     // If a relay has outlived the former back end, its peer has each answered write. The front end repeats the others.
@@ -49,6 +49,6 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   } finally {
     await allDone(relays.map((relay) => relay.end()));
   }
-  await catchUps.removeRelays();
+  await resyncs.removeRelays();
   return joining;
 }

@@ -3,7 +3,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { openRoot } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { fillIfEmpty, seedFile } from "../volumes/fill.ts";
+import { seedFile, seedIfEmpty } from "../volumes/fill.ts";
 import { run } from "./context.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";
@@ -51,7 +51,7 @@ Deno.test("a mirrored volume gets its first files through its opened directory",
   await Deno.rename(`${node.data}/part`, `${node.data}/renamed`);
   await Deno.symlink(`${dir}/outside`, `${node.data}/part`);
 
-  await fillIfEmpty(part, { layers: [`${dir}/layer`], source: "/www", layerFiles, draft });
+  await seedIfEmpty(part, { layers: [`${dir}/layer`], source: "/www", layerFiles, draft });
   const file = {
     target: "/marker",
     data: new Uint8Array(1),
@@ -86,9 +86,9 @@ Deno.test("an export runs without privileges, and answers only its holder", asyn
     await b.host.run("ip", "address", "add", address, "dev", "lo", "nodad");
   }
   const cases = [
-    { host: "127.0.0.1", target: "127.0.0.1", holderHost: "127.0.0.2", stranger: "127.0.0.3" },
-    { host: "::", target: "127.0.0.1", holderHost: "127.0.0.2", stranger: "127.0.0.3" },
-    { host: "::1", target: "::1", holderHost: "fd00:0:0:1::1", stranger: "fd00:0:0:2::1" },
+    { host: "127.0.0.1", target: "127.0.0.1", primaryHost: "127.0.0.2", stranger: "127.0.0.3" },
+    { host: "::", target: "127.0.0.1", primaryHost: "127.0.0.2", stranger: "127.0.0.3" },
+    { host: "::1", target: "::1", primaryHost: "fd00:0:0:1::1", stranger: "fd00:0:0:2::1" },
   ];
   for (const { target, stranger, ...addresses } of cases) {
     await t.step(`on ${addresses.host}, ${stranger} gets no connection`, async () => {
@@ -103,7 +103,7 @@ Deno.test("an export runs without privileges, and answers only its holder", asyn
         target,
         `${port}`,
         stranger,
-        addresses.holderHost,
+        addresses.primaryHost,
       );
       assert.equal(stdout, "holder: NBDMAGIC, stranger connected: False\n");
     });

@@ -20,7 +20,7 @@ const isPrivateIpv6 = matcher("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe
  * Source under which a workload sees a public client whose own address cannot be kept. It is in the former anycast prefix of 6to4
  * (RFC 7526): no client has it, and yet allow lists count it as public (docs/explanations/network.md#the-clients-address).
  */
-export const STAND_IN_ADDRESS = "192.88.99.104";
+export const SNAT_ADDRESS = "192.88.99.104";
 
 /**
  * Addresses of the cloud providers' metadata services, which containers must not reach because they serve the machine's

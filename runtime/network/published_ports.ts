@@ -10,7 +10,7 @@ import { ipv6Of } from "./ipv6/addresses.ts";
 import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
-import { PRIVATE_IPV4_NETWORKS, STAND_IN_ADDRESS } from "./private_address.ts";
+import { PRIVATE_IPV4_NETWORKS, SNAT_ADDRESS } from "./private_address.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { SleepGates } from "./sleep/mod.ts";
 import type { Wait } from "./sleep/switch_gates.ts";
@@ -259,7 +259,7 @@ export class PortForwarding {
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
       // Lets the proxy send from it. Unlike an address, a route is not listed as the machine's. Each agent has its own metric.
-      `route replace local ${STAND_IN_ADDRESS} dev ${exit} metric ${ipv4Number(subnet.gateway)}`,
+      `route replace local ${SNAT_ADDRESS} dev ${exit} metric ${ipv4Number(subnet.gateway)}`,
       ...hasIpv6
         ? [
           `route replace ${LOOP_HOP_IPV6}/128 dev ${entry}`,
@@ -343,7 +343,7 @@ function fragmentingChains(
     exposed.filter(({ protocol, address }) => protocol === "udp" && interfaces.has(address)),
     ({ address }) => interfaces.get(address)!,
   );
-  const toTunnel = [`fib daddr oifname "${TUNNEL_INTERFACE}"`, `ip daddr ${STAND_IN_ADDRESS}`];
+  const toTunnel = [`fib daddr oifname "${TUNNEL_INTERFACE}"`, `ip daddr ${SNAT_ADDRESS}`];
   const largeReplies = ({ containerPort, count }: ContainerPorts) =>
     toTunnel.map((to) => `ip length > ${MIN_MTU} udp sport ${range(containerPort, count)} ${to}`);
   const hasUdp = forwarded.some(({ protocol }) => protocol === "udp");
@@ -388,7 +388,7 @@ function exposingChains({ exposed, nodeSubnets = [] }: PortRules): Chain[] {
   }, {
     name: "public_clients",
     hook: "type nat hook postrouting priority srcnat - 2",
-    rules: [`iifname "${TUNNEL_INTERFACE}" ip saddr @transit snat to ${STAND_IN_ADDRESS}`],
+    rules: [`iifname "${TUNNEL_INTERFACE}" ip saddr @transit snat to ${SNAT_ADDRESS}`],
   }];
 }
 
@@ -458,8 +458,8 @@ function forwardingChains(
       `${IS_PUBLISHED} oifname ${tunnel} ip saddr ${setOf(PRIVATE_IPV4_NETWORKS)} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
       // The public clients that the proxy relays.
-      `ip saddr ${STAND_IN_ADDRESS} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
-      `ip saddr ${STAND_IN_ADDRESS} oifname != ${ours} drop`,
+      `ip saddr ${SNAT_ADDRESS} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
+      `ip saddr ${SNAT_ADDRESS} oifname != ${ours} drop`,
       `ip saddr != ${nftNetworks(subnet)} return`,
       `oifname ${ours} return`,
       `oifname "lo" return`,

@@ -3,7 +3,7 @@ import { TestHost } from "../../tests/support/host.ts";
 import { until } from "../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { LOOP_TABLE } from "./policy/rules.ts";
-import { STAND_IN_ADDRESS } from "./private_address.ts";
+import { SNAT_ADDRESS } from "./private_address.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
 import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "./testing.ts";
 
@@ -244,7 +244,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     const node = "192.0.2.1";
     await host.connect(internet, { address: node, peerAddress: "192.0.2.2", isDefault: false });
     const visitor = client(owned, internet.netnsPath);
-    const hidden = `c:80 ${STAND_IN_ADDRESS}`;
+    const hidden = `c:80 ${SNAT_ADDRESS}`;
     assert.equal(await visitor(8080, { host: node }), hidden);
     for (const bytes of [1, 1_380, 60_000]) {
       assert.equal(await visitor(8080, { host: node, protocol, bytes }), hidden);
@@ -258,7 +258,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     await output.cancel();
     for (const [port, name] of [[7000, "a"], [7001, "c"]] as const) {
       for (const protocol of protocols) {
-        assert.equal(await visitor(port, { host: node, protocol }), `${name}:80 ${STAND_IN_ADDRESS}`);
+        assert.equal(await visitor(port, { host: node, protocol }), `${name}:80 ${SNAT_ADDRESS}`);
         assert.equal(await outside(port, { protocol }), `${name}:80 ${GATEWAY}`);
       }
     }
@@ -289,13 +289,13 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     );
     await networks.setPeerSubnets(["10.48.1.0/24"]);
     const ask = client(clients, provider.netnsPath);
-    for (const [{ address }, answer] of [[a, `a:80 ${remote}`], [c, `c:80 ${STAND_IN_ADDRESS}`]] as const) {
+    for (const [{ address }, answer] of [[a, `a:80 ${remote}`], [c, `c:80 ${SNAT_ADDRESS}`]] as const) {
       await publish({ targets: [address] });
       for (const protocol of [...protocols, ...protocols]) {
         assert.equal(await ask(8080, { host: second, protocol, session: protocol + address }), answer);
       }
       assert.equal(await program(8080, { host: second }), answer.replace(remote, second));
-      assert.equal(await outside(8080), answer.replace(remote, OUTSIDE).replace(STAND_IN_ADDRESS, GATEWAY));
+      assert.equal(await outside(8080), answer.replace(remote, OUTSIDE).replace(SNAT_ADDRESS, GATEWAY));
     }
     await sh(host, "ip rule delete table 100; nft delete table ip vpn");
     await networks.ensureHost();
@@ -354,7 +354,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
   });
 
   await t.step("the connections of public clients are reset when their node has died", async () => {
-    const list = ["-Htn", "state", "established", "dst", STAND_IN_ADDRESS];
+    const list = ["-Htn", "state", "established", "dst", SNAT_ADDRESS];
     const open = async () => (await host.run("nsenter", `--net=${c.netnsPath}`, "ss", ...list)).stdout;
     assert.notEqual(await open(), "");
     await far.resetConnections("192.168.127.0/24");

@@ -15,7 +15,7 @@ import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
 import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
 import { QUERY_LIMIT_BLOCKS } from "./egress/packet_rates.ts";
-import { METADATA_NETWORKS, STAND_IN_ADDRESS } from "./private_address.ts";
+import { METADATA_NETWORKS, SNAT_ADDRESS } from "./private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
@@ -145,7 +145,7 @@ ${
     iifname "lo" accept
     ${IS_PRIVATE} drop
     ${toDns} drop
-    ip daddr ${STAND_IN_ADDRESS} drop
+    ip daddr ${SNAT_ADDRESS} drop
     ip daddr ${subnet.gateway} meta l4proto udp drop
   }
   chain from_containers {
@@ -158,7 +158,7 @@ ${
     ct state established,related ct direction reply accept
     ct state established ct status snat accept
     ct state established ct mark ${OPEN_PORT_MARK} accept
-    ip daddr ${STAND_IN_ADDRESS} goto rejected
+    ip daddr ${SNAT_ADDRESS} goto rejected
     ct state new jump new_connections
     ${toVirtual} goto by_policy
     goto to_real_addresses

@@ -123,7 +123,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   }
 
   /** Why virtual machines cannot be suspended; undefined if they can. */
-  suspendObstacle: string | undefined = "the node's QEMU is too old to suspend";
+  suspendBlocker: string | undefined = "the node's QEMU is too old to suspend";
 
   #vm({ name, options }: ContainerSpec["runtime"]): Pick<ContainerInfo, "vm"> {
     if (name !== VM_RUNTIME) return {};
@@ -226,8 +226,8 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       await this.#begin("suspend", id, options.signal);
       const { info } = this.#entry("suspend", id);
       if (info.status !== "running" && info.status !== "suspended") return "it is not running";
-      if (this.suspendObstacle === undefined) info.status = "suspended";
-      return this.suspendObstacle;
+      if (this.suspendBlocker === undefined) info.status = "suspended";
+      return this.suspendBlocker;
     });
   }
 

@@ -30,7 +30,7 @@ export class UserNamespaces {
   readonly #stateDir: string;
   readonly #dir: string;
   readonly #calls: MountCalls;
-  #obstacle: string | undefined = "turned off by --userns host";
+  #blocker: string | undefined = "turned off by --userns host";
 
   /**
    * `stateDir` is the directory of the containers' root file systems. The ID-mapped mounts are created in its subdirectory
@@ -44,7 +44,7 @@ export class UserNamespaces {
 
   /** Reason why user namespaces are disabled; undefined if they are enabled. */
   get obstacle(): string | undefined {
-    return this.#obstacle;
+    return this.#blocker;
   }
 
   /**
@@ -52,7 +52,7 @@ export class UserNamespaces {
    * warning. `snapshotsDir` is the snapshotter's directory.
    */
   async enable(snapshotsDir: string, { log, signal }: { log: Log; signal?: AbortSignal }): Promise<void> {
-    const reason = this.#obstacle = await this.#findObstacle(snapshotsDir, signal);
+    const reason = this.#blocker = await this.#findBlocker(snapshotsDir, signal);
     if (reason === undefined) return;
     log.warn("root in workloads is root on the host: this machine cannot give them user namespaces", {
       reason,
@@ -60,7 +60,7 @@ export class UserNamespaces {
   }
 
   /** Tries to mount an overlay with an ID-mapped layer. Returns the reason of a failure; undefined on success. */
-  async #findObstacle(snapshotsDir: string, signal?: AbortSignal): Promise<string | undefined> {
+  async #findBlocker(snapshotsDir: string, signal?: AbortSignal): Promise<string | undefined> {
     const dir = `${this.#dir}/${PROBE}`;
     const [image, empty, root] = ["image", "empty", "root"].map((name) => `${dir}/${name}`);
     try {

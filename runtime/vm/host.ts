@@ -52,7 +52,7 @@ export interface ResolvedVm {
   /** Absent if the guest's root is a disk. */
   virtiofsd?: { program: string; isLegacy: boolean };
   /** Why it cannot be suspended to a file; absent if it can. */
-  suspendObstacle?: string;
+  suspendBlocker?: string;
   boot: BootFiles;
 }
 
@@ -94,12 +94,12 @@ export class VmHost {
       canEmulate: driver.canEmulate,
       allowsEmulation: this.#options.settings.allowsEmulation,
     });
-    const suspendObstacle = this.#suspendObstacle(provider, virtiofsd);
+    const suspendBlocker = this.#suspendBlocker(provider, virtiofsd);
     return {
       provider,
       accelerator,
       program,
-      suspendObstacle,
+      suspendBlocker,
       ...driver.root === "virtiofs" && { virtiofsd },
     };
   }
@@ -139,7 +139,7 @@ export class VmHost {
     return await this.#builds.run(source, () => ensureBootFiles(source, options));
   }
 
-  #suspendObstacle(provider: VmProvider, { isLegacy }: { isLegacy: boolean }): string | undefined {
+  #suspendBlocker(provider: VmProvider, { isLegacy }: { isLegacy: boolean }): string | undefined {
     if (provider !== "qemu") return "only the provider qemu can suspend";
     if (isLegacy) return "the node's QEMU is too old to suspend; that of Debian 13 can";
     // The supervisor's PATH.
@@ -154,9 +154,12 @@ export class VmHost {
     const path = wanted === undefined ? settings.kernel : resolve(wanted);
     if (path === undefined) return this.#defaultKernel();
     // A workload must not make the agent read other files of the node, or one that a workload has written.
-    const folders = ["/boot", `${dataDir}/vm`];
-    if (path !== settings.kernel && !folders.some((folder) => path.startsWith(`${folder}/`))) {
-      throw vmError("precondition", `kernel "${path}" is not below ${folders.join(" or ")}; copy it there`);
+    const directories = ["/boot", `${dataDir}/vm`];
+    if (path !== settings.kernel && !directories.some((directory) => path.startsWith(`${directory}/`))) {
+      throw vmError(
+        "precondition",
+        `kernel "${path}" is not below ${directories.join(" or ")}; copy it there`,
+      );
     }
     if (existsSync(path)) return path;
     throw vmError(

@@ -117,8 +117,8 @@ export class VirtualMachines {
     });
     const dir = `${this.#stateRoot}/${id}`;
     if (existsSync(dir)) Deno.removeSync(dir, { recursive: true });
-    makeFolder(this.#stateRoot, { mode: 0o711 });
-    makeFolder(dir, { mode: 0o700, owner });
+    makeDirectory(this.#stateRoot, { mode: 0o711 });
+    makeDirectory(dir, { mode: 0o700, owner });
     writeRoot(`${dir}/root`, owner);
     const maxOpenFiles = openFilesLimit(Deno.readTextFileSync("/proc/self/limits"));
     this.#writeState(id, request, maxOpenFiles);
@@ -141,19 +141,19 @@ export class VirtualMachines {
       bindMount("rootfs", SHARED_ROOT),
     ];
     if (vm.virtiofsd === undefined) {
-      makeFolder(this.#diskRoot, { mode: 0o700 });
-      makeFolder(dirname(this.diskPath(id)), { mode: 0o711, owner });
+      makeDirectory(this.#diskRoot, { mode: 0o700 });
+      makeDirectory(dirname(this.diskPath(id)), { mode: 0o711, owner });
       // The container has other ids after its network was replaced.
       if (existsSync(this.diskPath(id))) Deno.chownSync(this.diskPath(id), owner, owner);
       systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
     }
     const origin = originOf(programs, { files: request.files, env: spec.process.env });
     const memoryBytes = vmMemory(spec.linux.resources.memory.limit).guestMiB * 2 ** 20;
-    this.#suspension(id).prepare({ ...origin, memoryBytes, obstacle: vm.suspendObstacle });
-    const canSuspend = vm.suspendObstacle === undefined;
+    this.#suspension(id).prepare({ ...origin, memoryBytes, obstacle: vm.suspendBlocker });
+    const canSuspend = vm.suspendBlocker === undefined;
     if (canSuspend) {
-      makeFolder(this.#memoryRoot, { mode: 0o711 });
-      makeFolder(`${this.#memoryRoot}/${id}`, { mode: 0o700, owner });
+      makeDirectory(this.#memoryRoot, { mode: 0o711 });
+      makeDirectory(`${this.#memoryRoot}/${id}`, { mode: 0o700, owner });
       systemMounts.push(bindMount(`${this.#memoryRoot}/${id}`, dirname(VMM_PATHS.suspended)));
     }
     const architecture = Deno.build.arch;
@@ -306,7 +306,7 @@ export class VirtualMachines {
 
   #writeState(id: string, { spec, vm, network }: VmRequest, maxOpenFiles: number): void {
     const { accelerator, virtiofsd } = vm;
-    const canSuspend = vm.suspendObstacle === undefined;
+    const canSuspend = vm.suspendBlocker === undefined;
     const isPrivileged = vm.boot.modules !== undefined;
     const dockerData = isPrivileged ? dockerDataIndex(spec) : undefined;
     const { args, config } = DRIVERS[vm.provider].launch({
@@ -337,7 +337,7 @@ export class VirtualMachines {
       : [];
     const resolvConf = spec.mounts.findIndex(({ destination }) => destination === "/etc/resolv.conf");
     const state = this.#state(id);
-    makeFolder(state.dir, { mode: 0o711 });
+    makeDirectory(state.dir, { mode: 0o711 });
     state.create(
       "settings",
       `guest=${CONTROL_TAP.guestAddress} boot_seconds=${Math.ceil(this.#options.bootTimeoutMs / 1000)}\n` +
@@ -363,7 +363,7 @@ function programPath(path: string): string {
 
 /** Writes the root of a VMM's container. runc adds the mount points as `owner`, and then makes it read-only. */
 function writeRoot(root: string, owner: number): void {
-  for (const name of ["", "etc", "var"]) makeFolder(`${root}/${name}`, { mode: 0o755, owner });
+  for (const name of ["", "etc", "var"]) makeDirectory(`${root}/${name}`, { mode: 0o755, owner });
   for (const name of ["bin", "sbin", "lib", "lib64"]) Deno.symlinkSync(`usr/${name}`, `${root}/${name}`);
   Deno.symlinkSync("../run", `${root}/var/run`);
   Deno.writeTextFileSync(`${root}/etc/passwd`, "root:x:0:0::/:/bin/sh\n", { mode: 0o444 });
@@ -372,7 +372,7 @@ function writeRoot(root: string, owner: number): void {
 }
 
 /** Creates a directory if necessary, and sets its mode regardless of the umask. */
-function makeFolder(path: string, { mode, owner = 0 }: { mode: number; owner?: number }): void {
+function makeDirectory(path: string, { mode, owner = 0 }: { mode: number; owner?: number }): void {
   Deno.mkdirSync(path, { recursive: true, mode });
   Deno.chmodSync(path, mode);
   Deno.chownSync(path, owner, owner);

@@ -88,9 +88,9 @@ export class Suspension {
     { roomBytes, ...options }: OrderOptions & { roomBytes: number },
   ): Promise<string | undefined> {
     const origin = this.#origin();
-    const roomMiB = Math.max(0, Math.floor(roomBytes / 2 ** 20));
+    const freeMiB = Math.max(0, Math.floor(roomBytes / 2 ** 20));
     return origin.obstacle ?? changeSince(origin) ??
-      await this.#order(["suspend", `${roomMiB}`], { ...options, wanted: "suspended" });
+      await this.#order(["suspend", `${freeMiB}`], { ...options, wanted: "suspended" });
   }
 
   /** Resumes the guest. Returns undefined, or why its memory is lost. Idempotent. */

@@ -10,8 +10,8 @@ async function scratch() {
 }
 
 Deno.test("a guest resumes only with the programs and secrets of its boot", async () => {
-  await using folder = await scratch();
-  const program = `${folder.dir}/qemu`;
+  await using directory = await scratch();
+  const program = `${directory.dir}/qemu`;
   await Deno.writeTextFile(program, "1");
   const files = (byte: number) => [
     { target: "/key", data: Uint8Array.of(byte), uid: 0, gid: 0, mode: 0o400, isDirectory: false },
@@ -26,8 +26,8 @@ Deno.test("a guest resumes only with the programs and secrets of its boot", asyn
 });
 
 Deno.test("only two suspended guests run at a time to be stopped", async () => {
-  await using folder = await scratch();
-  const { dir } = folder;
+  await using directory = await scratch();
+  const { dir } = directory;
   const vms = new VirtualMachines({
     stateDir: dir,
     dataDir: dir,

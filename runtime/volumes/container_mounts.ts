@@ -11,7 +11,7 @@ import type { VolumeStore } from "./mod.ts";
 import { anonymousName } from "./generated_names.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
 import { fnv1a } from "../lib/text.ts";
-import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
+import { seedFile, seedIfEmpty, seedVolume } from "./fill.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { applicationByLabels } from "./application_label.ts";
 
@@ -47,7 +47,7 @@ export interface PreparedMounts {
  * Creates missing directories without following symbolic links. Implemented by the class that mounts host
  * paths.
  */
-interface FolderMaker {
+interface DirectoryMaker {
   create(source: string, application: string | undefined): void;
   openPart(root: string, subpath: string): ForeignFile;
 }
@@ -56,7 +56,7 @@ interface FolderMaker {
 export class ContainerMounts {
   readonly #volumes: VolumeStore;
   readonly #layerFiles: LayerAccess;
-  readonly #folders: FolderMaker;
+  readonly #directories: DirectoryMaker;
   /**
    * Serializes the seeding of each volume, because services that share a new volume can start at the same
    * time.
@@ -65,9 +65,9 @@ export class ContainerMounts {
 
   constructor(
     volumes: VolumeStore,
-    { layerFiles, folders }: { layerFiles: LayerAccess; folders: FolderMaker },
+    { layerFiles, folders }: { layerFiles: LayerAccess; folders: DirectoryMaker },
   ) {
-    this.#folders = folders;
+    this.#directories = folders;
     this.#volumes = volumes;
     this.#layerFiles = layerFiles;
   }
@@ -127,7 +127,7 @@ export class ContainerMounts {
       return { destination: mount.target, type: "bind", source, options, isOfImage: true };
     }
     if (mount.type === "bind" && mount.createsSource && !await exists(mount.source)) {
-      this.#folders.create(mount.source, applicationByLabels(request.container.labels));
+      this.#directories.create(mount.source, applicationByLabels(request.container.labels));
     }
     return await resolveMount(mount, (volume) => {
       return this.#filling.run(volume.name, () => this.#volume(volume, request), { signal: request.signal });
@@ -186,13 +186,13 @@ export class ContainerMounts {
       layerFiles: this.#layerFiles,
       signal,
     };
-    if (isNew && subpath === "" && !isNoCopy) return await fillVolume(path, image);
+    if (isNew && subpath === "" && !isNoCopy) return await seedVolume(path, image);
     if (isNew) await makeDirectory(path, { mode: 0o755 });
     const file = container.files?.find((each) => each.target === target);
-    using part = this.#folders.openPart(path, file === undefined ? subpath : posix.parse(subpath).dir);
+    using part = this.#directories.openPart(path, file === undefined ? subpath : posix.parse(subpath).dir);
     if (file !== undefined) {
       await seedFile(part, { name: posix.basename(subpath), file, draft: `${path}.file` });
-    } else if (!isNoCopy) await fillIfEmpty(part, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
+    } else if (!isNoCopy) await seedIfEmpty(part, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
   }
 }
 

@@ -5,17 +5,17 @@ import { seedFile } from "./fill.ts";
 import { markOf } from "./seed_mark.ts";
 import { VolumeStore } from "./mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { FolderMounts } from "./folder_mounts.ts";
+import { DirectoryMounts } from "./folder_mounts.ts";
 
-function foldersOf(volumesDir: string): FolderMounts {
-  return new FolderMounts({ volumesDir, allowlist: { paths: () => [] }, calls: {} as MountCalls });
+function directoriesOf(volumesDir: string): DirectoryMounts {
+  return new DirectoryMounts({ volumesDir, allowlist: { paths: () => [] }, calls: {} as MountCalls });
 }
 
 Deno.test("containers that start together can share a new volume", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-mounts-" });
   try {
     const store = new VolumeStore(dir);
-    const folders = foldersOf(dir);
+    const folders = directoriesOf(dir);
     const mounts = new ContainerMounts(store, { layerFiles: {} as LayerAccess, folders });
     for (const name of Array.from({ length: 20 }, (_, i) => `files-${i}`)) {
       await store.put({ name, createdAtMs: 1, workload: "", target: "" });
@@ -36,8 +36,8 @@ Deno.test("containers that start together can share a new volume", async () => {
 Deno.test("an edit replaces a deployed file only if it is unwritten", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const folders = foldersOf(dir);
-  using volume = folders.openPart(dir, "");
+  const directories = directoriesOf(dir);
+  using volume = directories.openPart(dir, "");
   const access = { uid: Deno.uid()!, gid: Deno.gid()!, mode: 0o644 };
   const mark = markOf({ ...access, data: new TextEncoder().encode("old") });
   for (const name of ["old", "written"]) {
@@ -52,7 +52,7 @@ Deno.test("an edit replaces a deployed file only if it is unwritten", async () =
 });
 
 Deno.test("volumes that an image declares among the kernel's files are ignored", async () => {
-  const folders = foldersOf("/nonexistent");
+  const folders = directoriesOf("/nonexistent");
   const mounts = new ContainerMounts(new VolumeStore("/nonexistent"), {
     layerFiles: {} as LayerAccess,
     folders,

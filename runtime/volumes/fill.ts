@@ -37,7 +37,7 @@ const COMPARED_BYTES = 1 << 20;
 const COPY = /* sh */ `cd -- "$1" &&
   LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && cp -aT -- "$3" "$4"`;
 
-export interface FillOptions {
+export interface SeedOptions {
   /** Directories of the image's layers, topmost first. */
   layers: readonly string[];
   /** Path of the directory in the image. */
@@ -50,7 +50,7 @@ export interface FillOptions {
  * Creates the data directory `path` of a volume atomically and durably. It contains a copy of the image's directory `source`, or is empty if
  * the image has no such directory.
  */
-export async function fillVolume(path: string, options: FillOptions): Promise<void> {
+export async function seedVolume(path: string, options: SeedOptions): Promise<void> {
   const { layers, source, layerFiles, signal } = options;
   const [draft, image, links] = [`${path}.new`, `${path}.image`, `${path}.layers`];
   for (const each of [draft, image, links]) await removeAll(each);
@@ -79,16 +79,16 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
  * does. The directory is not replaced, because other containers may have it mounted. The files are staged in
  * `draft`, outside the volume, so that the next call can continue after a crash.
  */
-export async function fillIfEmpty(
+export async function seedIfEmpty(
   directory: ForeignFile,
-  { draft, ...options }: FillOptions & { draft: string },
+  { draft, ...options }: SeedOptions & { draft: string },
 ): Promise<void> {
   const { layers, source, layerFiles } = options;
   const { path } = directory;
   if (!await exists(draft)) {
     if (!await isEmptyDirectory(path)) return;
     if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
-    await fillVolume(draft, options);
+    await seedVolume(draft, options);
   }
   const { uid, gid, mode } = await Deno.stat(draft);
   // The suffix `/.` makes these calls fail if the path is a file, which must not get a directory's setgid
@@ -156,17 +156,17 @@ export async function inspectSeededFile(
 ): Promise<{ isWritten: boolean; digests: string[] }> {
   const name = posix.basename(path);
   using volume = openRoot(root);
-  using folder = volume.open(posix.dirname(path));
-  using file = await folder.stat(name) && folder.openUnresolved(name);
+  using directory = volume.open(posix.dirname(path));
+  using file = await directory.stat(name) && directory.openUnresolved(name);
   if (file === undefined) return { isWritten: false, digests: [] };
   const found = await describe(file);
-  const mark = await readMark(folder, name);
+  const mark = await readMark(directory, name);
   return { isWritten: isWritten(found, mark), digests: [mark.split(" ")[0], found.content] };
 }
 
-async function readMark(folder: ForeignFile, name: string): Promise<string> {
-  if (!(await folder.stat(markName(name)))?.isSymlink) return "";
-  using link = folder.openUnresolved(markName(name));
+async function readMark(directory: ForeignFile, name: string): Promise<string> {
+  if (!(await directory.stat(markName(name)))?.isSymlink) return "";
+  using link = directory.openUnresolved(markName(name));
   return link.readLink();
 }
 
@@ -183,7 +183,7 @@ async function describe({ path }: ForeignFile): Promise<{ content: string }> {
 
 async function copy(
   command: Command,
-  { source, signal }: FillOptions,
+  { source, signal }: SeedOptions,
 ): Promise<void> {
   const { code, stderr } = await runCommand({ ...command, timeoutMs: Infinity, signal });
   if (code !== 0) {

@@ -8,7 +8,7 @@ import { propagationOf } from "../userns/second_mounts.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";
 import { isWithin, volumePart } from "./names.ts";
 import {
-  allowedFolder,
+  allowedDirectory,
   honorsSetuid,
   mountRefusal,
   needsSetuidGuard,
@@ -18,11 +18,11 @@ import {
 import { FILTER_LABEL } from "./setuid_files.ts";
 import {
   honorsSetuidOrDevices,
-  type MountedCover,
-  mountedCovers,
+  type ManagedMount,
+  managedMounts,
   mountId,
   mountTree,
-  needsCover,
+  needsManagedMount,
   readMountTable,
 } from "./mount_table.ts";
 import { partBehind } from "./foreign_covers.ts";
@@ -36,7 +36,7 @@ import { applicationByLabels } from "./application_label.ts";
  */
 const LOCKED_OPTIONS = ["ro", "nodev", "noexec"];
 
-export interface FolderMountsOptions {
+export interface DirectoryMountsOptions {
   allowlist: Pick<Allowlist, "paths">;
   /** Directory of this node's volumes. */
   volumesDir: string;
@@ -49,10 +49,10 @@ export interface FolderMountsOptions {
  * opened once here, without following links, and the descriptor is mounted at a path that only root can
  * change. See docs/explanations/files.md.
  */
-export class FolderMounts {
-  readonly #options: FolderMountsOptions;
+export class DirectoryMounts {
+  readonly #options: DirectoryMountsOptions;
 
-  constructor(options: FolderMountsOptions) {
+  constructor(options: DirectoryMountsOptions) {
     this.#options = options;
   }
 
@@ -85,7 +85,8 @@ export class FolderMounts {
       if (mount.isReadOnly || mount.type !== "bind") return false;
       const allowed = allowlist.paths(applicationByLabels(labels));
       return needsSetuidGuard(mount, { allowed, obstacle: undefined }) &&
-        (honorsSetuid(mount, allowed) || mountedCovers().some((cover) => needsCover(mount.source, cover)));
+        (honorsSetuid(mount, allowed) ||
+          managedMounts().some((managed) => needsManagedMount(mount.source, managed)));
     });
   }
 
@@ -99,7 +100,7 @@ export class FolderMounts {
 
   /** Creates a host directory and its parents, unless the path already exists. Throws `precondition`. */
   create(source: string, application: string | undefined): void {
-    this.#requireFolder({ path: source, access: "rw" }, application);
+    this.#requireDirectory({ path: source, access: "rw" }, application);
     this.openPart("/", source.slice(1))[Symbol.dispose]();
   }
 
@@ -190,14 +191,16 @@ export class FolderMounts {
    */
   #mountPath(mount: SpecMount, { target, application }: { target: string; application?: string }) {
     const path = posix.resolve("/", mount.source);
-    const folder = this.#requireFolder(
+    const directory = this.#requireDirectory(
       { path, access: mount.options.includes("ro") ? "ro" : "rw" },
       application,
     );
-    const covers = mountedCovers().filter((cover) => needsCover(path, cover));
-    if (covers.length > 0) return { copy: this.#mountWithCovers(mount, { covers, target }), hasSetuid: true };
-    using outer = openWithoutLinks(folder);
-    using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
+    const covers = managedMounts().filter((managed) => needsManagedMount(path, managed));
+    if (covers.length > 0) {
+      return { copy: this.#mountWithManagedDirectories(mount, { covers, target }), hasSetuid: true };
+    }
+    using outer = openWithoutLinks(directory);
+    using inner = directory === path ? undefined : outer.open(posix.relative(directory, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
     // Also check the mount of the allowed directory itself. A `nosuid` submount is not enough: if a container
     // renames its parent, the submount is missing after the next boot.
@@ -212,28 +215,28 @@ export class FolderMounts {
    * Mounts a host path that is inside a managed directory, or contains managed directories. The mounts of
    * managed directories are unbindable, so the files are mounted from the underlying volumes.
    */
-  #mountWithCovers(
+  #mountWithManagedDirectories(
     given: SpecMount,
-    { covers, target }: { covers: readonly MountedCover[]; target: string },
+    { covers, target }: { covers: readonly ManagedMount[]; target: string },
   ): SpecMount {
     const { calls } = this.#options;
     const path = posix.resolve("/", given.source);
     // Replace `rshared` with `rslave`, so that the following mounts and unmounts do not propagate to the
     // host.
     const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
-    const outer = covers.find((cover) => isWithin(path, cover.path));
+    const outer = covers.find((managed) => isWithin(path, managed.path));
     using opened = outer ? this.#openLive(outer, path) : openWithoutLinks(path);
     const { copy, tree } = this.#copy(mount, { opened, target });
     using root = openRoot(target);
-    for (const [index, cover] of outer ? [] : covers.entries()) {
-      const subpath = posix.relative(path, cover.path);
+    for (const [index, managed] of outer ? [] : covers.entries()) {
+      const subpath = posix.relative(path, managed.path);
       // Unmount the managed directory's layers from the bind mount: the failing mount, which cannot be
       // ID-mapped, and possibly the live mount.
       for (const _ of tree.filter((each) => each.path === `${tree[0].path}/${subpath}`)) {
         using top = root.open(subpath);
         calls.unmount(top.path);
       }
-      using live = this.#openLive(cover, cover.path);
+      using live = this.#openLive(managed, managed.path);
       using point = root.open(subpath);
       calls.bind(this.#copy(mount, { opened: live, target: `${target}-${index}` }).copy.source, point.path);
     }
@@ -243,11 +246,11 @@ export class FolderMounts {
   /**
    * Opens a path inside a managed directory through the underlying volume, without following symbolic links.
    */
-  #openLive(cover: MountedCover, path: string): ForeignFile {
+  #openLive(managed: ManagedMount, path: string): ForeignFile {
     const volumesDir = Deno.realPathSync(this.#options.volumesDir);
-    const { dataPath, subpath } = partBehind(cover, { table: readMountTable(), volumesDir });
+    const { dataPath, subpath } = partBehind(managed, { table: readMountTable(), volumesDir });
     using data = openRoot(dataPath);
-    return data.open(posix.join(subpath, posix.relative(cover.path, path)));
+    return data.open(posix.join(subpath, posix.relative(managed.path, path)));
   }
 
   /**
@@ -275,10 +278,10 @@ export class FolderMounts {
     };
   }
 
-  #requireFolder(wanted: AllowedPath, application: string | undefined): string {
-    const folder = allowedFolder(wanted, this.#options.allowlist.paths(application));
-    if (folder === undefined) throw mountRefusal(wanted.path, notAllowed(pathEntry(wanted)));
-    return folder;
+  #requireDirectory(wanted: AllowedPath, application: string | undefined): string {
+    const directory = allowedDirectory(wanted, this.#options.allowlist.paths(application));
+    if (directory === undefined) throw mountRefusal(wanted.path, notAllowed(pathEntry(wanted)));
+    return directory;
   }
 
   #partOf({ source, isOfImage }: SpecMount) {
@@ -301,10 +304,10 @@ function withPropagation(
   return { ...mount, options: mount.options.map((each) => each === asked ? "rslave" : each) };
 }
 
-function sharingRefusal(obstacle: string): RuntimeError {
+function sharingRefusal(blocker: string): RuntimeError {
   return new RuntimeError(
     "precondition",
-    `Cannot share a network with a workload that writes to directories of the node: with ${obstacle}, the joining workload could leave setuid files there; ` +
+    `Cannot share a network with a workload that writes to directories of the node: with ${blocker}, the joining workload could leave setuid files there; ` +
       "remove that privilege, or mount those directories read-only",
   );
 }

@@ -2,14 +2,14 @@
 
 import { posix } from "node:path";
 import { RuntimeError } from "../lib/errors.ts";
-import { type HostMount, type MountedCover } from "./mount_table.ts";
+import { type HostMount, type ManagedMount } from "./mount_table.ts";
 import { isWithin, volumePart } from "./names.ts";
 
 /**
  * Returns the error for a container that mounts a managed directory whose files are currently not on this
  * node.
  */
-export function awayError({ path }: MountedCover): RuntimeError {
+export function awayError({ path }: ManagedMount): RuntimeError {
   const reason =
     'this managed directory is not available on this node now; "hypercore check" shows where its files are';
   return new RuntimeError("unavailable", `Cannot mount "${path}": ${reason}`);
@@ -20,14 +20,14 @@ export function awayError({ path }: MountedCover): RuntimeError {
  * this location can be bind-mounted. Throws {@linkcode awayError}.
  */
 export function partBehind(
-  cover: MountedCover,
+  managed: ManagedMount,
   { table, volumesDir }: { table: readonly HostMount[]; volumesDir: string },
 ): { dataPath: string; subpath: string } {
-  const { live } = cover;
+  const { live } = managed;
   const [part] = table.filter(({ device, root }) => device === live?.device && isWithin(live.root, root))
     .flatMap(({ path, root }) =>
       volumePart(posix.join(path, posix.relative(root, live!.root)), volumesDir) ?? []
     );
-  if (part === undefined) throw awayError(cover);
+  if (part === undefined) throw awayError(managed);
   return part;
 }

@@ -116,7 +116,7 @@ export function nodeVolumeName(
  * Returns whether a name is a {@linkcode nodeVolumeName}, or is derived from one, such as the name of the
  * data that a restore has replaced.
  */
-export function isOfCoveredFolder(name: string): boolean {
+export function isOfManagedDirectory(name: string): boolean {
   return /^[a-z0-9-]+\..+--node\d*($|[.-])/.test(name);
 }
 

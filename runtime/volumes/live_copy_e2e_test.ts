@@ -4,7 +4,7 @@ import { assertSameTree, RandomFiles } from "../../tests/support/random_files.ts
 import { ChangeWatch } from "./change_watch.ts";
 import { removeWithMounts } from "../../tests/support/containerd.ts";
 import { openRoot } from "../files/foreign_trees.ts";
-import { CoverCalls } from "../covers/cover_calls.ts";
+import { ManagedMountCalls } from "../covers/cover_calls.ts";
 import { LiveCopy } from "./live_copy.ts";
 
 const { signal } = new AbortController();
@@ -82,6 +82,6 @@ Deno.test("a watch is not disturbed by a failing mount that appears beside its d
   using watch = new ChangeWatch(`${dir}/watched`);
   await Deno.mkdir(`${dir}/away`);
   using bare = openRoot(`${dir}/away`);
-  new CoverCalls().mountFailing(bare, { source: "test", type: "fuse.test" });
+  new ManagedMountCalls().mountFailing(bare, { source: "test", type: "fuse.test" });
   await assert.doesNotReject(watch.end());
 });

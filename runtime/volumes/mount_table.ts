@@ -104,7 +104,7 @@ export function honorsSetuidOrDevices(mount: HostMount | undefined): boolean {
 }
 
 /** A managed directory, as it appears in the mount table. */
-export interface MountedCover {
+export interface ManagedMount {
   path: string;
   application: string;
   /** The lower mount, on which every access fails. It is exposed while the files are unavailable. */
@@ -117,7 +117,7 @@ export interface MountedCover {
  * Returns the managed directories in a mount table, except for any that a later mount hides. Does not access
  * the directories.
  */
-export function mountedCovers(table = readMountTable()): MountedCover[] {
+export function managedMounts(table = readMountTable()): ManagedMount[] {
   return table.filter(isFailingMount).map((failing) => ({
     path: failing.path,
     application: failing.source.replace("hypercore:", ""),
@@ -138,6 +138,6 @@ export function mayBeLive(mount: HostMount): boolean {
  * Returns whether a bind mount of the host path `source` needs the files of a managed directory. Bind mounts
  * of system paths such as `/` do not, because they only serve to monitor the machine.
  */
-export function needsCover(source: string, { path }: Pick<MountedCover, "path">): boolean {
+export function needsManagedMount(source: string, { path }: Pick<ManagedMount, "path">): boolean {
   return !isSystemPath(source) && (isWithin(source, path) || isWithin(path, source));
 }

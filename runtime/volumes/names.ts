@@ -124,8 +124,8 @@ export const PUBLIC_PATHS = [
 ];
 
 /** Returns whether a normalized path is equal to a directory or inside it. */
-export function isWithin(path: string, folder: string): boolean {
-  return `${path}/`.startsWith(posix.join(folder, "/"));
+export function isWithin(path: string, directory: string): boolean {
+  return `${path}/`.startsWith(posix.join(directory, "/"));
 }
 
 /** Reports whether a path is within {@linkcode PUBLIC_PATHS}. */
@@ -140,10 +140,10 @@ export function isKernelPath(path: string): boolean {
 
 /** Returns whether a host path belongs to the operating system, and thus holds no data of a workload. */
 export function isSystemPath(path: string): boolean {
-  const folders = [...PUBLIC_PATHS, "/lib/modules", "/usr/lib/modules", "/etc/machine-id"];
+  const directories = [...PUBLIC_PATHS, "/lib/modules", "/usr/lib/modules", "/etc/machine-id"];
   return ["/", "/dev/shm", "/run", "/var/run"].includes(path) ||
     /^(\/var)?\/run\/(dbus|udev|systemd)(\/|$)/.test(path) ||
-    isKernelPath(path) || folders.some((folder) => isWithin(path, folder));
+    isKernelPath(path) || directories.some((directory) => isWithin(path, directory));
 }
 
 /**
@@ -190,9 +190,9 @@ export function kernelDirectory(path: string): string | undefined {
  * Name of the directory that keeps the old directories, which were set aside when they were converted to
  * managed directories.
  */
-export const ORIGINALS = ".hypercore-originals";
+export const OLD_DIRECTORIES = ".hypercore-originals";
 /**
  * Entries at the top of a file system that do not belong to the user. They stay in place when the mount point
  * is converted to a managed directory.
  */
-export const DISK_ENTRIES = ["lost+found", ORIGINALS];
+export const DISK_ENTRIES = ["lost+found", OLD_DIRECTORIES];

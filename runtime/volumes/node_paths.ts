@@ -6,7 +6,13 @@ import type { BindMount } from "../container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
 import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
-import { honorsSetuidOrDevices, isFailingMount, mountedCovers, mountsAt, needsCover } from "./mount_table.ts";
+import {
+  honorsSetuidOrDevices,
+  isFailingMount,
+  managedMounts,
+  mountsAt,
+  needsManagedMount,
+} from "./mount_table.ts";
 import { awayError } from "./foreign_covers.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
@@ -20,11 +26,11 @@ const UNMAPPABLE = /^(nfs4?|cifs|smb3|9p|fuse(blk)?(\..+)?|ramfs)$/;
 type Source = Pick<BindMount, "source" | "isReadOnly" | "createsSource">;
 
 /** The reason why a seccomp filter cannot prevent a container from creating setuid files. */
-export type FilterObstacle = "SYS_ADMIN" | "its seccomp profile" | "its runtime";
+export type FilterBlocker = "SYS_ADMIN" | "its seccomp profile" | "its runtime";
 
 /** The properties of a container that decide whether it can use a host path. */
 export interface Containment {
-  obstacle?: FilterObstacle;
+  obstacle?: FilterBlocker;
   hasUserNamespace?: boolean;
   isVm?: boolean;
 }
@@ -68,7 +74,7 @@ async function locate<M extends Source>(mounts: readonly M[], allowed: readonly 
     const access = mount.isReadOnly && !isCreated ? "ro" as const : "rw" as const;
     found.push({ mount, path, access, isAbsent: isMissing && !isCreated });
   }
-  const refused = found.filter((each) => allowedFolder(each, allowed) === undefined);
+  const refused = found.filter((each) => allowedDirectory(each, allowed) === undefined);
   return { found, refused };
 }
 
@@ -107,7 +113,7 @@ export async function findSources(
  * paths as text only. This is safe only if no symbolic link is followed in either path, because a workload
  * can replace any directory below an allowed directory, even one that is itself allowed.
  */
-export function allowedFolder(
+export function allowedDirectory(
   { path, access }: AllowedPath,
   allowed: readonly AllowedPath[],
 ): string | undefined {
@@ -125,17 +131,17 @@ export function allowedFolder(
  */
 export function needsSetuidGuard(
   { source: path, isReadOnly }: Source,
-  { allowed, obstacle }: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle | undefined },
+  { allowed, obstacle }: { allowed: readonly AllowedPath[]; obstacle: FilterBlocker | undefined },
 ): boolean {
   // With SYS_ADMIN, a read-only mount counts as writable, because not every runtime prevents a remount.
   return (!isReadOnly || obstacle === "SYS_ADMIN") &&
-    allowedFolder({ path, access: "suid" }, allowed) === undefined;
+    allowedDirectory({ path, access: "suid" }, allowed) === undefined;
 }
 
 /** Throws {@linkcode setuidRefusal} if a container with these resolved mounts would be refused at its start. */
 function checkSetuid(
   mounts: readonly Source[],
-  options: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle },
+  options: { allowed: readonly AllowedPath[]; obstacle: FilterBlocker },
 ): void {
   const paths = mounts.filter((mount) =>
     needsSetuidGuard(mount, options) && honorsSetuid(mount, options.allowed)
@@ -149,8 +155,8 @@ function checkSetuid(
  * directory that contains it.
  */
 export function honorsSetuid({ source: path, isReadOnly }: Source, allowed: readonly AllowedPath[]): boolean {
-  const folder = allowedFolder({ path, access: isReadOnly ? "ro" : "rw" }, allowed) ?? path;
-  return [mountsAt(folder)[0], ...mountsAt(path)].some(honorsSetuidOrDevices);
+  const directory = allowedDirectory({ path, access: isReadOnly ? "ro" : "rw" }, allowed) ?? path;
+  return [mountsAt(directory)[0], ...mountsAt(path)].some(honorsSetuidOrDevices);
 }
 
 /**
@@ -176,12 +182,12 @@ function checkOwners(mounts: readonly Source[]): void {
 }
 
 /** Returns the error for host paths in which a container could create setuid files that work on the host. */
-export function setuidRefusal(paths: readonly string[], obstacle: FilterObstacle): RuntimeError {
+export function setuidRefusal(paths: readonly string[], blocker: FilterBlocker): RuntimeError {
   const command = allowCommand(...paths.map((path) => pathEntry({ path, access: "suid" })));
   return mountRefusal(
     paths[0],
-    `with ${obstacle} the workload could leave setuid files there; ${
-      obstacle === "SYS_ADMIN" ? "" : "make it readonly, or "
+    `with ${blocker} the workload could leave setuid files there; ${
+      blocker === "SYS_ADMIN" ? "" : "make it readonly, or "
     }` +
       `mount the allowed directory on the node with nosuid,nodev, or accept that there: ${command}`,
   );
@@ -209,10 +215,10 @@ export async function realPaths(paths: readonly string[]): Promise<string[]> {
  * currently not on this node.
  */
 export async function requireLiveFiles(paths: readonly string[]): Promise<void> {
-  const away = mountedCovers().filter(({ live }) => live === undefined);
+  const away = managedMounts().filter(({ live }) => live === undefined);
   const sources = away.length > 0 ? await realPaths(paths) : [];
-  const cover = away.find((each) => sources.some((source) => needsCover(source, each)));
-  if (cover !== undefined) throw awayError(cover);
+  const managed = away.find((each) => sources.some((source) => needsManagedMount(source, each)));
+  if (managed !== undefined) throw awayError(managed);
 }
 
 /**

@@ -8,7 +8,7 @@ import { posix } from "node:path";
 import { openRoot } from "../files/foreign_trees.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
-import { type HostMount, isHidden, mountedCovers } from "./mount_table.ts";
+import { type HostMount, isHidden, managedMounts } from "./mount_table.ts";
 import { isWithin } from "./names.ts";
 
 /** Suffix that the kernel appends to the root of a mount whose file was deleted. */
@@ -109,7 +109,7 @@ export function oldSourceOf(
   if (own === undefined) return undefined;
   // Ignore a remount of a volume or managed directory. The agent itself remounts these, and restarts the
   // containers that use them.
-  const isManaged = isInVolume || mountedCovers([...node]).some(({ path }) => isWithin(source, path));
+  const isManaged = isInVolume || managedMounts([...node]).some(({ path }) => isWithin(source, path));
   if (own.device !== present.device && isManaged) return undefined;
   if (around.some((mount) => shows(own, mount))) return { cause: "hidden", location: present.path };
   if (!around.some(({ device }) => device === own.device)) {
@@ -128,7 +128,7 @@ function asOwnerKnowsIt(mount: RequestedMount, node: readonly HostMount[]): Requ
   const volume = mount.isInVolume ? visibleMount(mount.source, node) : undefined;
   if (volume === undefined) return mount;
   const file = { device: volume.device, root: rootOf(mount.source, volume) };
-  const live = mountedCovers([...node]).find(({ live }) => live && contains(live, file))?.live;
+  const live = managedMounts([...node]).find(({ live }) => live && contains(live, file))?.live;
   return live === undefined ? mount : { ...mount, source: pathOf(file.root, live) };
 }
 

@@ -1,5 +1,5 @@
 import { readIfExists, writeAtomically } from "../lib/files.ts";
-import { type HostMount, mountedCovers, mountsAt, readMountTable } from "./mount_table.ts";
+import { type HostMount, managedMounts, mountsAt, readMountTable } from "./mount_table.ts";
 import { isWithin } from "./names.ts";
 
 /**
@@ -21,7 +21,7 @@ export class SourceDisks {
     await lock.lock(true);
     const mountPoints = await this.#read();
     const before = JSON.stringify(mountPoints);
-    const managed = mountedCovers(table);
+    const managed = managedMounts(table);
     for (const path of paths) {
       const mountPoint = mountsAt(path, table)[0]?.path ?? "/";
       // Store nothing for paths on the root file system, or in managed directories, which the agent itself

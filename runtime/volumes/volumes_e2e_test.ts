@@ -4,7 +4,7 @@ import { EngineBench } from "../container/testing.ts";
 import type { ContainerMount } from "../engine.ts";
 import { openRoot } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { fillIfEmpty, fillVolume } from "./fill.ts";
+import { seedIfEmpty, seedVolume } from "./fill.ts";
 
 async function shell(bench: EngineBench, id: string, script: string): Promise<string> {
   await using session = await bench.engine.exec(id, { args: ["sh", "-c", `exec 2>&1; ${script}`] });
@@ -91,7 +91,7 @@ Deno.test("a new volume gets the files of an image with many layers", async () =
       await Deno.writeTextFile(`${layer}${source}/${i}`, "");
     }
     const layerFiles = new LayerFiles();
-    await fillVolume(`${dir}/volume`, { layers, source, layerFiles });
+    await seedVolume(`${dir}/volume`, { layers, source, layerFiles });
     assert.equal((await Array.fromAsync(Deno.readDir(`${dir}/volume`))).length, layers.length);
     const left = await Array.fromAsync(Deno.readDir(dir), ({ name }) => name);
     assert.deepEqual(left.sort(), ["io.containerd.snapshotter.v1.overlayfs", "volume"]);
@@ -116,13 +116,13 @@ Deno.test("files keep their owners, modes and times on the way to another mount"
   const layerFiles = new LayerFiles();
   using volume = openRoot(`${dir}/volume`);
 
-  await fillIfEmpty(volume, { draft: `${dir}/draft`, layers: [`${dir}/layer`], source: "/data", layerFiles });
+  await seedIfEmpty(volume, { draft: `${dir}/draft`, layers: [`${dir}/layer`], source: "/data", layerFiles });
   assert.equal(list("volume"), list("layer/data"));
 
   sh("echo 2 >tool; chown 33:34 tool; chmod 4750 tool; touch -d @1000000000 tool");
   {
-    using folder = volume.open("private");
-    await folder.moveIn(`${dir}/tool`, "tool");
+    using directory = volume.open("private");
+    await directory.moveIn(`${dir}/tool`, "tool");
   }
   assert.equal(list("volume/private"), list("layer/data/private"));
   assert.equal(sh("cat volume/private/tool; ls"), "2\nlayer\nvolume\n");

@@ -15,7 +15,7 @@ import { largeBench } from "./large/mod.ts";
 import { loadBench } from "./load.ts";
 import { mirrorBench } from "./mirror.ts";
 import { moveBench } from "./move.ts";
-import { movingInBench } from "./moving_in.ts";
+import { migrationBench } from "./moving_in.ts";
 import { peerBench } from "./peer.ts";
 import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench, proxyChangeBench } from "./proxy.ts";
@@ -26,7 +26,7 @@ import { nodesBench } from "./scale/nodes.ts";
 import { weightBench } from "./scale/weight.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
-import { entryBench } from "./failover/entry.ts";
+import { ingressBench } from "./failover/entry.ts";
 import { failoversBench } from "./failover/failovers.ts";
 import { groupsBench } from "./failover/groups.ts";
 import { gapsBench } from "./gaps.ts";
@@ -61,9 +61,9 @@ const BENCHES = {
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
   groups: { title: "Twelve volumes, and a move whose target dies", run: groupsBench },
   large: { title: "Backups, restores and copies of much data", run: largeBench },
-  moving: { title: "Moving in from Docker", run: movingInBench },
+  moving: { title: "Moving in from Docker", run: migrationBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
-  entry: { title: "The floating address, beside keepalived", run: entryBench },
+  entry: { title: "The floating address, beside keepalived", run: ingressBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   load: { title: "First load of an image", run: () => loadBench() },

@@ -13,7 +13,7 @@ import { setting } from "./support/setting.ts";
 /** The commit of 0.2.0. */
 const RELEASE = "0a14ecf8";
 /** 200 such folders have 4 GiB. */
-const [FILES_PER_FOLDER, FILE_BYTES] = [1_000, 21_475];
+const [FILES_PER_DIRECTORY, FILE_BYTES] = [1_000, 21_475];
 const PORT = 8090;
 /** Pause between two requests of the visitor, and the time after which a move counts as hanging; milliseconds. */
 const [VISIT_MS, MOVE_MS] = [50, 3_600_000];
@@ -28,7 +28,7 @@ volumes: { data: }`;
  * volume, and half in a folder. $SYSTEMS selects among `earlier` (0.2.0), `large` and `small` (a tenth). Needs about 20 GiB of disk.
  * Returns Markdown.
  */
-export async function movingInBench(): Promise<string> {
+export async function migrationBench(): Promise<string> {
   const facts = machineFacts(), files = setting("HYPERCORE_FILES", 200_000);
   const needsEarlier = Deno.env.get("SYSTEMS")?.includes("earlier") ?? true;
   await using builds = await MixedBuilds.create({ from: RELEASE, isEarlier: [needsEarlier, false] });
@@ -74,9 +74,9 @@ async function moveIn(bundle: string, files: number): Promise<Figures> {
 }
 
 async function writeFiles(cwd: string, count: number): Promise<void> {
-  const script = `head --bytes=${FILES_PER_FOLDER * FILE_BYTES} /dev/urandom >block
+  const script = `head --bytes=${FILES_PER_DIRECTORY * FILE_BYTES} /dev/urandom >block
     for each in $(seq ${
-    Math.ceil(count / FILES_PER_FOLDER)
+    Math.ceil(count / FILES_PER_DIRECTORY)
   }); do mkdir $each; split --bytes=${FILE_BYTES} block $each/; done
     rm block; sync --file-system .`;
   const { success } = await new Deno.Command("sh", { args: ["-ec", script], cwd }).spawn().status;

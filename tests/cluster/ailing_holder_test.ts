@@ -52,9 +52,9 @@ Deno.test("a mirror takes over if the holder's disk is too full for a restart", 
   const { holder, mirror } = await shop.start({}, (name) => ({
     ballast: {
       isFull: () => Promise.resolve(full.has(name)),
-      makeRoom: done,
-      makeRoomForWorkloads: done,
-      requireRoom: done,
+      makeSpace: done,
+      freeSpaceForWorkloads: done,
+      requireSpace: done,
     },
   }));
   await shop.commit(holder, "row");

@@ -73,7 +73,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   const state = async () => (await apps.list({ application })).applications[0];
   const restoredAt = async () =>
     (await state()).services.flatMap(({ restoredAtMs }) => Object.values(restoredAtMs));
-  const moments = async () => (await apps.listBackups({ application })).moments.map(({ atMs }) => atMs);
+  const restorePoints = async () => (await apps.listBackups({ application })).moments.map(({ atMs }) => atMs);
   const haveIntervals = (wanted: string) =>
     until(`the intervals are ${wanted}`, async () => {
       const { db, web, worker } = await containersOn(nodes);
@@ -102,7 +102,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     const { moment } = await apps.backup({ application });
     first = moment!.atMs;
     assert.deepEqual(moment!.volumes, [DB, FILES]);
-    assert.deepEqual(await moments(), [first]);
+    assert.deepEqual(await restorePoints(), [first]);
     const listed = await runCli(["backups", application, "--api", `127.0.0.1:${n3.running.apiAddress.port}`]);
     assert.match(listed.out, / shop\.db\.\.data--1, shop_files\n/);
     await write("two");
@@ -177,7 +177,7 @@ Deno.test("an application is backed up as of one moment, and restored in place",
   });
 
   await t.step("the periodic backup after a restore is a moment of all volumes", async () => {
-    await until("there is a second moment", async () => (await moments()).length === 2);
+    await until("there is a second moment", async () => (await restorePoints()).length === 2);
   });
 
   await t.step("a restore point is lost with one of its volumes, and no older one stands in", async () => {

@@ -49,8 +49,8 @@ Deno.test("a project outlives its folder", async ({ step }) => {
     await untilRecordsAgree(nodes);
     return out + err;
   };
-  const up = (folder: string) =>
-    cli("-p shop -f site.yaml --profile live up --yes", { cwd: `${dir}/${folder}` });
+  const up = (directory: string) =>
+    cli("-p shop -f site.yaml --profile live up --yes", { cwd: `${dir}/${directory}` });
   const read = (path: string) => Deno.readTextFileSync(`${dir}/${path}`);
   const stored = () => n2.running.records.list("content/shop/project-");
   const deploy = (fields: object, template: object = {}) => {
@@ -98,16 +98,16 @@ Deno.test("a project outlives its folder", async ({ step }) => {
   await step("a checkout writes only into its folder, and no setuid file", async () => {
     const data = new Uint8Array(1);
     const archive = writeTar({ out: { symlink: dir }, tool: { content: "", mode: 0o4755 } });
-    const folder = { path: "conf", isDirectory: true, data: archive };
+    const directory = { path: "conf", isDirectory: true, data: archive };
     for (const path of ["../stray", "/../../stray", "conf/out/stray"]) {
-      await deploy({ project: { files: [folder, { path, data }] } });
+      await deploy({ project: { files: [directory, { path, data }] } });
       assert.match(
         await cli("checkout other", { code: 1 }),
         /is outside the project directory|through a symbolic link/,
       );
       assert.ok(!existsSync(`${dir}/other`));
     }
-    await deploy({ project: { files: [folder, { path: `${dir}/stray`, data }] } });
+    await deploy({ project: { files: [directory, { path: `${dir}/stray`, data }] } });
     assert.match(await cli("checkout other"), /^missing: .*stray, which is outside the project/m);
     assert.ok(existsSync(`${dir}/other/.outside${dir}/stray`) && !existsSync(`${dir}/stray`));
     assert.equal(Deno.statSync(`${dir}/other/conf/tool`).mode! & 0o7777, 0o755);

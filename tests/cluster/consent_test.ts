@@ -169,15 +169,15 @@ Deno.test("consent grants what it shows", async ({ step }) => {
   });
 
   /** Writes a Compose file with keys of its service and of its root, and returns the flag that selects it. */
-  const compose = (folder: string, service: object, top: object = {}) => {
+  const compose = (directory: string, service: object, top: object = {}) => {
     const web = {
       image: "web:1",
       healthcheck: { test: ["CMD", "true"], start_interval: "100ms" },
       ...service,
     };
-    Deno.mkdirSync(`${dir}/${folder}`, { recursive: true });
-    Deno.writeTextFileSync(`${dir}/${folder}/compose.yaml`, JSON.stringify({ ...top, services: { web } }));
-    return `-f ~/${folder}/compose.yaml`;
+    Deno.mkdirSync(`${dir}/${directory}`, { recursive: true });
+    Deno.writeTextFileSync(`${dir}/${directory}/compose.yaml`, JSON.stringify({ ...top, services: { web } }));
+    return `-f ~/${directory}/compose.yaml`;
   };
   const refused = async (line: string, { code = 2, world = root } = {}) =>
     assert.match(

@@ -38,8 +38,8 @@ function projectOn(node: TestNode, name: string) {
       return result.out + result.err;
     },
     covered: async () => (await root.covers()).map(({ path }) => path),
-    async dataOf(folder: string) {
-      const { volume } = (await root.covers()).find(({ path }) => path === folder)!;
+    async dataOf(directory: string) {
+      const { volume } = (await root.covers()).find(({ path }) => path === directory)!;
       return `${node.dataDir}/volumes/${volume}/data`;
     },
     mounts: () =>
@@ -47,7 +47,7 @@ function projectOn(node: TestNode, name: string) {
         .flatMap(({ workload }) => workload.sourceRequest!.mounts)
         .map(({ target, type, subpath }) => `${target} ${type} ${subpath}`.trim()).sort(),
     async [Symbol.asyncDispose]() {
-      for (const { path } of await root.covers()) await root.endCover(path);
+      for (const { path } of await root.covers()) await root.endManagedDirectory(path);
       await removeWithMounts(dir);
     },
   };

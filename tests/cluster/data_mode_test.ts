@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
-import type { MemoryHolder } from "../../runtime/mirror/testing/memory_holder.ts";
+import type { MemoryPrimary } from "../../runtime/mirror/testing/memory_holder.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import type { TestNode } from "./nodes.ts";
@@ -12,7 +12,7 @@ Deno.test("a volume journals its data once it has several writers", async (t) =>
   const mountOn = (node: TestNode) => {
     const copies = copiesOf(node.running.volumeRecords.registers(VOLUME)[0]);
     const { id } = copies.find(({ nodeName }) => nodeName === node.name)!;
-    return shop.blocksOf(node).copy(id, "").holder as MemoryHolder;
+    return shop.blocksOf(node).copy(id, "").holder as MemoryPrimary;
   };
   const modeOn = async (node: TestNode) => (await mountOn(node).fileSystem())?.dataMode;
   const untilAllRun = (node: TestNode) =>

@@ -56,7 +56,7 @@ esac`,
   async [Symbol.asyncDispose](): Promise<void> {
     const [{ running, dataDir }] = this.cluster.nodes;
     await this.#cli(["down", this.name]);
-    await new RootAccess(dataDir, this.name).putOriginalsBack();
+    await new RootAccess(dataDir, this.name).putOldDirectoriesBack();
     for (const { name } of running.volumeRecords.holders()) {
       if (name.startsWith(this.name)) await this.#cli(["volume", "remove", name]);
     }

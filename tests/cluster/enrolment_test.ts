@@ -369,7 +369,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       dir,
       author: recordAuthor(n3.identity),
       verify: verifyRecord,
-      makeRoom: () => Promise.resolve(),
+      makeSpace: () => Promise.resolve(),
       registry: new Registry(),
       secrets: () => oldSecrets,
       isEnforced: () => true,

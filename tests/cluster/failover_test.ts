@@ -103,18 +103,18 @@ Deno.test("rule 4f: a workload returns after an outage of all nodes, and after a
     );
   await until("it is listed", () => listed().join() === "PASSWORD=*** unreachable on n3");
   await runsOnOneOf(nodes, id);
-  const holder = await until(
+  const primary = await until(
     "only the new node's request remains",
     () =>
       nodes.find(({ identity }) =>
         nodes.every((node) => storedOn(node).join() === `request/${identity.nodeId}/0`)
       ),
   );
-  await runsOnOneOf([holder], id);
-  const last = nodes.find((node) => node !== holder)!;
+  await runsOnOneOf([primary], id);
+  const last = nodes.find((node) => node !== primary)!;
 
-  await holder.running[Symbol.asyncDispose]();
-  for (const node of ["n3", holder.name]) {
+  await primary.running[Symbol.asyncDispose]();
+  for (const node of ["n3", primary.name]) {
     await last.call("hypercore.v1.ClusterAdminService/Revoke", { node });
   }
   await runsOnOneOf([last], id);

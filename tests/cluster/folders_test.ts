@@ -69,10 +69,11 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
       return container;
     };
   }
-  const folder = (path: string) => ({
+  const directory = (path: string) => ({
     mounts: [{ type: "bind", source: `${dir}/${path}`, target: "/data" }],
   });
-  const db = (tag: string, more: JsonObject = {}) => service("db", `db:${tag}`, { ...folder("db"), ...more });
+  const db = (tag: string, more: JsonObject = {}) =>
+    service("db", `db:${tag}`, { ...directory("db"), ...more });
 
   await succeeds(apps.deploy(shop(db("1"))));
   const home = starts.splice(0)[0].slice(-2);
@@ -155,7 +156,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   });
 
   await t.step("under another name, and with a folder inside the first", async () => {
-    await succeeds(apps.deploy(shop(service("store", "db:3", folder("db/inner")))));
+    await succeeds(apps.deploy(shop(service("store", "db:3", directory("db/inner")))));
     await succeeds(apps.deploy(shop(db("4"))));
     await started("3", "4");
   });
@@ -203,7 +204,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   await t.step("so does a single workload, when it is spawned again or updated", async () => {
     await nodes[0].call(SPAWN, filler);
     starts.length = 0;
-    const single = { name: "single", imageRef: "db:1", health: HEALTH, ...folder("single") };
+    const single = { name: "single", imageRef: "db:1", health: HEALTH, ...directory("single") };
     await nodes[0].call(SPAWN, { ...single, node: home });
     await clientOf(nodes[0], ClusterService).stop({ id: "single" });
     await nodes[0].call(SPAWN, single);

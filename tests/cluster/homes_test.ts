@@ -3,11 +3,11 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { OFFSITE_SETTINGS } from "../../agent/storage/backups/backup_records.ts";
-import { releaseCovers } from "../../agent/storage/covers/whole_node.ts";
+import { releaseManagedDirectories } from "../../agent/storage/covers/whole_node.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { OffsiteSettingsSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
-import { CoverStore } from "../../runtime/covers/cover_store.ts";
+import { ManagedDirectoryStore } from "../../runtime/covers/cover_store.ts";
 import { until } from "../support/until.ts";
 import { startMountingNodes } from "./mounting_nodes.ts";
 import { clientOf, untilRecordsAgree } from "./nodes.ts";
@@ -30,7 +30,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
   );
   const { nodes, nodes: [n1, n2], onCreate } = stack.use(await startMountingNodes(["n1", "n2"]));
   for (const { dataDir } of nodes) {
-    stack.defer(async () => void await Array.fromAsync(releaseCovers(dataDir)));
+    stack.defer(async () => void await Array.fromAsync(releaseManagedDirectories(dataDir)));
   }
   let files: Record<string, string> = {};
   const cli = async (line: string, { node = n1, at = ".", code = 0, answer = "" } = {}) => {
@@ -52,7 +52,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     return out + err;
   };
   const read = (path: string) => readFileSync(`${dir}/${path}`, "utf8");
-  const holders = () => n1.running.volumeRecords.holders().map(({ nodeName }) => nodeName).join();
+  const primaries = () => n1.running.volumeRecords.holders().map(({ nodeName }) => nodeName).join();
   /** What each container has found at its start. */
   const found: string[] = [];
   onCreate.set("web:1", ({ source }) => found.push(readFileSync(`${source}/rows`, "utf8")));
@@ -115,7 +115,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     write(`${dir}/second/data/rows`, "2");
     assert.match(await cli("up -d --yes", { node: n2, at: "second", code: 1 }), /may be older than n1:/);
     await cli("up -d --mount-data web:/data=switch", { node: n2, at: "second" });
-    assert.deepEqual([found, holders()], [["1", "2"], "n2"]);
+    assert.deepEqual([found, primaries()], [["1", "2"], "n2"]);
   });
 
   await step("a covered one waits for a restore, and a stopped service stays stopped", async () => {
@@ -130,7 +130,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
     const locked = Promise.withResolvers<void>();
     homes.publish = (...args) => locked.promise.then(() => publish(...args));
     const moving = cli("checkout blog third");
-    await until("root has asked", async () => (await new CoverStore(n1.dataDir).list()).length);
+    await until("root has asked", async () => (await new ManagedDirectoryStore(n1.dataDir).list()).length);
     {
       const lock = await n1.running.placement.locks.take("app/blog", "a restore").finally(locked.resolve);
       assert(lock.kind === "granted");
@@ -142,7 +142,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
       );
     }
     await moving;
-    assert.deepEqual([read("third/data/rows"), holders()], ["2", "n1,n1"]);
+    assert.deepEqual([read("third/data/rows"), primaries()], ["2", "n1,n1"]);
     assert.throws(() => read("second/data/rows"), /ENOTCONN/);
     assert.match(await cli("apps blog"), /blog: stopped\n[^]*third on n1 has the live files/);
     await cli("up -d", { at: "third" });
@@ -178,7 +178,7 @@ Deno.test("checkout gives a project another home", async ({ step }) => {
 
   await step("without their application, the volumes stay together", async () => {
     await cli("checkout blog fourth", { node: n2 });
-    assert.deepEqual([read("fourth/data/rows"), holders(), existsSync(`${dir}/second`)], [
+    assert.deepEqual([read("fourth/data/rows"), primaries(), existsSync(`${dir}/second`)], [
       "2",
       "n2,n2",
       false,

@@ -4,7 +4,7 @@ import type { LayerAccess } from "../../runtime/oci/layered_fs.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import type { MountCalls } from "../../runtime/userns/mount_calls.ts";
 import { ContainerMounts } from "../../runtime/volumes/container_mounts.ts";
-import { FolderMounts } from "../../runtime/volumes/folder_mounts.ts";
+import { DirectoryMounts } from "../../runtime/volumes/folder_mounts.ts";
 import { VolumeStore } from "../../runtime/volumes/mod.ts";
 import { removeWithMounts } from "../support/containerd.ts";
 import { fake } from "../support/fake.ts";
@@ -38,7 +38,7 @@ export async function startMountingNodes(names: string[]): Promise<MountingNodes
   );
   for (const { engine, dataDir } of nodes) {
     const volumesDir = `${dataDir}/volumes`, allowlist = new Allowlist({ dataDir });
-    const folders = new FolderMounts({ volumesDir, allowlist, calls: fake<MountCalls>({}) });
+    const folders = new DirectoryMounts({ volumesDir, allowlist, calls: fake<MountCalls>({}) });
     const preparer = new ContainerMounts(new VolumeStore(volumesDir), {
       folders,
       layerFiles: fake<LayerAccess>({}),

@@ -18,13 +18,13 @@ type Moment = "ended" | "created" | "deciding" | "decided" | "taking" | "restart
 /** An engine whose workloads write to their volume when they end, and with a hook for faults. */
 class WritingEngine extends MemoryEngine {
   /** Called at each step that a fault can follow. */
-  onMoment: (moment: Moment) => Promise<void> | void = () => {};
+  onRestorePoint: (moment: Moment) => Promise<void> | void = () => {};
   readonly written: string[] = [];
 
   constructor(readonly name: Name, readonly data: string) {
     super();
     this.onStep = async (_id, step) => {
-      if (step === "starting") await this.onMoment("created");
+      if (step === "starting") await this.onRestorePoint("created");
     };
   }
 
@@ -41,20 +41,20 @@ class WritingEngine extends MemoryEngine {
 
   override async end(id: string, options: { graceMs: number; signal?: AbortSignal }): Promise<void> {
     await super.end(id, options);
-    await this.onMoment("ended");
+    await this.onRestorePoint("ended");
   }
 
   override async restart(...args: Parameters<MemoryEngine["restart"]>) {
-    await this.onMoment("restarting");
+    await this.onRestorePoint("restarting");
     return await super.restart(...args);
   }
 
   override async setLabels(id: string, labels: Record<string, string>): Promise<void> {
     const isDecision = (labels["hypercore.agent/given-to"] ?? "") !== "";
-    if (isDecision) await this.onMoment("deciding");
-    if (labels["hypercore.agent/taken-from"] === "") await this.onMoment("taking");
+    if (isDecision) await this.onRestorePoint("deciding");
+    if (labels["hypercore.agent/taken-from"] === "") await this.onRestorePoint("taking");
     await super.setLabels(id, labels);
-    if (isDecision) await this.onMoment("decided");
+    if (isDecision) await this.onRestorePoint("decided");
   }
 }
 
@@ -189,7 +189,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     "nothing fails": { ends: "there" },
     "the client goes away after the process has ended": {
       arm(from) {
-        engines.get(from)!.onMoment = (moment) => moment === "ended" ? client.abort() : undefined;
+        engines.get(from)!.onRestorePoint = (moment) => moment === "ended" ? client.abort() : undefined;
       },
       error: /./,
       ends: "here",
@@ -221,7 +221,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
           };
           return { ...source, renew } as never;
         };
-        engines.get(to)!.onMoment = (moment) => {
+        engines.get(to)!.onRestorePoint = (moment) => {
           isCreated ||= moment === "created";
           if (isCreated) return refused.promise;
         };
@@ -232,7 +232,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     "containerd is away when the old node decides": {
       arm(from) {
         let failures = 1;
-        engines.get(from)!.onMoment = (moment) => {
+        engines.get(from)!.onRestorePoint = (moment) => {
           if (moment === "decided" && failures-- > 0) {
             throw new RuntimeError("unavailable", "Cannot label it");
           }
@@ -242,7 +242,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     },
     "the old node's agent ends before it decides": {
       arm(from, to) {
-        engines.get(to)!.onMoment = async (moment) => {
+        engines.get(to)!.onRestorePoint = async (moment) => {
           if (moment === "created") await nodes.get(from)![Symbol.asyncDispose]();
         };
       },
@@ -252,7 +252,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     },
     "the old node's agent ends after it has decided": {
       arm(from) {
-        engines.get(from)!.onMoment = (moment) => {
+        engines.get(from)!.onRestorePoint = (moment) => {
           if (moment !== "decided") return;
           void nodes.get(from)![Symbol.asyncDispose]();
           throw new RuntimeError("unavailable", "Cannot label it");
@@ -264,7 +264,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     },
     "the new node's agent ends after the old one has decided": {
       arm(from, to) {
-        engines.get(from)!.onMoment = (moment) => {
+        engines.get(from)!.onRestorePoint = (moment) => {
           if (moment === "decided") void nodes.get(to)![Symbol.asyncDispose]();
         };
       },
@@ -275,7 +275,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     "the new node's agent ends before it starts the instance that it has stopped while in doubt": {
       arm(_from, to) {
         let failures = 1;
-        engines.get(to)!.onMoment = (moment) => {
+        engines.get(to)!.onRestorePoint = (moment) => {
           if (moment === "restarting") ended.resolve(nodes.get(to)![Symbol.asyncDispose]());
           else if (moment !== "taking" || failures-- <= 0) return;
           throw new RuntimeError("unavailable", "Cannot reach containerd");
@@ -301,7 +301,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
         assert.deepEqual((await moving).slice(-3).map(({ step }) => step), ["stopping", "started", "moved"]);
       } else await moving.then(() => {}, (reason) => assert.match(String(reason), error));
       await reached?.();
-      for (const engine of engines.values()) engine.onMoment = () => {};
+      for (const engine of engines.values()) engine.onRestorePoint = () => {};
       await after?.(from, to);
       const written = engines.get(from)!.written.slice(before);
       if (ends === "there") [from, to] = [to, from];
@@ -312,7 +312,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
 
   await test.step("it is stopped after its process has ended", async () => {
     const stopped = Promise.withResolvers<unknown>();
-    engines.get(from)!.onMoment = (moment) => {
+    engines.get(from)!.onRestorePoint = (moment) => {
       if (moment === "ended") stopped.resolve(nodes.get("n1")!.call(STOP, { id }));
     };
     await assert.rejects(at.move(id, to));

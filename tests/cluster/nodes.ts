@@ -283,9 +283,9 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     sleepGates: new FakeSleepGates(),
     ballast: {
       isFull: () => Promise.resolve(false),
-      makeRoom: done,
-      makeRoomForWorkloads: done,
-      requireRoom: done,
+      makeSpace: done,
+      freeSpaceForWorkloads: done,
+      requireSpace: done,
     },
     identity: memoryIdentity(),
     keys: { ring: { keys: [], isNew: false } },

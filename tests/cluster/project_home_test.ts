@@ -46,14 +46,14 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
     return await (await fetch(`http://${api}/hypercore.v1.${method}`, { method: "POST", headers, body }))
       .text();
   };
-  const write = (folder: string, service: object, top: object = {}) => {
+  const write = (directory: string, service: object, top: object = {}) => {
     const web = {
       image: "web:1",
       healthcheck: { test: ["CMD", "true"], start_interval: "100ms" },
       ...service,
     };
-    Deno.mkdirSync(`${dir}/${folder}`, { recursive: true });
-    Deno.writeTextFileSync(`${dir}/${folder}/compose.yaml`, JSON.stringify({ ...top, services: { web } }));
+    Deno.mkdirSync(`${dir}/${directory}`, { recursive: true });
+    Deno.writeTextFileSync(`${dir}/${directory}/compose.yaml`, JSON.stringify({ ...top, services: { web } }));
   };
   const application = (name: string, ...mounts: object[]) => ({
     name,
@@ -260,11 +260,11 @@ Deno.test("the Compose file at home is the truth", async ({ step }) => {
   });
 
   await step("no token copies a folder, not even one that root has mounted before", async () => {
-    const folders = clientOf(node, NodeFolderService);
+    const directories = clientOf(node, NodeFolderService);
     const options = { headers: { authorization: `Bearer ${admin.token}` } };
     const request = { path: `${dir}/shop/private`, volume: "mine" };
-    await assert.rejects(Array.fromAsync(folders.precopy(request, options)), /only root/);
-    await assert.rejects(folders.catchUp(request, options), /only root/);
+    await assert.rejects(Array.fromAsync(directories.precopy(request, options)), /only root/);
+    await assert.rejects(directories.catchUp(request, options), /only root/);
   });
 
   await step("root adopts no service that a token has left, also after a job", async () => {

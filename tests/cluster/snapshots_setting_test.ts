@@ -10,30 +10,30 @@ import { untilRecordsAgree } from "./nodes.ts";
 Deno.test("a volume with snapshots is a disk image that needs no other node", async ({ step }) => {
   await using shop = new MirroredShop();
   const { holder: first, voter: second } = await shop.start();
-  let holder = first;
+  let primary = first;
   const cli = async (line: string) => {
-    const env = { HYPERCORE_API: `127.0.0.1:${holder.running.apiAddress.port}` };
+    const env = { HYPERCORE_API: `127.0.0.1:${primary.running.apiAddress.port}` };
     const { code, out, err } = await runCli(line.split(" "), { env });
     assert(code === 0 || line === "check --all", out + err);
     await untilRecordsAgree(shop.nodes);
     return out;
   };
-  const register = () => holder.running.volumeRecords.registers(VOLUME)[0];
-  const workload = () => holder.running.cluster.core.list().find(({ isSelf }) => isSelf)!.workload;
+  const register = () => primary.running.volumeRecords.registers(VOLUME)[0];
+  const workload = () => primary.running.cluster.core.list().find(({ isSelf }) => isSelf)!.workload;
   const untilAlone = () =>
     until(
       "one copy is left",
       () => copiesOf(register()).length === 1 && !workload().mirrored && register().leaseMs === 0,
     );
-  await shop.commit(holder, "row");
+  await shop.commit(primary, "row");
 
   await step("a deploy converts a large volume before it replaces the replica", async () => {
-    const file = `${holder.dataDir}/compose.yaml`, data = `${holder.dataDir}/volumes/blog_pg/data`;
+    const file = `${primary.dataDir}/compose.yaml`, data = `${primary.dataDir}/volumes/blog_pg/data`;
     const db = {
       image: "db:1",
       volumes: ["pg:/data"],
       healthcheck: { test: ["CMD", "true"], start_interval: "1s" },
-      deploy: { placement: { constraints: [`node.hostname == ${holder.name}`] } },
+      deploy: { placement: { constraints: [`node.hostname == ${primary.name}`] } },
     };
     const up = (settings: object) => {
       Deno.writeTextFileSync(
@@ -42,12 +42,14 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
       );
       return cli(`up --yes -f ${file}`);
     };
-    const ids = () => holder.running.cluster.core.replicas("blog").map(({ workload }) => workload.id);
+    const ids = () => primary.running.cluster.core.replicas("blog").map(({ workload }) => workload.id);
     await up({});
     Deno.mkdirSync(data);
     for (let name = 0; name < SMALL_DATA.inodes; name++) Deno.writeTextFileSync(`${data}/${name}`, "");
     const before = ids(), seen: string[][] = [];
-    const stop = holder.running.volumeRecords.listen((value) => minCopiesOf(value) === 2 && seen.push(ids()));
+    const stop = primary.running.volumeRecords.listen((value) =>
+      minCopiesOf(value) === 2 && seen.push(ids())
+    );
     await up({ copies: 2, min_copies: 2 }).finally(stop);
     assert.deepEqual(seen[0], before);
     await up({ copies: 1 });
@@ -67,22 +69,22 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
   });
 
   await step("the destination of a move need not confirm writes while it runs", async () => {
-    await second.running.network.client(CopyService, holder.identity.nodeId).prepare({ names: [VOLUME] });
-    assert.deepEqual([copiesOf(register()).length, shop.inSync(holder)], [2, [holder.name]]);
+    await second.running.network.client(CopyService, primary.identity.nodeId).prepare({ names: [VOLUME] });
+    assert.deepEqual([copiesOf(register()).length, shop.inSync(primary)], [2, [primary.name]]);
   });
 
   await step("it moves, and leaves no copy behind", async () => {
     await cli(`move ${workload().id} --to ${second.name} --min-uptime 1s`);
-    holder = second;
+    primary = second;
     await untilAlone();
-    assert.deepEqual(shop.rows(holder), ["row"]);
+    assert.deepEqual(shop.rows(primary), ["row"]);
   });
 
   await step("it is mounted again without a majority", async () => {
-    const heal = shop.cutOff(holder), { generation } = workload();
-    await shop.blocksOf(holder).abort(register().copyId);
-    await until("it runs again", () => workload().generation > generation && shop.runsOn(holder));
-    await shop.commit(holder, "alone");
+    const heal = shop.cutOff(primary), { generation } = workload();
+    await shop.blocksOf(primary).abort(register().copyId);
+    await until("it runs again", () => workload().generation > generation && shop.runsOn(primary));
+    await shop.commit(primary, "alone");
     await heal();
     await until(
       "all are back",
@@ -101,6 +103,6 @@ Deno.test("a volume with snapshots is a disk image that needs no other node", as
 
   await step("it becomes a plain folder again", async () => {
     await cli(`volume set ${VOLUME} --copies 1 --no-snapshots`);
-    assert.deepEqual([hasImage(register()), shop.rows(holder)], [false, ["alone", "row"]]);
+    assert.deepEqual([hasImage(register()), shop.rows(primary)], [false, ["alone", "row"]]);
   });
 });

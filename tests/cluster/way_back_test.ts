@@ -5,9 +5,9 @@ import { startMountingNodes } from "./mounting_nodes.ts";
 import { write } from "../support/write_file.ts";
 import { untilRecordsAgree } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
-import { CoverStore } from "../../runtime/covers/cover_store.ts";
+import { ManagedDirectoryStore } from "../../runtime/covers/cover_store.ts";
 import { until } from "../support/until.ts";
-import { releaseCovers } from "../../agent/storage/covers/whole_node.ts";
+import { releaseManagedDirectories } from "../../agent/storage/covers/whole_node.ts";
 
 Deno.test("down --to-docker writes plain folders and files, also without Docker", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2"]);
@@ -42,9 +42,9 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
   }
 
   const both = ["./data:/data", "./Caddyfile:/Caddyfile"];
-  const covered = { volumes: both, flags: "--backup every=1h" };
+  const managed = { volumes: both, flags: "--backup every=1h" };
 
-  for (const [name, flags] of [["plain", "--in-place"], ["covered", covered.flags]]) {
+  for (const [name, flags] of [["plain", "--in-place"], ["covered", managed.flags]]) {
     await step(`a ${name} project keeps all edits and writes, and can be deployed again`, async () => {
       const { cli, cwd, live, sh } = await deploy(name, { volumes: both, flags });
       await using user = new OpenShell();
@@ -63,14 +63,14 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
 
   await step("a covered disk keeps its lost+found, and gets the files back", async () => {
     await shell('mkdir "$1"; mount -t tmpfs -o mode=755 tmpfs "$1"; mkdir "$1/lost+found"', `${dir}/own`);
-    const { plan, cli, sh } = await deploy("own", covered);
+    const { plan, cli, sh } = await deploy("own", managed);
     assert.match(plan, /^! moves the data of \S+own from the disk at \S+own \(.* free\) to the disk at/m);
     assert.equal(await sh("echo new >data/rows; echo $(ls -A)"), "Caddyfile compose.yaml data");
     await cli("down --to-docker");
     assert.equal(await sh("cat data/rows; rmdir lost+found"), "new");
   });
 
-  const hidden = await deploy("hidden", covered);
+  const hidden = await deploy("hidden", managed);
 
   await step("a hidden folder is not live, and a failing one still names its project", async () => {
     const { cli, cwd, sh } = hidden;
@@ -78,7 +78,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
     assert.match(await cli("apps hidden"), /is unavailable/);
     assert.match(await cli("up --yes", 1), /no longer shows the application's live files/);
     // The lock keeps the agent from covering it again.
-    const store = new CoverStore(dataDir);
+    const store = new ManagedDirectoryStore(dataDir);
     using _lock = await store.lock(store.idOf(cwd));
     await shell('umount "$1"; umount "$1"', cwd);
     assert.match(await cli("up --yes", 1), /Cannot read the managed directory/);
@@ -93,7 +93,7 @@ Deno.test("down --to-docker writes plain folders and files, also without Docker"
       await cli(`volume remove ${cwd}`, 1),
       /it is the managed directory .*delete its files there/,
     );
-    await Array.fromAsync(releaseCovers(dataDir));
+    await Array.fromAsync(releaseManagedDirectories(dataDir));
     await until(
       "it has no home",
       async () => /hypercore checkout/.test(await cli(`volume remove ${cwd}`, 1)),

@@ -9,7 +9,7 @@ import { MirroredShop, VOLUME } from "../cluster/mirrored_shop.ts";
 import { type Appearance, Browser, type Page } from "../support/browser.ts";
 import { BusyProxy, simulateLoad } from "./simulated_load.ts";
 
-const FOLDER = new URL("../../docs/images/", import.meta.url);
+const DIRECTORY = new URL("../../docs/images/", import.meta.url);
 const NAMES = ["fra-1", "fra-2", "ams-1", "ams-2"];
 const WORKLOADS = {
   mail: "ghcr.io/example/mail:2.3",
@@ -44,7 +44,7 @@ async function take(page: Page, name: string, options: { view: string; shows: Re
   await page.sees(options.shows);
   await new Promise((resolve) => setTimeout(resolve, DRAWN_MS));
   await Deno.writeFile(
-    new URL(`dashboard-${name}.webp`, FOLDER),
+    new URL(`dashboard-${name}.webp`, DIRECTORY),
     await page.tab.screenshot({ type: "webp", quality: 80 }),
   );
 }
@@ -101,7 +101,7 @@ async function takeApplication(browser: Browser): Promise<void> {
   await page.tab.close();
 }
 
-await Deno.mkdir(FOLDER, { recursive: true });
+await Deno.mkdir(DIRECTORY, { recursive: true });
 await using browser = await Browser.start();
 await takeCluster(browser);
 await takeApplication(browser);

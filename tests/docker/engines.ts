@@ -16,7 +16,7 @@ export interface Engine {
   /** Parent of its containers' cgroups. */
   cgroup: string;
   /** Runs a command of Docker Compose, or the one of the same name, in a project's folder. */
-  run(args: readonly string[], folder: string): Promise<Outcome>;
+  run(args: readonly string[], directory: string): Promise<Outcome>;
 }
 
 /** Starts Docker. `owned` takes what must be disposed; `compose` is the path of another Compose than Debian's. */
@@ -28,8 +28,13 @@ export async function startDocker(owned: AsyncDisposableStack, compose?: string)
     registry: await registryOn(host, owned),
     dir: `${docker.dir}/projects`,
     cgroup: docker.namespace,
-    async run(args, folder) {
-      const { code, stdout, stderr } = await docker.cli(["compose", "--project-directory", folder, ...args]);
+    async run(args, directory) {
+      const { code, stdout, stderr } = await docker.cli([
+        "compose",
+        "--project-directory",
+        directory,
+        ...args,
+      ]);
       return { code, out: stdout, err: stderr };
     },
   };

@@ -13,13 +13,13 @@ export type Observation = Record<string, Facts>;
 export class Project implements AsyncDisposable {
   /** The commands so far, with all that they printed. */
   transcript = "";
-  readonly #folder: string;
+  readonly #directory: string;
   /** The probes that ran before the last step. */
   #before: Probe[] = [];
   #result: Facts = {};
 
   constructor(private readonly engine: Engine, private readonly scenario: Scenario) {
-    this.#folder = join(engine.dir, scenario.name, scenario.name);
+    this.#directory = join(engine.dir, scenario.name, scenario.name);
   }
 
   /** Takes a step. A command that fails is a fact, not an error. */
@@ -29,7 +29,7 @@ export class Project implements AsyncDisposable {
     if (push !== undefined) await engine.registry.push(probeImage(push, scenario), image);
     if (compose !== undefined) {
       await this.#write("compose.yaml", composeText(compose, `${REGISTRY}/${image}`));
-      await this.#write(".env", `NODE=${join(this.#folder, "../node")}\n`);
+      await this.#write(".env", `NODE=${join(this.#directory, "../node")}\n`);
     }
     for (const [path, text] of Object.entries(files)) await this.#write(path, text);
     for (const { service, pid } of this.#before) if (service === crash) await killAndWait(pid);
@@ -64,12 +64,12 @@ export class Project implements AsyncDisposable {
 
   async #run(command: string): Promise<Facts> {
     const { code, out, err } = await this.engine.run(
-      command.replace("$COPY", join(this.#folder, "copy")).split(" "),
-      this.#folder,
+      command.replace("$COPY", join(this.#directory, "copy")).split(" "),
+      this.#directory,
     );
     this.transcript += `$ ${command}\n${out}${err}`;
     if (command.startsWith("cp ") && code === 0) {
-      return { copy: await Deno.readTextFile(join(this.#folder, "copy")) };
+      return { copy: await Deno.readTextFile(join(this.#directory, "copy")) };
     }
     if (/^(exec|run) /.test(command)) return { command: `ends with ${code}`, output: out };
     return { command: code === 0 ? "succeeds" : "fails" };
@@ -77,7 +77,7 @@ export class Project implements AsyncDisposable {
 
   /** Writes a file in place, with modes that do not depend on the umask. */
   async #write(path: string, text: string): Promise<void> {
-    const file = join(this.#folder, path);
+    const file = join(this.#directory, path);
     await Deno.mkdir(dirname(file), { recursive: true });
     await Deno.chmod(dirname(file), 0o755);
     await Deno.writeTextFile(file, text, { mode: 0o644 });

@@ -55,10 +55,10 @@ export function findFalseReport(service: Service, { members, listed, shims }: Re
     return `${name} is listed as ready, and ${id} runs on [${nodes.map(nodeName)}]`;
   }
   for (const [i, each] of listed.entries()) {
-    const holders = Object.assign({}, ...each!.services!.map(({ volumes }) => volumes));
-    const volume = volumes.find((volume) => holders[volume] !== nodeName(service.node));
+    const primaries = Object.assign({}, ...each!.services!.map(({ volumes }) => volumes));
+    const volume = volumes.find((volume) => primaries[volume] !== nodeName(service.node));
     if (volume === undefined) continue;
-    return `${name} runs on ${nodeName(service.node)}; ${names[i]} lists ${volume} on ${holders[volume]}`;
+    return `${name} runs on ${nodeName(service.node)}; ${names[i]} lists ${volume} on ${primaries[volume]}`;
   }
   const times = restoreTimes(first);
   if (times.length > 1) return `the volumes of ${name} are restored as of ${times.map(time).join(" and ")}`;

@@ -6,8 +6,8 @@ import { DiskNode } from "../support/disk_node.ts";
 import type { PathName } from "../support/storage_daemon.ts";
 import { until } from "../support/until.ts";
 import { expectVersion, identityFiles, loadBaseImage, WRITES } from "./confirmed_writes.ts";
-import { catchUpPlan, cutPower, plainPlan, randomPlan } from "./mirrors/power_cut.ts";
-import { cutHolder } from "./mirrors/survivors.ts";
+import { cutPower, plainPlan, randomPlan, resyncPlan } from "./mirrors/power_cut.ts";
+import { cutPrimary } from "./mirrors/survivors.ts";
 import { stopSignal } from "./stop_signal.ts";
 
 /** A number of cuts. `signal` ends them after the current one. */
@@ -55,10 +55,10 @@ async function main(): Promise<void> {
   if (runsAll) {
     if (values.path === undefined) await cutAgent(series);
     for (const path of paths) await cutMirrors(path, series);
-    for (const path of paths) await cutHolders(path, series);
+    for (const path of paths) await cutPrimaries(path, series);
   }
   for (const path of paths) {
-    if (runsAll || values["catch-ups"]) await cutCatchUps(path, series);
+    if (runsAll || values["catch-ups"]) await cutResyncs(path, series);
     if (values.snapshots) await cutMirrors(path, series, { hasSnapshots: true });
   }
   series.signal.throwIfAborted();
@@ -96,12 +96,12 @@ async function cutMirrors(
 }
 
 /** Cuts the power of only the holder of three copies, each time with the next seed. */
-async function cutHolders(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
+async function cutPrimaries(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
   let differed = 0;
   for (let cut = 0; cut < cuts; cut++) {
     signal.throwIfAborted();
     console.log(`cut of a holder, seed ${seed + cut}`);
-    const result = await cutHolder(path, seed + cut);
+    const result = await cutPrimary(path, seed + cut);
     console.log(`  ${JSON.stringify(result)}`);
     if (result.differed) differed++;
   }
@@ -111,11 +111,11 @@ async function cutHolders(path: PathName, { cuts, seed, signal }: Series): Promi
 }
 
 /** Cuts the power of a mirror that catches up, and each third time also that of its holder. */
-async function cutCatchUps(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
+async function cutResyncs(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
   let count = 0, confirmed = 0;
   for (let next = seed; count < cuts; next++) {
     signal.throwIfAborted();
-    const plan = catchUpPlan(path, next);
+    const plan = resyncPlan(path, next);
     console.log(`from cut ${count + 1}: ${JSON.stringify(plan)}`);
     confirmed += (await cutPower(plan)).confirmed;
     count += plan.events.length + 1;

@@ -55,7 +55,7 @@ const OF_MACHINE = ["power cut", "killed agent", "stopped agent", "stalled agent
 const OF_ANY_NODE = ["power cut", "killed agent", "stalled agent", ...CUTS] as const;
 /** Faults of a machine whose agent still answers. */
 const AILMENTS = ["read-only disk", "disk with only errors", "hung containerd", "small frames"] as const;
-const DURING_CATCH_UP: Record<keyof Roles, readonly FaultName[]> = {
+const DURING_RESYNC: Record<keyof Roles, readonly FaultName[]> = {
   holder: [...OF_ANY_NODE, "killed front end", "killed back end"],
   mirror: [...OF_ANY_NODE, "killed export", "full disk"],
   voter: OF_ANY_NODE,
@@ -72,7 +72,7 @@ export const KINDS: readonly Kind[] = [
   { name: "space: deleted file", play: givesSpaceBack, ...OF_SPACE },
   { name: "no fault, every operation", victims: "none", play: operate, mix: "none" },
   { name: "planned switch", victims: "none", play: plannedSwitch, mix: "gentle" },
-  { name: "holder: power cut", victims: "holder", play: holderDies, mix: "gentle" },
+  { name: "holder: power cut", victims: "holder", play: primaryDies, mix: "gentle" },
   ...survived("holder", [
     "killed processes",
     "cut cable",
@@ -124,7 +124,7 @@ export const KINDS: readonly Kind[] = [
   {
     name: "holder: lossy, then dead",
     victims: "all",
-    play: ailingHolder,
+    play: ailingPrimary,
     guest: "three",
   },
   { name: "holder: dead with the only copy", victims: "holder", play: noSafeChoice, mix: "gentle" },
@@ -228,7 +228,7 @@ async function plannedSwitch({ machines, lab }: Stage, { holder, mirror }: Cast)
 }
 
 /** Workloads without volumes must return too. */
-async function holderDies(stage: Stage, { holder, voter }: Cast): Promise<void> {
+async function primaryDies(stage: Stage, { holder, voter }: Cast): Promise<void> {
   const { lab, machines } = stage;
   const ids = [...lab.model.wanted.values()].map(({ id }) => id);
   if (ids.length > 0) {
@@ -265,7 +265,7 @@ async function interruptedMount(stage: Stage, { holder }: Cast): Promise<void> {
   await stage.begin("killed agent", holder);
 }
 
-async function ailingHolder(stage: Stage, { holder }: Cast): Promise<void> {
+async function ailingPrimary(stage: Stage, { holder }: Cast): Promise<void> {
   await stage.begin("30 % loss", holder);
   await setTimeout(LONG_MS);
   await stage.begin("power cut", holder);
@@ -375,7 +375,7 @@ async function twoFaults(stage: Stage, cast: Cast): Promise<void> {
   const roles = (["holder", "mirror", "voter"] as const).toSpliced(random.int(3), 1);
   await allEnded(
     roles.map((role) =>
-      stage.suffer(oneOf(random, DURING_CATCH_UP[role]), {
+      stage.suffer(oneOf(random, DURING_RESYNC[role]), {
         node: cast[role],
         forMs: random.int(MAX_FAULT_MS),
       })

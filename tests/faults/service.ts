@@ -87,7 +87,7 @@ export class Service {
   /** `writes` is the list to which its clients add. */
   constructor(readonly name: ServiceName, writes: Write[] = []) {
     this.storage = STORAGE[name];
-    this.volumes = this.storage.folders.map((folder) => `${name}_${folder}`);
+    this.volumes = this.storage.folders.map((directory) => `${name}_${directory}`);
     this.port = FIRST_PORT + SERVICE_NAMES.indexOf(name);
     this.size = name === "postgres" ? "384m" : "32m";
     this.history = { writes, announcements: [], restores: [], removals: [] };
@@ -149,7 +149,7 @@ export class Service {
         min_copies: minCopies,
       },
     };
-    const volumes = Object.fromEntries(folders.map((folder) => [folder, copies > 1 ? mirrored : {}]));
+    const volumes = Object.fromEntries(folders.map((directory) => [directory, copies > 1 ? mirrored : {}]));
     const file = `${dir}/${this.name}-${this.#version}.yaml`;
     Deno.writeTextFileSync(file, JSON.stringify({ services, volumes }));
     // Without a home, volumes move only when a round asks for it.
@@ -165,9 +165,9 @@ export class Service {
     const order = this.#version % 2 === 0 ? "start-first" : "stop-first";
     return {
       image: IMAGE,
-      command: [...DATABASE_COMMAND, ...folders.map((folder) => `/${folder}`)],
+      command: [...DATABASE_COMMAND, ...folders.map((directory) => `/${directory}`)],
       ports: [{ published: this.port, target: 8080, app_protocol: "http" }],
-      volumes: folders.map((folder) => `${folder}:/${folder}`),
+      volumes: folders.map((directory) => `${directory}:/${directory}`),
       mem_limit: "64m",
       healthcheck: { ...CHECK_TIMES, test: "wget -qO- http://127.0.0.1:8080/" },
       ...folders.length > 0

@@ -291,7 +291,7 @@ export class Services implements AsyncDisposable {
         const end = {
           ...volumes.length > 0 ? service.placement(health.members) : { node, copies: [node], minCopies: 1 },
           isRequested: service.isOperated || service.isKilled,
-          hasMoved: now === undefined || [...holders].some((holder) => holder !== nodeName(node)),
+          hasMoved: now === undefined || [...holders].some((primary) => primary !== nodeName(node)),
         };
         const text = `${name} (${id}) was ended on the healthy machine ${nodeName(node)}`;
         return isNeedless(end, health) ? { rule: "of needless ends", text } : [];
@@ -450,8 +450,8 @@ export class Services implements AsyncDisposable {
     const all: Listed[] = status === 200 ? JSON.parse(text).applications ?? [] : [];
     for (const { name, holders, history: { announcements } } of this.#all) {
       const listed = all.find((each) => each.name === name);
-      for (const holder of Object.values(listed?.services?.[0]?.volumes ?? {})) {
-        if (holder) holders.add(holder);
+      for (const primary of Object.values(listed?.services?.[0]?.volumes ?? {})) {
+        if (primary) holders.add(primary);
       }
       for (const asOfMs of restoreTimes(listed)) {
         const known = announcements.find((each) => each.asOfMs === asOfMs);

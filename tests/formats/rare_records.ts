@@ -14,10 +14,13 @@ import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.t
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { ImageVersionRecords } from "../../agent/scheduling/apps/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
-import { FolderRecords, type FolderRecordsOptions } from "../../agent/scheduling/placement/folder_records.ts";
+import {
+  DirectoryRecords,
+  type DirectoryRecordsOptions,
+} from "../../agent/scheduling/placement/folder_records.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
-import { HomeRecords } from "../../agent/storage/volumes/home_records.ts";
-import { ReadFolders, type ReadFoldersOptions } from "../../agent/storage/volumes/read_folders.ts";
+import { HomeNodeRecords } from "../../agent/storage/volumes/home_records.ts";
+import { ReadDirectories, type ReadDirectoriesOptions } from "../../agent/storage/volumes/read_folders.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { TroubleSchema, WebhookSchema } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppFoldersSchema, ImageVersionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -35,7 +38,7 @@ export async function addRareRecords(records: RecordStore, nodeId: string): Prom
   await addNetwork(records, nodeId);
   await addCertificates(records);
   await addImages(records, nodeId);
-  await addFolders(records, nodeId);
+  await addDirectories(records, nodeId);
   await addOperations(records);
 }
 
@@ -96,36 +99,38 @@ async function addImages(records: RecordStore, nodeId: string): Promise<void> {
   await new RegistryLogins(records).add(login, () => Promise.resolve());
 }
 
-async function addFolders(records: RecordStore, nodeId: string): Promise<void> {
-  const folder = { path: "/srv/blog/data", volume: "blog_data" };
+async function addDirectories(records: RecordStore, nodeId: string): Promise<void> {
+  const directory = { path: "/srv/blog/data", volume: "blog_data" };
   const apps = new AppStore(records);
-  await apps.putFolders(
+  await apps.putDirectories(
     "blog",
-    create(AppFoldersSchema, { volumes: [folder], excluded: ["/srv/blog/cache"] }),
+    create(AppFoldersSchema, { volumes: [directory], excluded: ["/srv/blog/cache"] }),
   );
   await apps.putHostnames("blog", { "web.1": "0123456789ab" });
-  const homes = new HomeRecords({ nodeId, records });
+  const homes = new HomeNodeRecords({ nodeId, records });
   const assigned = { node: "n1", nodeId, askedAtMs: AT_MS, isMovedIn: true };
   await homes.assign("blog", create(HomeNodeSchema, assigned));
-  await homes.publish("blog", { node: "n1", askedAtMs: AT_MS, folders: [folder] });
+  await homes.publish("blog", { node: "n1", askedAtMs: AT_MS, folders: [directory] });
   const home = homes.nodeOf("blog")!;
   const group = create(HomeGroupSchema, { name: "web", volumes: ["blog_data"], isAway: true });
   await homes.setGroups(home, [group]);
   await homes.setMovedAway({ home, group }, true);
   const mounts = [{ type: "bind", source: "/srv/uploads", target: "/uploads", pinned: true }];
-  await new FolderRecords(fake<FolderRecordsOptions>({ records }))
+  await new DirectoryRecords(fake<DirectoryRecordsOptions>({ records }))
     .add(create(VmSpawnRequestSchema, { name: "uploader", mounts }), { id: nodeId, name: "n1" });
-  const manager = fake<ReadFoldersOptions["manager"]>({
+  const manager = fake<ReadDirectoriesOptions["manager"]>({
     findSources: (paths) => Promise.resolve([...paths]),
   });
-  await new ReadFolders(fake<ReadFoldersOptions>({ nodeName: "n1", records, manager, log })).note(READER);
+  await new ReadDirectories(fake<ReadDirectoriesOptions>({ nodeName: "n1", records, manager, log })).note(
+    READER,
+  );
 }
 
 async function addOperations(records: RecordStore): Promise<void> {
   const alerts = new AlertRecords(records);
   await alerts.setWebhook(create(WebhookSchema, { url: "https://chat.example.com/hook", afterSeconds: 60 }));
-  const trouble = create(TroubleSchema, { topic: "node", subject: "n4", text: "n4 has left" });
-  await alerts.markReported([{ ...trouble, state: "firing" }]);
+  const problem = create(TroubleSchema, { topic: "node", subject: "n4", text: "n4 has left" });
+  await alerts.markReported([{ ...problem, state: "firing" }]);
   await alerts.setProblem("status 503");
   const schedules = new ScheduleRecords(records);
   const run = { dueMs: AT_MS, settledMs: AT_MS + 1, problem: "no room", isStarting: false, missed: 2 };

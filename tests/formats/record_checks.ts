@@ -17,22 +17,25 @@ import { readSettings } from "../../agent/operations/settings/setting_records.ts
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { ImageVersionRecords } from "../../agent/scheduling/apps/image_version_records.ts";
 import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
-import { FolderRecords, type FolderRecordsOptions } from "../../agent/scheduling/placement/folder_records.ts";
+import {
+  DirectoryRecords,
+  type DirectoryRecordsOptions,
+} from "../../agent/scheduling/placement/folder_records.ts";
 import { secretKey } from "../../agent/spec/secrets.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { imageKeyOf, ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { SettingsManager } from "../../agent/storage/mirrors/settings.ts";
 import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import type { Register } from "../../agent/storage/volumes/core/register.ts";
-import { HomeRecords } from "../../agent/storage/volumes/home_records.ts";
-import { ReadFolders, type ReadFoldersOptions } from "../../agent/storage/volumes/read_folders.ts";
+import { HomeNodeRecords } from "../../agent/storage/volumes/home_records.ts";
+import { ReadDirectories, type ReadDirectoriesOptions } from "../../agent/storage/volumes/read_folders.ts";
 import { VolumeRecords } from "../../agent/storage/volumes/volume_records.ts";
 import { silentLog as log } from "../../runtime/lib/log.ts";
 import { fake } from "../support/fake.ts";
 import { AT_MS, DIGEST, enrolledIn, GONE_ID, LEFT_ID, READER } from "./sample_values.ts";
 
 const has = assert.partialDeepStrictEqual;
-const FOLDER = { path: "/srv/blog/data", volume: "blog_data" };
+const DIRECTORY = { path: "/srv/blog/data", volume: "blog_data" };
 const TARGET = { url: "sftp:backup@store.example.com:/shop" };
 
 /** For each kind of record, what the product's reader must find in the samples. */
@@ -86,10 +89,12 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
     has(database, { state: { mirrored: true }, request: { memory: 64, volumeCopies: 2 } });
   },
   "eviction"(records) {
-    const [eviction] = records.table.evictionsOf("image");
+    const [rangeTombstone] = records.table.rangeTombstonesOf("image");
     const version = { counter: 1, writer: idOf(records, "n1") };
-    const covered = ["old:1", "old:3"].map((name) => eviction.covers({ key: imageKeyOf(name), version }));
-    assert.deepEqual(covered, [true, false]);
+    const managed = ["old:1", "old:3"].map((name) =>
+      rangeTombstone.covers({ key: imageKeyOf(name), version })
+    );
+    assert.deepEqual(managed, [true, false]);
   },
 
   "secret": (records) => assert.equal(textOf(records.open(records.get(secretKey("db-password"))!)), "sample"),
@@ -165,22 +170,25 @@ export const RECORD_CHECKS: Record<string, (records: RecordStore) => void | Prom
   },
 
   "app-folders"(records) {
-    has(new AppStore(records).folders("blog"), { volumes: [FOLDER], excluded: ["/srv/blog/cache"] });
+    has(new AppStore(records).folders("blog"), { volumes: [DIRECTORY], excluded: ["/srv/blog/cache"] });
   },
   "app-home": (records) =>
     has(homesIn(records).assigned("blog"), { node: "n1", askedAtMs: AT_MS, isMovedIn: true }),
-  "home": (records) => has(homesIn(records).of("blog"), { nodeId: idOf(records, "n1"), folders: [FOLDER] }),
+  "home": (records) =>
+    has(homesIn(records).of("blog"), { nodeId: idOf(records, "n1"), folders: [DIRECTORY] }),
   "failback": (records) =>
     has(homesIn(records).groupWith(["blog_data"])?.group, { name: "web", isAway: true }),
   "moved-away": (records) => assert(homesIn(records).isMovedAway(homesIn(records).groupWith(["blog_data"])!)),
   "folder"(records) {
-    const uses = new FolderRecords(fake<FolderRecordsOptions>({ records })).uses();
+    const uses = new DirectoryRecords(fake<DirectoryRecordsOptions>({ records })).uses();
     has(uses, [{ owner: "uploader", nodeId: idOf(records, "n1"), paths: ["/srv/uploads"] }]);
   },
   async "read-folder"(records) {
-    const manager = fake<ReadFoldersOptions["manager"]>({ findSources: () => Promise.resolve([]) });
-    const folders = new ReadFolders(fake<ReadFoldersOptions>({ nodeName: "n2", records, manager }));
-    await assert.rejects(folders.require(READER), /lacks the files that "n1" has there/);
+    const manager = fake<ReadDirectoriesOptions["manager"]>({ findSources: () => Promise.resolve([]) });
+    const directories = new ReadDirectories(
+      fake<ReadDirectoriesOptions>({ nodeName: "n2", records, manager }),
+    );
+    await assert.rejects(directories.require(READER), /lacks the files that "n1" has there/);
   },
 
   "volume"(records) {
@@ -222,8 +230,8 @@ function idOf(records: RecordStore, node: string): string {
   return enrolledIn(records).everyone.find(({ name }) => name === node)!.id;
 }
 
-function homesIn(records: RecordStore): HomeRecords {
-  return new HomeRecords({ nodeId: LEFT_ID, records });
+function homesIn(records: RecordStore): HomeNodeRecords {
+  return new HomeNodeRecords({ nodeId: LEFT_ID, records });
 }
 
 function textOf(bytes: Uint8Array): string {

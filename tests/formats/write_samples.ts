@@ -25,8 +25,8 @@ import { journalLine } from "./journal_text.ts";
 import { addRareRecords } from "./rare_records.ts";
 import { storedFields } from "./stored_fields.ts";
 
-const [folder] = Deno.args;
-await Deno.mkdir(folder);
+const [directory] = Deno.args;
+await Deno.mkdir(directory);
 await using stack = new AsyncDisposableStack();
 const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
 const shop = stack.use(new MirroredShop());
@@ -146,7 +146,7 @@ async function writeContexts(): Promise<void> {
 }
 
 function write(name: string, text: string): Promise<void> {
-  return Deno.writeTextFile(`${folder}/${name}`, text);
+  return Deno.writeTextFile(`${directory}/${name}`, text);
 }
 
 function json(value: unknown): string {

@@ -163,10 +163,10 @@ Deno.test("RabbitMQ keeps every confirmed durable message", async (t) => {
 
   await step(t, "the death of its node", () =>
     keepsMessages(async () => {
-      const [holder, mirror] = await inSync();
+      const [primary, mirror] = await inSync();
       via = mirror;
-      await cluster.lan.unplug([cluster.agents.indexOf(holder)]);
-      await holder.killMachine();
+      await cluster.lan.unplug([cluster.agents.indexOf(primary)]);
+      await primary.killMachine();
       await cluster.until("it runs on the other copy", async () =>
         (await listOn(via)).some(({ node, status }) =>
           node === mirror.name && status === "running"

@@ -11,7 +11,7 @@ import { postgresImage } from "../support/postgres.ts";
 import { startRegistry } from "../support/registry.ts";
 import { Machine } from "./machine.ts";
 import { assertMirrorHasAll, assertUnharmed, MEMORY_MIB, PRESSURES } from "./memory_steps.ts";
-import { installTwoTripDaemon } from "./mirror_path.ts";
+import { installSlowPathDaemon } from "./mirror_path.ts";
 import { joinMirrorAndVoter } from "./outside_nodes.ts";
 import { INSTALLED_PACKAGES, REGISTRY, RELEASE, useRegistry } from "./readme.ts";
 import { SmallSite } from "./small_site.ts";
@@ -41,7 +41,7 @@ Deno.test("a full memory on Debian 13 with 1 GB ends only the culprit", async (t
 
   for (const path of Deno.env.get("VM_PATHS")?.split(" ") ?? ["one-trip", "two-trip"]) {
     await step(t, `${path}: the machine holds the database`, async () => {
-      if (path === "two-trip") await installTwoTripDaemon(machine);
+      if (path === "two-trip") await installSlowPathDaemon(machine);
       await site.moveDatabase("vm");
       assert.match(await site.cli("volume", "list"), new RegExp(`has the ${path} path`));
       console.log(await machine.run("free --mebi"));

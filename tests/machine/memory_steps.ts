@@ -8,7 +8,7 @@ export const MEMORY_MIB = 1_024;
 const PART_MIB = 16;
 const PRINT_LARGE = `for n in $(seq ${2 * MEMORY_MIB / PART_MIB}); do cat ${DATA}/part; done`;
 /** What the kernel logs about a hang, a failed disk, or a lack of memory outside of the containers. */
-const KERNEL_TROUBLE = /.*(blocked for more than|allocation failure|global_oom|I\/O error|EXT4-fs error).*/g;
+const KERNEL_PROBLEM = /.*(blocked for more than|allocation failure|global_oom|I\/O error|EXT4-fs error).*/g;
 
 /** Ways to fill the memory of the machine, in their order. */
 export const PRESSURES: Record<string, (site: SmallSite) => Promise<unknown>> = {
@@ -46,7 +46,7 @@ export async function assertUnharmed(
   await site.commitDuring(() => pressure(site));
 
   const kernelLog = await machine.run("dmesg");
-  assert.deepEqual(kernelLog.match(KERNEL_TROUBLE), null);
+  assert.deepEqual(kernelLog.match(KERNEL_PROBLEM), null);
   assert.deepEqual(kernelLog.match(/Killed process \d+ \((?!awk\)).*/g), null);
   assert.deepEqual(await bystanders(site), before);
   assert.doesNotMatch(

@@ -31,7 +31,7 @@ export function pathOf({ suite }: Machine): PathName {
 }
 
 /** Gives a Debian 13 the storage daemon of Debian 12, with the libraries that it lacks, so that later mounts take the two-trip path. */
-export async function installTwoTripDaemon(machine: Machine): Promise<void> {
+export async function installSlowPathDaemon(machine: Machine): Promise<void> {
   const program = `${await storageDaemonDir("two-trip")}/qemu-storage-daemon`;
   const libraries = (await machine.onHost("ldd", [program])).match(/\/\S+\/lib(fuse3|aio)\.so\S+/g)!;
   for (const file of [...libraries, program]) {

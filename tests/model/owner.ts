@@ -51,7 +51,7 @@ export class Owner {
   /** For each restore point of the model, a time at which it was the newest. */
   #backupTimes: string[] = [];
   #directoryCount = 0;
-  readonly #formerHomes: Machine[] = [];
+  readonly #formerHomeNodes: Machine[] = [];
   /** The interruption that the current step still has to suffer. */
   #kill: Step["kill"];
 
@@ -85,7 +85,7 @@ export class Owner {
   /** Removes the project as far as the build under test can, also after a violation. */
   async cleanUp(): Promise<void> {
     const name = this.#name;
-    for (const machine of new Set([this.#home, ...this.#formerHomes])) {
+    for (const machine of new Set([this.#home, ...this.#formerHomeNodes])) {
       await machine.attempt(
         `docker compose -p ${name} --profile mail down --volumes --timeout 0 || true
       hypercore remove --purge ${name} --yes || hypercore down --volumes ${name}`,
@@ -182,7 +182,7 @@ export class Owner {
       case "checkout-elsewhere":
         return await this.#checkOut(this.#nextMachine(), this.#name);
       case "home-reboots":
-        return await this.#rebootHome();
+        return await this.#rebootHomeNode();
       case "other-node-reboots":
         await this.#prepareForPowerCut();
         return await this.cluster.withoutPower(this.#nextMachine(), () => Promise.resolve()).then(() =>
@@ -223,14 +223,14 @@ export class Owner {
 
   async #checkOut(machine: Machine, directoryName: string): Promise<void> {
     const dir = `/srv/${this.#name}-${++this.#directoryCount}/${directoryName}`;
-    this.#formerHomes.push(this.#home);
+    this.#formerHomeNodes.push(this.#home);
     this.#home = machine;
     this.#dir = "/";
     await this.#insist(`hypercore checkout ${this.#name} ${dir}`);
     this.#dir = dir;
   }
 
-  async #rebootHome(): Promise<void> {
+  async #rebootHomeNode(): Promise<void> {
     const home = this.#home;
     await this.#prepareForPowerCut();
     await this.#withoutHome(async () => {
@@ -249,7 +249,7 @@ export class Owner {
   async #withoutHome(meanwhile: () => Promise<void>): Promise<void> {
     const dead = this.#home;
     const { name } = dead.agent;
-    this.#formerHomes.push(dead);
+    this.#formerHomeNodes.push(dead);
     this.#home = this.#nextMachine();
     this.options.log(`# ${name} loses its power`);
     await this.cluster.withoutPower(dead, async () => {

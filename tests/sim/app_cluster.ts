@@ -33,7 +33,12 @@ function shopServices(name: string, version: ShopVersion, canary?: AppCanary): S
   const service = (init: JsonValue) => fromJson(ServiceSchema, init);
   const volume = { type: "volume", source: `${name}_data`, target: "/data" };
   const source = `/srv/${name}${version.subfolder}`;
-  const folder = { type: "bind", source, target: "/data", ...(canary === "unpinned" && { pinned: false }) };
+  const directory = {
+    type: "bind",
+    source,
+    target: "/data",
+    ...(canary === "unpinned" && { pinned: false }),
+  };
   return [
     service({
       name: "web",
@@ -42,7 +47,10 @@ function shopServices(name: string, version: ShopVersion, canary?: AppCanary): S
       template: { imageRef: version.web, memory: 64 },
     }),
     service({ name: "db", template: { imageRef: version.db, memory: 64, mounts: [volume] } }),
-    service({ name: version.filesName, template: { imageRef: version.files, memory: 64, mounts: [folder] } }),
+    service({
+      name: version.filesName,
+      template: { imageRef: version.files, memory: 64, mounts: [directory] },
+    }),
   ];
 }
 
@@ -55,7 +63,7 @@ export class AppCluster {
   /** Node of each volume. */
   readonly homes = new Map<string, string>();
   /** Node on which each application first wrote to its folder. */
-  readonly #folderNodes = new Map<string, string>();
+  readonly #directoryNodes = new Map<string, string>();
   readonly #records = new Map<SimAgent, SimRecords>();
   readonly #changedOn = new Map<string, SimAgent>();
 
@@ -91,11 +99,11 @@ export class AppCluster {
         if (status !== "running") continue;
         const data = requestedVolumes(request).map((volume) => `volume ${volume}`);
         if (request.mounts.some(({ type }) => type === "bind")) {
-          const folder = `the folder of ${request.replica!.application}`;
-          const home = this.#folderNodes.get(folder) ?? nodeId;
-          if (home !== nodeId) throw new Violation(`${id} runs on ${nodeId}, but ${folder} is on ${home}`);
-          this.#folderNodes.set(folder, home);
-          data.push(folder);
+          const directory = `the folder of ${request.replica!.application}`;
+          const home = this.#directoryNodes.get(directory) ?? nodeId;
+          if (home !== nodeId) throw new Violation(`${id} runs on ${nodeId}, but ${directory} is on ${home}`);
+          this.#directoryNodes.set(directory, home);
+          data.push(directory);
         }
         for (const each of data) {
           const other = users.get(each);

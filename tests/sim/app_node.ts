@@ -7,12 +7,12 @@ import { Serving } from "../../agent/cluster/state/core/service_plan.ts";
 import { Rendezvous } from "../../agent/cluster/state/core/rendezvous.ts";
 import { numberOf, revisionKey } from "../../agent/cluster/state/core/revision_key.ts";
 import {
-  chooseByFolders,
-  type FolderUse,
-  folderUser,
+  chooseByDirectories,
+  type DirectoryUse,
+  directoryUser,
   isSameUser,
 } from "../../agent/scheduling/placement/folder_choice.ts";
-import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/spec/folders.ts";
+import { commonDirectory, pinnedDirectories, writtenDirectories } from "../../agent/spec/folders.ts";
 import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import { canShareData } from "../../agent/workloads/admission.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -112,8 +112,8 @@ export class AppNode implements AppsView {
   isStopped = (id: string) => this.#agent.core.isStopped(id);
   liveNodes = () => [];
   isCordoned = () => false;
-  holdersOf = () => [];
-  absentHolder = () => undefined;
+  primariesOf = () => [];
+  absentPrimary = () => undefined;
   declaredBy = () => [];
   isLive = (nodeId: string) => this.#agent.core.unreachable([nodeId]).length === 0;
 
@@ -236,13 +236,13 @@ export class AppNode implements AppsView {
     if (
       request.imageRef.endsWith(":broken") || request.imageRef.endsWith(`:broken-${request.replica!.slot}`)
     ) this.#crash(id);
-    if (pinnedFolders(request).length > 0) {
-      const nodeId = this.#folderNode(request, to);
+    if (pinnedDirectories(request).length > 0) {
+      const nodeId = this.#directoryNode(request, to);
       if (nodeId instanceof Error) return finish(nodeId);
       return this.#agent.call<true>(nodeId, PLACE_MS, (node, reply) => {
         const isUsed = node.runtime.workloads.values().some((other) =>
           other.id !== id &&
-          commonFolder(writtenFolders(request), writtenFolders(other.request)) !== undefined &&
+          commonDirectory(writtenDirectories(request), writtenDirectories(other.request)) !== undefined &&
           !canShareData(request.replica, other.request.replica)
         );
         if (isUsed && canary !== "no-admission") return reply(new Error("the folder is in use"));
@@ -265,12 +265,12 @@ export class AppNode implements AppsView {
   }
 
   /** Chooses the node of a replica with a pinned folder and records it, as `Placer` does. */
-  #folderNode(request: VmSpawnRequest, to: string | undefined): string | Error {
+  #directoryNode(request: VmSpawnRequest, to: string | undefined): string | Error {
     const { world } = this.#cluster;
-    const user = folderUser(request);
+    const user = directoryUser(request);
     const known = () =>
       [...this.#records.records.keys()].filter((key) => key.startsWith("folder/"))
-        .map((key) => this.#records.get<FolderUse>(key)!);
+        .map((key) => this.#records.get<DirectoryUse>(key)!);
     if (!known().some((use) => isSameUser(use, user))) {
       this.#cluster.lock(`folders/${user.owner}`, this.#agent);
     }
@@ -281,8 +281,8 @@ export class AppNode implements AppsView {
       tags: {},
     }));
     try {
-      const { id } = world.pick(chooseByFolders(request, { uses, candidates, to }).allowed);
-      const use = { ...user, nodeId: id, nodeName: id, paths: pinnedFolders(request) };
+      const { id } = world.pick(chooseByDirectories(request, { uses, candidates, to }).allowed);
+      const use = { ...user, nodeId: id, nodeName: id, paths: pinnedDirectories(request) };
       this.#records.put(`folder/${use.owner}/${use.service}@${id}`, use);
       return id;
     } catch (error) {

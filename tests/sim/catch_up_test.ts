@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { CatchUpOrder } from "../../agent/storage/mirrors/core/catch_up_order.ts";
+import { ResyncOrder } from "../../agent/storage/mirrors/core/catch_up_order.ts";
 import { seededRandom } from "../../gossip/random.ts";
 
-type Order = Pick<CatchUpOrder, "maySend" | "end">;
+type Order = Pick<ResyncOrder, "maySend" | "end">;
 
 const MIB = 2 ** 20;
 /** The link carries one MiB in each tick. */
@@ -49,7 +49,7 @@ function orderBy(choose: (entries: [string, number][]) => [string, number]): Ord
 }
 
 Deno.test("the shortest catch-up goes first, and no long one starves", () => {
-  for (let seed = 1; seed <= 20; seed++) simulate(seed, new CatchUpOrder());
+  for (let seed = 1; seed <= 20; seed++) simulate(seed, new ResyncOrder());
 });
 
 Deno.test("the simulation of catch-ups detects first come, first served, equal shares, and starvation", () => {

@@ -131,7 +131,7 @@ export function runClusterScenario(options: ClusterScenarioOptions): ClusterRepo
   }
 
   phase("trouble");
-  const trouble = new Trouble(world);
+  const problem = new Problem(world);
   const endMs = world.nowMs + options.minutes * 60_000;
   const bytes = world.gossip.network.bytes;
   const fromMs = world.nowMs;
@@ -139,7 +139,7 @@ export function runClusterScenario(options: ClusterScenarioOptions): ClusterRepo
   let nextMs = world.nowMs;
   while (world.nowMs < endMs) {
     if (world.nowMs >= nextMs) {
-      trouble.something();
+      problem.something();
       if (world.wanted.size < workloads && random.float() < 0.5) spawn();
       nextMs = world.nowMs + random.float() * 8_000;
     }
@@ -149,7 +149,7 @@ export function runClusterScenario(options: ClusterScenarioOptions): ClusterRepo
     ((world.nowMs - fromMs) / 1_000);
 
   phase("healing");
-  trouble.end();
+  problem.end();
   world.gossip.network.conditions = CALM;
   const healMs = until("healing", isRight, HEAL_MS);
   // Without faults the state must remain correct.
@@ -173,7 +173,7 @@ export function runClusterScenario(options: ClusterScenarioOptions): ClusterRepo
 }
 
 /** Random faults and concurrent client operations. */
-class Trouble {
+class Problem {
   readonly #world: ClusterWorld;
   readonly #down = new Set<SimAgent>();
   #isCut = false;

@@ -2,23 +2,23 @@ import assert from "node:assert/strict";
 import { LONE_LIFETIME_S } from "../../agent/network/entry/core/limits.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { SEED } from "../support/seed.ts";
-import { EntryWorld, type Machine, type Service } from "./entry_world.ts";
+import { IngressWorld, type Machine, type Service } from "./entry_world.ts";
 
 const SEEDS = Number(Deno.env.get("HYPERCORE_ENTRY_SEEDS") ?? 3);
 /** Time for the failure detection, a slow call of the program and its repetition, milliseconds. */
 const SETTLE_MS = 100_000;
 
 interface Fault {
-  begin(world: EntryWorld, machine: Machine): unknown;
-  end(world: EntryWorld, machine: Machine): unknown;
+  begin(world: IngressWorld, machine: Machine): unknown;
+  end(world: IngressWorld, machine: Machine): unknown;
   /** Longest time for which it may keep the client from a machine with the address, milliseconds. */
   maxGapMs: number;
 }
 
-const restart = (world: EntryWorld, machine: Machine) => world.start(machine);
+const restart = (world: IngressWorld, machine: Machine) => world.start(machine);
 const setting = (during: Partial<Machine>, after: Partial<Machine>) => ({
-  begin: (_: EntryWorld, machine: Machine) => Object.assign(machine, during),
-  end: (_: EntryWorld, machine: Machine) => Object.assign(machine, after),
+  begin: (_: IngressWorld, machine: Machine) => Object.assign(machine, during),
+  end: (_: IngressWorld, machine: Machine) => Object.assign(machine, after),
 });
 const FAULTS: Record<string, Fault> = {
   power: { begin: (world, machine) => world.cutPower(machine), end: restart, maxGapMs: 2_500 },
@@ -34,7 +34,7 @@ const FAULTS: Record<string, Fault> = {
 /** Time in which the address leaves a node that lives but cannot serve, milliseconds. */
 const LEAVE_MS = 30_000;
 /** Troubles of a node that lives. `service` is another node, which has workloads. */
-const TROUBLES: Record<string, (world: EntryWorld, service: Machine) => Partial<Machine>> = {
+const PROBLEMS: Record<string, (world: IngressWorld, service: Machine) => Partial<Machine>> = {
   "no route": () => ({ router: "none" }),
   "silent router": () => ({ router: "silent" }),
   "cut from a service": (_, service) => ({ cutFrom: [service] }),
@@ -46,20 +46,20 @@ const WELL: Partial<Machine> = { router: "answered", cutFrom: [], smallFramesMs:
 const FOLLOW_MS = 35_000;
 
 /** Returns the machines without the address, the next in line first. */
-function standbys({ machines, target }: EntryWorld): Machine[] {
+function standbys({ machines, target }: IngressWorld): Machine[] {
   return machines.filter((each) => each !== target).sort((a, b) => a.id.localeCompare(b.id));
 }
 
-function forSeeds(play: (world: EntryWorld, what: string) => void, sizes: readonly number[]): void {
+function forSeeds(play: (world: IngressWorld, what: string) => void, sizes: readonly number[]): void {
   for (let seed = SEED; seed < SEED + SEEDS; seed++) {
-    const world = new EntryWorld(sizes[seed % sizes.length], seededRandom(seed));
+    const world = new IngressWorld(sizes[seed % sizes.length], seededRandom(seed));
     world.run(SETTLE_MS);
     play(world, `SEED=${seed}`);
   }
 }
 
 /** Asserts that exactly one of `live` has the address, that the client knows it, and that the records name them all. Returns it. */
-function assertSettled(world: EntryWorld, live: readonly Machine[], what: string): Machine {
+function assertSettled(world: IngressWorld, live: readonly Machine[], what: string): Machine {
   const { having, target, records } = world;
   assert.deepEqual(having.map(({ id }) => id), [target?.id], what);
   assert.ok(live.includes(target!), what);
@@ -95,10 +95,10 @@ Deno.test("the address leaves a troubled holder soon, and stays when that return
 Deno.test("after overlapping faults of any length there is one holder again", () => {
   forSeeds((world, what) => {
     const { random, machines } = world, faults = Object.values(FAULTS);
-    for (const trouble of Object.values(TROUBLES)) {
+    for (const problem of Object.values(PROBLEMS)) {
       faults.push({
         ...setting({}, WELL),
-        begin: (_, machine) => Object.assign(machine, trouble(world, machines[0])),
+        begin: (_, machine) => Object.assign(machine, problem(world, machines[0])),
         maxGapMs: 0,
       });
     }
@@ -123,10 +123,10 @@ Deno.test("after overlapping faults of any length there is one holder again", ()
 
 Deno.test("the address leaves a holder that cannot serve, and does not return", () => {
   forSeeds((world, seed) => {
-    for (const [name, trouble] of Object.entries(TROUBLES)) {
+    for (const [name, problem] of Object.entries(PROBLEMS)) {
       const what = `${seed}, ${name}`, first = world.target!, others = standbys(world);
       world.longestGapMs = 0;
-      Object.assign(first, trouble(world, others[world.random.int(others.length)]));
+      Object.assign(first, problem(world, others[world.random.int(others.length)]));
       world.run(LEAVE_MS);
       assert.deepEqual(world.having, [world.target], what);
       assert.ok(![first, ...first.cutFrom].includes(world.target!), what);
@@ -142,7 +142,7 @@ Deno.test("the address leaves a holder that cannot serve, and does not return", 
 
 Deno.test("a trouble that all have moves nothing, and a dead holder is still replaced", () => {
   forSeeds((world, seed) => {
-    for (const [name, trouble] of Object.entries(TROUBLES)) {
+    for (const [name, problem] of Object.entries(PROBLEMS)) {
       const what = `${seed}, ${name}`, holder = world.target!, service = standbys(world).at(-1)!;
       const change = (state: Partial<Machine>, forMs: number) => {
         for (const machine of world.machines) Object.assign(machine, state);
@@ -150,10 +150,10 @@ Deno.test("a trouble that all have moves nothing, and a dead holder is still rep
       };
       world.moves = world.longestGapMs = 0;
       for (const limitMs of [8_000, 20_000, 60_000]) {
-        change(trouble(world, service), world.random.int(limitMs));
+        change(problem(world, service), world.random.int(limitMs));
         change(WELL, world.random.int(limitMs));
       }
-      change(trouble(world, service), 60_000);
+      change(problem(world, service), 60_000);
       assert.deepEqual([world.moves, world.longestGapMs], [0, 0], what);
       world.cutPower(holder);
       world.run(LEAVE_MS);
@@ -276,7 +276,7 @@ Deno.test("the address stays through restarts of agents, unless the machine dies
 });
 
 Deno.test("an only node keeps the address for as long as its proxy serves", () => {
-  const world = new EntryWorld(1, seededRandom(SEED)), [only] = world.machines;
+  const world = new IngressWorld(1, seededRandom(SEED)), [only] = world.machines;
   world.run(10_000);
   world.longestGapMs = 0;
   for (const { begin } of [FAULTS.stop, FAULTS.kill]) {
@@ -292,7 +292,7 @@ Deno.test("an only node keeps the address for as long as its proxy serves", () =
 });
 
 Deno.test("no node takes an address while a stranger answers for it", () => {
-  const world = new EntryWorld(3, seededRandom(SEED));
+  const world = new IngressWorld(3, seededRandom(SEED));
   const problems = () => world.machines.flatMap(({ agent }) => agent!.address.standing.problem ?? []);
   world.hasStranger = true;
   world.run(60_000);
@@ -307,7 +307,7 @@ Deno.test("no node takes an address while a stranger answers for it", () => {
 
 /** Asserts that only `holder` has the address, and how often that has moved since the last call. */
 function assertHeld(
-  world: EntryWorld,
+  world: IngressWorld,
   { holder, moves, what }: { holder: Machine; moves: number; what: string },
 ): void {
   assert.deepEqual([world.having.map(({ id }) => id), world.moves], [[holder.id], moves], what);
@@ -385,15 +385,15 @@ Deno.test("the address does not follow a service to a node that would serve wors
     const holder = world.target!;
     const web = standbys(world).at(-1)!;
     for (const machine of world.machines) machine.workloads = 0; // so that only the LAN shows a cut
-    const troubles: Partial<Machine>[] = [{ isCordoned: true }, { router: "silent" }, { cutFrom: [holder] }, {
+    const problems: Partial<Machine>[] = [{ isCordoned: true }, { router: "silent" }, { cutFrom: [holder] }, {
       refusesAddress: true,
     }];
     world.services = [{ port: 443, on: [web] }];
     world.moves = world.longestGapMs = 0;
-    for (const trouble of troubles) {
-      Object.assign(web, WELL, { isCordoned: false }, trouble);
+    for (const problem of problems) {
+      Object.assign(web, WELL, { isCordoned: false }, problem);
       world.run(2 * FOLLOW_MS);
-      assertHeld(world, { holder, moves: 0, what: `${seed}, ${Object.keys(trouble)}` });
+      assertHeld(world, { holder, moves: 0, what: `${seed}, ${Object.keys(problem)}` });
     }
     assert.equal(world.longestGapMs, 0, seed);
   }, [3]);
@@ -431,7 +431,7 @@ Deno.test("nodes that disagree about a service's place do not fight over the add
 });
 
 Deno.test("a holder's routine announcement does not call clients back during a hand-over", () => {
-  const world = new EntryWorld(2, seededRandom(SEED));
+  const world = new IngressWorld(2, seededRandom(SEED));
   world.run(10_000);
   world.longestGapMs = 0;
   // The first announcement after a full interval is due 31.75 s after a node has taken over.

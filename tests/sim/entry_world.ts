@@ -97,7 +97,7 @@ export class Machine {
   constructor(readonly id: string) {}
 }
 
-export class EntryWorld {
+export class IngressWorld {
   nowMs = 0;
   readonly machines: Machine[];
   services: readonly Service[] = [];

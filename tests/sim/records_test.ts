@@ -12,7 +12,7 @@ const bytes = (text: string) => new TextEncoder().encode(text);
 const appsOf = ({ store }: RecordMember) => store.list("app/").map(({ key }) => key);
 
 /** Removes so many other applications that all earlier tombstones are evicted. */
-async function evictAll({ name, store }: RecordMember): Promise<void> {
+async function compactAll({ name, store }: RecordMember): Promise<void> {
   const earlier = [...store.table.records].filter(({ key, value }) => key.startsWith("app/") && !value);
   for (let i = 0; i <= 2 * MAX_TOMBSTONES; i++) {
     const { key } = await store.put(`app/${name}-${store.table.counter}`, bytes("preview"));
@@ -91,7 +91,7 @@ Deno.test("a member that has missed an evicted tombstone brings back no removed 
   await cluster.pass(30_000);
   away.isUp = false;
   await b.store.remove("app/removed");
-  await evictAll(b);
+  await compactAll(b);
   await cluster.pass(40 * DAY_MS, 100);
   await a.store.put("app/new", bytes("4"));
   away.skewMs = -40 * DAY_MS;
@@ -138,13 +138,13 @@ Deno.test("an eviction on one side of a partition does not displace one on the o
   const cluster = await RecordCluster.start(2, seededRandom(1));
   const [a, b] = cluster.members;
   await a.store.put("app/removed", bytes("1"));
-  await evictAll(a);
+  await compactAll(a);
   await cluster.settle();
   b.side = 1;
   await a.store.remove("app/removed");
-  await evictAll(a);
+  await compactAll(a);
   while (b.store.table.counter <= a.store.table.counter) await b.store.put("secret/busy", bytes("1"));
-  await evictAll(b);
+  await compactAll(b);
   await cluster.settle();
   await cluster.restart(a);
   await cluster.settle();
@@ -163,7 +163,7 @@ Deno.test("a cut-off member with a damaged file evicts no live record of the oth
   assert.deepEqual(appsOf(stale), ["app/removed"]);
   await a.store.put("app/again", bytes("2"));
   await stale.store.remove("app/removed");
-  await evictAll(stale);
+  await compactAll(stale);
   await cluster.settle();
   assertSame(cluster, "after the return");
   assert.deepEqual(appsOf(a), ["app/again", "app/damaged"]);
@@ -177,7 +177,7 @@ Deno.test("removed records do not return through a new member", async () => {
     await cluster.pass(30_000);
     away.isUp = false;
     await b.store.remove("app/removed");
-    await evictAll(b);
+    await compactAll(b);
     await cluster.pass(40 * DAY_MS, 100);
     const added = await cluster.add("new");
     await added.store.put("app/new", bytes("2"));

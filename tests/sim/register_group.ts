@@ -17,7 +17,7 @@ import {
 import {
   type Change,
   changeAlone,
-  changeJointly,
+  changeInTransaction,
   type Changes,
 } from "../../agent/storage/volumes/core/joint_steps.ts";
 import { confirmedStamps } from "../../agent/storage/volumes/core/lease.ts";
@@ -89,15 +89,15 @@ class GroupScenario {
       if (running.size === 0 || (running.size < 3 && random.int(12) === 0)) advance(this.#operation());
       const [operation, { changes, values }] = this.#pick([...running]);
       const open = changes.filter((each) => !values.has(each)), change = this.#pick(open);
-      const fate = random.int(40);
-      if (fate === 0) {
+      const outcome = random.int(40);
+      if (outcome === 0) {
         running.delete(operation);
         this.#report.crashes++;
         for (const { id, update } of open) {
           const next = update(this.#registers.get(id)!);
           if (next !== undefined) this.#late.set(id, next);
         }
-      } else if (fate < 4) this.#apply(change);
+      } else if (outcome < 4) this.#apply(change);
       else values.set(change, this.#apply(change));
       if (values.size === changes.length) advance(operation, changes.map((each) => values.get(each)!));
     }
@@ -147,7 +147,7 @@ class GroupScenario {
       return;
     }
     // Nodes with different revisions of an application may not agree on the first volume.
-    return yield* changeJointly(
+    return yield* changeInTransaction(
       this.#random.int(4) === 0 ? changes.toReversed() : changes,
       String(++this.#ids),
     );

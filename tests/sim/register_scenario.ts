@@ -127,8 +127,8 @@ class Scenario {
   #disturb(machine: Machine): void {
     const world = this.#world;
     const { random, machines } = world;
-    const holder = machines.find(({ nodeId }) => nodeId === this.#latest().holder) ?? machine;
-    const victim = random.int(2) === 0 ? holder : machine;
+    const primary = machines.find(({ nodeId }) => nodeId === this.#latest().holder) ?? machine;
+    const victim = random.int(2) === 0 ? primary : machine;
     const durationMs = random.float() * 70_000;
     const crash = (crashed: Machine) => {
       crashed.agent = undefined;
@@ -151,7 +151,7 @@ class Scenario {
       () => machines.forEach((each) => each.side = Number(each === victim)),
       ...Array(7).fill(() => machines.forEach((each) => each.side = 0)),
       ...faults.map((fault) => () => fault(victim)),
-      ...faults.map((fault) => () => this.#loseHolder(holder, fault)),
+      ...faults.map((fault) => () => this.#losePrimary(primary, fault)),
       () => this.#empty(machine) && crash(machine),
       () => {
         if (machine.copy === undefined && machine.setAside.length > 0) {
@@ -159,12 +159,12 @@ class Scenario {
         }
       },
       () => this.#mayFailOver = random.int(2) > 0,
-      () => order(holder, () => this.#extend(holder, crash)),
-      ...Array(3).fill(() => order(holder, () => this.#move(holder, machine))),
-      ...Array(3).fill(() => order(holder, () => this.#replaceVoter(holder, machine))),
+      () => order(primary, () => this.#extend(primary, crash)),
+      ...Array(3).fill(() => order(primary, () => this.#move(primary, machine))),
+      ...Array(3).fill(() => order(primary, () => this.#replaceVoter(primary, machine))),
       () => order(machine, () => this.#giveUp(machine)),
       ...Array(2).fill(() => order(machine, () => this.#restore(machine))),
-      () => machines.forEach((each) => each !== holder && world.start(each, this.#contend(each))),
+      () => machines.forEach((each) => each !== primary && world.start(each, this.#contend(each))),
       ...this.#hasSnapshots ? [() => machines.forEach((each) => this.#boot(each))] : [],
     ])();
   }
@@ -196,21 +196,21 @@ class Scenario {
   }
 
   /** Cuts the holder off with a fault, in the middle of a call or a proposal. Another node then takes the volume. */
-  #loseHolder(holder: Machine, fault: (machine: Machine) => void): void {
+  #losePrimary(primary: Machine, fault: (machine: Machine) => void): void {
     const world = this.#world;
     const { machines, random } = world;
     const awaitsProposal = !this.#mayFailOver;
     this.#mayFailOver = true;
     for (const machine of machines) machine.side = 0;
-    const isDue = () => awaitsProposal ? holder.vote!.accepted !== undefined : holder.calls > 0;
+    const isDue = () => awaitsProposal ? primary.vote!.accepted !== undefined : primary.calls > 0;
     for (let i = 0; i < 300 && !isDue(); i++) world.runFor(20);
     world.runFor(random.int(2) * 35);
-    holder.side = 1;
-    fault(holder);
-    const other = this.#pick(machines.filter((machine) => machine !== holder));
+    primary.side = 1;
+    fault(primary);
+    const other = this.#pick(machines.filter((machine) => machine !== primary));
     this.#orders.set(other, () => this.#restore(other));
     world.runFor(random.float() * 90_000);
-    holder.side = 0;
+    primary.side = 0;
   }
 
   /** Deletes the votes of a machine, unless the register would lose its majority. It gets any earlier value, as from a record. */
@@ -445,9 +445,9 @@ class Scenario {
     });
   }
 
-  #electorate(holder: Machine, absent?: Machine): Electorate {
-    const others = this.#world.machines.filter((each) => each !== holder && each !== absent);
-    const live = [holder, ...others].map(({ voterId: id, nodeId }) => ({ id, nodeId }));
+  #electorate(primary: Machine, absent?: Machine): Electorate {
+    const others = this.#world.machines.filter((each) => each !== primary && each !== absent);
+    const live = [primary, ...others].map(({ voterId: id, nodeId }) => ({ id, nodeId }));
     const stateOf = (voter: Voter) =>
       !this.#exists(voter) ? "gone" : live.some(({ id }) => id === voter.id) ? "live" : "absent";
     return { live, stateOf };

@@ -8,7 +8,7 @@ import type { SimNode } from "./node.ts";
 import { World } from "./world.ts";
 
 /** Interval between two faults, milliseconds. */
-const TROUBLE_MS = 30_000;
+const PROBLEM_MS = 30_000;
 
 export interface ScenarioOptions {
   seed: number;
@@ -116,7 +116,7 @@ export function runScenario(options: ScenarioOptions): Report {
   const endMs = options.minutes * 60_000;
   const packets = world.network.packets;
   const roughMs = Math.max(60_000, endMs - world.nowMs);
-  const sent = troubles(world, world.nowMs + roughMs);
+  const sent = problems(world, world.nowMs + roughMs);
   world.advance(world.nowMs + roughMs);
   const packetsPerNodeSecond = (world.network.packets - packets) / world.nodes.length / (roughMs / 1000);
   world.network.conditions = CALM;
@@ -141,7 +141,7 @@ export function runScenario(options: ScenarioOptions): Report {
  * Causes a stall, a one-way cut and an event every half minute until `endMs`. Returns the names of the
  * events.
  */
-function troubles(world: World, endMs: number): string[] {
+function problems(world: World, endMs: number): string[] {
   const { random, nodes } = world;
   const sent: string[] = [];
   const strike = () => {
@@ -154,7 +154,7 @@ function troubles(world: World, endMs: number): string[] {
     const name = `rough-${sent.length}`;
     sent.push(name);
     world.run(from, () => from.core.userEvent(world.nowMs, name, utf8("x"), { coalesce: false }));
-    world.at(world.nowMs + TROUBLE_MS, strike);
+    world.at(world.nowMs + PROBLEM_MS, strike);
   };
   strike();
   return sent;

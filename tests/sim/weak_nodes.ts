@@ -34,7 +34,7 @@ interface WeakNode {
   load: number;
   /** End of the lease of its own workloads. */
   leaseEndMs: number;
-  isCatchingUp: boolean;
+  isResyncing: boolean;
 }
 
 /** One run. The same seed gives the same run. */
@@ -46,7 +46,7 @@ export class WeakNodes {
     queue: new TakeoverQueue(),
     load: 0,
     leaseEndMs: LEASE_MS,
-    isCatchingUp: false,
+    isResyncing: false,
   }));
   readonly #lost = new Map<string, { node: WeakNode; dependencies: number; isTried: boolean }>();
   readonly #reschedulers: Rescheduler[];
@@ -128,12 +128,12 @@ export class WeakNodes {
   }
 
   *#catchUp(node: WeakNode): Task {
-    const mustWait = () => node.isCatchingUp || node.queue.pausesRepairs(this.#nowMs);
+    const mustWait = () => node.isResyncing || node.queue.pausesRepairs(this.#nowMs);
     for (let step = 0; step < CATCH_UP_STEPS; step++) {
       while (this.#canary !== "eager-repairs" && mustWait()) yield;
-      node.isCatchingUp = true;
+      node.isResyncing = true;
       yield* this.#work(node, CATCH_UP_STEP);
-      node.isCatchingUp = false;
+      node.isResyncing = false;
     }
     this.#behind--;
   }

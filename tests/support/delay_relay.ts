@@ -11,7 +11,7 @@ const MAX_ATTEMPTS = 4 * COUNTING_MS.length;
  *
  * @example
  * ```ts ignore
- * await using relay = await DelayRelay.start(mirror.host, { client: mirror.holderHost });
+ * await using relay = await DelayRelay.start(mirror.host, { client: mirror.primaryHost });
  * await holder.mount([mirror]);
  * assert.equal(await relay.countRoundTrips(commit, { expected: 2 }), 2);
  * ```

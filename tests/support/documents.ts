@@ -6,8 +6,8 @@ export function readDocument(path: string): string {
 }
 
 /** Returns the paths of the Markdown files in a folder of the repository, which is empty or ends with a slash. */
-export function documentsIn(folder: string): string[] {
-  return [...Deno.readDirSync(ROOT + folder)].map(({ name }) => folder + name).filter((path) =>
+export function documentsIn(directory: string): string[] {
+  return [...Deno.readDirSync(ROOT + directory)].map(({ name }) => directory + name).filter((path) =>
     path.endsWith(".md")
   );
 }

@@ -16,7 +16,7 @@ interface ModuleGraph {
   npmPackages: Record<string, { name: string; dependencies: string[]; localPath: string }>;
 }
 
-const libraries = [...new Set(ENTRY_POINTS.flatMap(libraryFolders))].sort().map(readLibrary);
+const libraries = [...new Set(ENTRY_POINTS.flatMap(libraryDirectories))].sort().map(readLibrary);
 console.log([
   "Components of Hypercore's executable: its runtime, and its libraries from npm with their dependencies.",
   "Deno's own components are listed in the Cargo.lock of its release.",
@@ -28,7 +28,7 @@ console.log([
 ].join("\n"));
 
 /** Returns the folders of the packages that a module depends on, except those with types. */
-function libraryFolders(entryPoint: string): string[] {
+function libraryDirectories(entryPoint: string): string[] {
   const { modules, npmPackages }: ModuleGraph = JSON.parse(
     execFileSync(Deno.execPath(), ["info", "--quiet", "--json", "--frozen", entryPoint], {
       encoding: "utf8",
@@ -41,11 +41,11 @@ function libraryFolders(entryPoint: string): string[] {
   return [...ids].map((id) => npmPackages[id].localPath);
 }
 
-function readLibrary(folder: string): { title: string; notices: string[] } {
-  const read = (file: string) => Deno.readTextFileSync(`${folder}/${file}`).trim();
+function readLibrary(directory: string): { title: string; notices: string[] } {
+  const read = (file: string) => Deno.readTextFileSync(`${directory}/${file}`).trim();
   const { name, version, license } = JSON.parse(read("package.json"));
   if (typeof license !== "string") throw new Error(`Cannot list "${name}": it names no licence`);
-  const files = [...Deno.readDirSync(folder)].map((entry) => entry.name).sort();
+  const files = [...Deno.readDirSync(directory)].map((entry) => entry.name).sort();
   return {
     title: `${name} ${version} ${license}`,
     notices: files.filter((file) => /^(licen[cs]e|notice)/i.test(file)).map(read),

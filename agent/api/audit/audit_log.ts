@@ -209,11 +209,11 @@ export class Refusals {
   add(nowMs: number, refused: NewEntry): NewEntry | undefined {
     const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
     this.#clients.set(refused.who, periods);
-    const hasRoom = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
+    const hasCapacity = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
     // A refused call that names an object has reached the service and may have had an effect, so it is always
     // recorded. The token's rate limits bound the number of such entries.
-    if (!hasRoom && refused.object) return refused;
-    const entry = hasRoom ? refused : { ...refused, from: OTHERS, call: OTHERS };
+    if (!hasCapacity && refused.object) return refused;
+    const entry = hasCapacity ? refused : { ...refused, from: OTHERS, call: OTHERS };
     const known = periods.get(keyOf(entry));
     if (known !== undefined) return void known.count++;
     periods.set(keyOf(entry), { entry, sinceMs: nowMs, count: 0 });

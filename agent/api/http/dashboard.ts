@@ -174,11 +174,11 @@ async function loadPage(path: string): Promise<Page> {
  * tools/build.sh.
  */
 async function readSource(file: string): Promise<Uint8Array> {
-  const folder = new URL("../dashboard/", import.meta.url);
-  if (!(file in BUNDLES)) return await Deno.readFile(new URL(file, folder));
+  const directory = new URL("../dashboard/", import.meta.url);
+  if (!(file in BUNDLES)) return await Deno.readFile(new URL(file, directory));
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["bundle", "--quiet", "--platform", "browser", BUNDLES[file]],
-    cwd: folder, // Deno looks for its configuration file in the working directory.
+    cwd: directory, // Deno looks for its configuration file in the working directory.
   }).output();
   if (!success) throw new Error(`Cannot bundle the dashboard: ${Buffer.from(stderr)}`);
   return stdout;

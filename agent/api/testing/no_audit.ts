@@ -35,7 +35,7 @@ export function testHandler(
       apps: fake({ names: new Set<string>(), releases: () => [] }),
     },
     core: { hasMajority: true, hasBadLink: false, hasWorseLink: false, headcount: { alive: 1, known: 1 } },
-    ballast: { makeRoom: done, requireRoom: done },
+    ballast: { makeSpace: done, requireSpace: done },
     log: silentLog,
     count() {},
     shutdown,

@@ -1,6 +1,6 @@
 import { existsSync } from "node:fs";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
-import { RELEASE_FOLDERS } from "../../spec/advice.ts";
+import { RELEASE_DIRECTORIES } from "../../spec/advice.ts";
 
 /** File in the data directory of a machine that the members have refused as a clone. */
 export const CLONE_FILE = "cloned";
@@ -23,6 +23,6 @@ export function refuseClone(dataDir: string): void {
  */
 export function describeClone(dataDir: string): string {
   return "another machine was running with this node's identity, so one of the two machines is a clone. " +
-    `To make this machine a new node, ${RELEASE_FOLDERS}, empty "${dataDir}", which deletes its volumes and backups, and join with a token. ` +
+    `To make this machine a new node, ${RELEASE_DIRECTORIES}, empty "${dataDir}", which deletes its volumes and backups, and join with a token. ` +
     `To let this machine replace the other one, switch the other machine off for good, which discards its newer data, and delete "${dataDir}/${CLONE_FILE}"`;
 }

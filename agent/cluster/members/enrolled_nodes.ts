@@ -70,7 +70,7 @@ export class EnrolledNodes {
   }
 
   /** Whether nodes that run the upstream Go implementation can join the cluster without enrolment. */
-  get isOriginalAllowed(): boolean {
+  get isUpstreamAllowed(): boolean {
     return this.#options.allowsOriginals;
   }
 

@@ -31,7 +31,7 @@ import { KnownAddresses } from "./known_addresses.ts";
 import { memberDigest } from "./member_records.ts";
 import { FormerMemberError } from "./removal_mark.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
-import { RELEASE_FOLDERS } from "../../spec/advice.ts";
+import { RELEASE_DIRECTORIES } from "../../spec/advice.ts";
 
 /** File with the last known addresses of the other members. */
 const ADDRESSES_FILE = "addresses.json";
@@ -223,7 +223,7 @@ export class Members implements AsyncDisposable {
       // The cluster replaces a revoked node's workloads, so the local ones would run as duplicates.
       await options.endWorkloads();
       throw new FormerMemberError(
-        `Cannot start: the cluster has revoked this node; to join as a new node, ${RELEASE_FOLDERS}, and delete everything in its data directory ` +
+        `Cannot start: the cluster has revoked this node; to join as a new node, ${RELEASE_DIRECTORIES}, and delete everything in its data directory ` +
           "except volumes/, whose data is then kept under other names; that deletes its keys and the backups that it stores",
       );
     }

@@ -161,7 +161,7 @@ export class PeerClients implements AsyncDisposable {
       return this.#transports.get(known)!;
     }
     if (known !== undefined) this.#drop(known, MOVED);
-    this.#makeRoom(nodeId);
+    this.#makeSpace(nodeId);
     return this.#open({ nodeId, ...address });
   }
 
@@ -192,7 +192,7 @@ export class PeerClients implements AsyncDisposable {
    * Makes room for another connection: if the connection limit is reached, evicts the least recently used connection without calls
    * in flight. Throws `exhausted` if all connections have calls in flight.
    */
-  #makeRoom(nodeId: string): void {
+  #makeSpace(nodeId: string): void {
     if (this.#sessions.size < this.#limits.openPeers) return;
     const idle = [...this.#sessions.values()].find(({ isBusy }) => !isBusy);
     if (idle === undefined) {

@@ -30,7 +30,7 @@ export interface NodeRecordsOptions {
   /** Reports whether the cluster has enrolment. */
   isEnforced: () => boolean;
   /** Frees disk space. Called before the record file is written to a full disk. */
-  makeRoom: () => Promise<void>;
+  makeSpace: () => Promise<void>;
   registry: Registry;
   log: Log;
 }
@@ -40,8 +40,8 @@ export interface NodeRecordsOptions {
  * written.
  */
 export async function openRecords(options: NodeRecordsOptions): Promise<RecordStore> {
-  const { dir, author, verify, secrets, isEnforced, makeRoom, registry, log } = options;
-  const disk = new RecordFile(`${dir}/${RECORD_FILE}`, makeRoom);
+  const { dir, author, verify, secrets, isEnforced, makeSpace, registry, log } = options;
+  const disk = new RecordFile(`${dir}/${RECORD_FILE}`, makeSpace);
   const keys = derivedKeys(secrets);
   const records = await RecordStore.open({ disk, author, verify, keys, isEnforced, nowMs: Date.now, log })
     .catch((cause) => {

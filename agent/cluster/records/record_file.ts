@@ -23,17 +23,17 @@ const DAMAGED_SUFFIX = ".damaged";
 /** File in which a node stores its records; readable by the owner only. */
 export class RecordFile implements RecordDisk {
   readonly path: string;
-  readonly #makeRoom: (() => Promise<void> | undefined) | undefined;
+  readonly #makeSpace: (() => Promise<void> | undefined) | undefined;
   #size = 0;
   /** Whether a failed write may have left partial data at the end of the file. */
   #isTorn = false;
 
   /**
-   * `makeRoom` frees some space if the disk is full, because a node must be able to store removals and
+   * `makeSpace` frees some space if the disk is full, because a node must be able to store removals and
    * revocations even then.
    */
-  constructor(path: string, makeRoom?: () => Promise<void> | undefined) {
-    this.#makeRoom = makeRoom;
+  constructor(path: string, makeSpace?: () => Promise<void> | undefined) {
+    this.#makeSpace = makeSpace;
     this.path = path;
   }
 
@@ -53,7 +53,7 @@ export class RecordFile implements RecordDisk {
       await this.#append(bytes);
     } catch (error) {
       if (!isDiskFull(error)) throw error;
-      await this.#makeRoom?.();
+      await this.#makeSpace?.();
       await this.#append(bytes).catch((cause) => {
         throw isDiskFull(cause) ? new Error(DISK_FULL, { cause }) : cause;
       });

@@ -2,7 +2,7 @@ import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
-import { Eviction, EVICTION_PREFIX, tombstonesToEvict } from "./core/eviction.ts";
+import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/eviction.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
 import { MAX_VALUE_BYTES, TOMBSTONE_SHARE } from "./core/limits.ts";
 import { kindOf, levelOf, type Quota, type QuotaLevel, quotaOf } from "./core/quotas.ts";
@@ -136,7 +136,7 @@ export class RecordStore implements Records, AsyncDisposable {
   #rewritten = 0;
   /** Total size of the entries appended since the last compaction, in bytes. */
   #appended = 0;
-  #isEvicting = false;
+  #isCompacting = false;
   /** Called after this node has written or removed a record. `agent/cluster/records/record_sync.ts` sets it, and broadcasts the record. */
   onWritten: (record: SignedRecord) => void = () => {};
   /** Called after {@linkcode dropOf} has dropped records. */
@@ -197,34 +197,37 @@ export class RecordStore implements Records, AsyncDisposable {
     }
     if (this.table.get(key)?.value === undefined) return;
     await this.#write(key, {});
-    if (this.#isEvicting) return;
-    this.#isEvicting = true;
-    await this.#evictTombstones(quotaOf(key)).catch((error) => {
+    if (this.#isCompacting) return;
+    this.#isCompacting = true;
+    await this.#compactTombstones(quotaOf(key)).catch((error) => {
       this.#options.log.error("cannot compact the tombstones of deleted cluster records", {
         reason: reasonOf(error),
       });
     });
-    this.#isEvicting = false;
+    this.#isCompacting = false;
   }
 
   /**
    * If a quota has too many tombstones, replaces the old ones with a range tombstone. Other members drop the
    * same tombstones when they receive the range tombstone.
    */
-  async #evictTombstones(quota: Quota): Promise<void> {
+  async #compactTombstones(quota: Quota): Promise<void> {
     const { used, limit } = this.level(quota);
     const { author, maxTombstones = TOMBSTONE_SHARE * limit.size } = this.#options;
     if (used.tombstones <= maxTombstones) return;
     const records = [...this.table.records].filter(({ key }) => quotaOf(key) === quota);
-    const tombstones = tombstonesToEvict(records, maxTombstones);
+    const tombstones = tombstonesToCompact(records, maxTombstones);
     if (tombstones.length === 0) return;
     const kind = kindOf(tombstones[0].key);
     const evicted = new Set(tombstones);
     const others = records.filter((record) => kindOf(record.key) === kind && !evicted.has(record));
-    const eviction = Eviction.of(tombstones, { others, former: this.table.evictionsOf(kind) });
-    const prefix = `${EVICTION_PREFIX}${kind}/`;
+    const rangeTombstone = RangeTombstone.of(tombstones, {
+      others,
+      former: this.table.rangeTombstonesOf(kind),
+    });
+    const prefix = `${RANGE_TOMBSTONE_PREFIX}${kind}/`;
     const included = this.table.withPrefix(prefix);
-    await this.put(`${prefix}${author.nodeId}-${this.table.counter}`, eviction.encode());
+    await this.put(`${prefix}${author.nodeId}-${this.table.counter}`, rangeTombstone.encode());
     for (const { key, version: basis } of included) await this.#write(key, { basis });
   }
 
@@ -290,7 +293,7 @@ export class RecordStore implements Records, AsyncDisposable {
           throw new Error("the node that wrote it is not a member");
         }
         checkSignature(record, this.#options.verify);
-        Eviction.in(record); // Throws if the record is an invalid range tombstone, so that it never enters a batch.
+        RangeTombstone.in(record); // Throws if the record is an invalid range tombstone, so that it never enters a batch.
         // Reject a value that cannot be decrypted with the key that it names. No member could read such a
         // value, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
@@ -501,7 +504,7 @@ export class RecordStore implements Records, AsyncDisposable {
    */
   #apply(batch: Batch): Map<string, StoredRecord | undefined> {
     const changesWriters = batch.keys.some((key) => this.writers.decidesAboutOthers(key));
-    const suspended = () => changesWriters ? this.writers.suspendedKeys() : new Set<string>();
+    const suspended = () => changesWriters ? this.writers.quarantinedKeys() : new Set<string>();
     const before = suspended();
     const changed = new Map([...batch.records, ...batch.evicted].map(({ key }) => [key, this.get(key)]));
     for (const entry of batch.entries) this.table.apply(entry);

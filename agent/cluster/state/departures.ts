@@ -12,7 +12,7 @@ const RECORDERS = 3;
 export interface DepartureOptions {
   nodeId: string;
   membership: Pick<SerfMember, "members" | "listen">;
-  core: Pick<ClusterCore, "arbiters">;
+  core: Pick<ClusterCore, "lockManagers">;
   requestRecords: Pick<StoredRequests, "memberIds">;
   log: Log;
 }
@@ -23,7 +23,7 @@ export interface DepartureOptions {
  */
 export function recordDepartures(records: Records, options: DepartureOptions): Disposable {
   const { nodeId, membership, core, requestRecords, log } = options;
-  const isRecorder = (key: string) => core.arbiters(key, RECORDERS).includes(nodeId);
+  const isRecorder = (key: string) => core.lockManagers(key, RECORDERS).includes(nodeId);
   const warn = (error: unknown) =>
     log.warn("cannot record which members have left", { reason: reasonOf(error) });
   const removeOutdated = () => {

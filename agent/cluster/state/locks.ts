@@ -13,9 +13,9 @@ export const LEASE_MS = 15_000;
 export const EXPIRY_WAIT_MS = LEASE_MS + 2_000;
 const RENEW_MS = 5_000;
 /** Timeout of a request to an arbiter, milliseconds. After a timeout, the next arbiter is tried. */
-const ARBITER_MS = 2_000;
+const LOCK_MANAGER_MS = 2_000;
 /** Maximum number of arbiters to try. If none of them responds, the lock is granted without one. */
-const MAX_ARBITERS = 2;
+const MAX_LOCK_MANAGERS = 2;
 /** Interval at which {@linkcode patiently} asks again, milliseconds. */
 const POLL_MS = 250;
 /** The same for {@linkcode takeWithin}. */
@@ -23,12 +23,12 @@ const SHORT_POLL_MS = 50;
 
 export interface LocksOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "arbiters">;
+  core: Pick<ClusterCore, "lockManagers">;
   network: Pick<PeerNetwork, "peer">;
   states: Pick<StateFetcher, "catchUp">;
 }
 
-export interface ArbiterOptions {
+export interface LockManagerOptions {
   /** Time that each arbiter has to respond while it counts as live, milliseconds; 2 s by default. */
   timeoutMs?: number;
   /** Id of a node that must not be the arbiter. All who ask for the key must name the same. */
@@ -70,7 +70,7 @@ export class Locks {
    * receive the description in `holder`. If no arbiter responds in time, the lock is granted anyway, and conflicts are resolved
    * later.
    */
-  async take(key: string, holder: string, options: ArbiterOptions = {}): Promise<Lock | LockConflict> {
+  async take(key: string, holder: string, options: LockManagerOptions = {}): Promise<Lock | LockConflict> {
     const { nodeId: selfId, states } = this.#options;
     const request = { key, token: crypto.randomUUID(), holder, leaseMs: LEASE_MS, nodeId: "" };
     const answer = await this.#ask(request, options);
@@ -103,17 +103,23 @@ export class Locks {
     return this.table.handle(performance.now(), request);
   }
 
-  async #ask(request: LockRequest, { timeoutMs = ARBITER_MS, without }: ArbiterOptions): Promise<LockAnswer> {
+  async #ask(
+    request: LockRequest,
+    { timeoutMs = LOCK_MANAGER_MS, without }: LockManagerOptions,
+  ): Promise<LockAnswer> {
     const { core, network } = this.#options;
-    const arbiters = () =>
-      core.arbiters(request.key, MAX_ARBITERS + 1).filter((id) => id !== without).slice(0, MAX_ARBITERS);
-    for (const nodeId of arbiters()) {
+    const lockManagers = () =>
+      core.lockManagers(request.key, MAX_LOCK_MANAGERS + 1).filter((id) => id !== without).slice(
+        0,
+        MAX_LOCK_MANAGERS,
+      );
+    for (const nodeId of lockManagers()) {
       if (nodeId === this.#options.nodeId) return this.handle(request);
       using stack = new DisposableStack();
       const failed = new AbortController();
       const timeout = stack.use(new AbortScope([failed.signal], { timeoutMs, ignoresStalls: true }));
       stack.adopt(
-        setInterval(() => arbiters().includes(nodeId) || failed.abort(), ARBITER_MS),
+        setInterval(() => lockManagers().includes(nodeId) || failed.abort(), LOCK_MANAGER_MS),
         clearInterval,
       );
       try {
@@ -224,11 +230,11 @@ export class LockTable {
   }
 
   #set(nowMs: number, key: string, entry: Entry): void {
-    if (this.#entries.size >= MAX_LOCKS) this.#makeRoom(nowMs);
+    if (this.#entries.size >= MAX_LOCKS) this.#makeSpace(nowMs);
     this.#entries.set(key, entry);
   }
 
-  #makeRoom(nowMs: number): void {
+  #makeSpace(nowMs: number): void {
     for (const [key, { token, untilMs }] of this.#entries) {
       if (untilMs <= nowMs || token === "") this.#entries.delete(key);
     }

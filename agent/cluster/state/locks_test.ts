@@ -15,7 +15,7 @@ function take() {
   };
   const locks = new Locks(fake<LocksOptions>({
     nodeId: "self",
-    core: { arbiters: () => ["first", "self"] },
+    core: { lockManagers: () => ["first", "self"] },
     network: { peer: () => ({ lock }) },
   }));
   return { taken: locks.take("name/web", "mine"), respond: response.resolve };

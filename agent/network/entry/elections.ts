@@ -11,7 +11,7 @@ import { AddressCore, type AddressEffect, type LanView } from "./core/address_co
 import { CommandCore } from "./core/command_core.ts";
 import type { ElectionInputs, ElectionState } from "./core/election.ts";
 import { RENEW_MS, TICK_MS } from "./core/limits.ts";
-import { runEntryCommand } from "./entry_command.ts";
+import { runIngressCommand } from "./entry_command.ts";
 
 /** This node's part in one election. */
 export interface Election {
@@ -125,7 +125,7 @@ export class CommandElection implements Election {
     const call = this.#core.tick(performance.now(), ballot, addresses());
     if (call === undefined) return;
     const args = call.verb === "check" ? [call.verb] : [call.verb, nodeName, ...call.addresses];
-    void runEntryCommand(program, { args, signal })
+    void runIngressCommand(program, { args, signal })
       .then((problem) => this.#core.ended(performance.now(), problem));
   }
 }

@@ -40,7 +40,7 @@ exit($status & 127 ? 128 + ($status & 127) : $status >> 8);`;
  * No process in the program's group outlives the call or the timeout, even if the agent freezes or exits. The
  * next ingress owner relies on this.
  */
-export async function runEntryCommand(
+export async function runIngressCommand(
   program: string,
   { args, signal, timeoutMs = COMMAND_TIMEOUT_MS }: {
     args: readonly string[];

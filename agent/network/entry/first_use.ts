@@ -11,10 +11,10 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { FloatingAddress } from "../../../runtime/network/floating/contract.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
-import type { EntryConfig } from "../../config.ts";
+import type { IngressConfig } from "../../config.ts";
 import { addressConflictMessage } from "./core/address_core.ts";
 import { TICK_MS, UNUSED_PROBES } from "./core/limits.ts";
-import { runEntryCommand } from "./entry_command.ts";
+import { runIngressCommand } from "./entry_command.ts";
 
 /**
  * File in the data directory that lists the floating addresses and the `--entry-command` program of the
@@ -23,7 +23,7 @@ import { runEntryCommand } from "./entry_command.ts";
 const ACCEPTED_FILE = "entry";
 
 /** Returns the ingress settings that are new since the agent last started on this data directory. */
-export async function newEntry(entry: EntryConfig | undefined, dataDir: string): Promise<EntryConfig> {
+export async function newIngress(entry: IngressConfig | undefined, dataDir: string): Promise<IngressConfig> {
   const accepted = (await readIfExists(`${dataDir}/${ACCEPTED_FILE}`))?.split("\n") ?? [];
   return {
     addresses: entry?.addresses.filter((address) => !accepted.includes(address)) ?? [],
@@ -35,7 +35,7 @@ export async function newEntry(entry: EntryConfig | undefined, dataDir: string):
  * Records the ingress settings with which the agent has started, and removes floating addresses that are no
  * longer configured from the machine.
  */
-export async function acceptEntry(entry: EntryConfig | undefined, dataDir: string): Promise<void> {
+export async function acceptIngress(entry: IngressConfig | undefined, dataDir: string): Promise<void> {
   const file = `${dataDir}/${ACCEPTED_FILE}`;
   const text = [...entry?.addresses ?? [], entry?.command ?? []].flat().join("\n");
   const before = await readIfExists(file) ?? "";
@@ -50,8 +50,8 @@ export async function acceptEntry(entry: EntryConfig | undefined, dataDir: strin
  * Throws `precondition` if this machine cannot use one of the ingress settings. Changes nothing. `mayBeHeld`
  * reports whether a cluster member may already own an address. Every other address must be unused on the LAN.
  */
-export async function checkEntry(
-  { addresses, command }: EntryConfig,
+export async function checkIngress(
+  { addresses, command }: IngressConfig,
   { mayBeHeld }: { mayBeHeld: (address: string) => boolean },
 ): Promise<void> {
   for (const address of addresses) {
@@ -60,7 +60,7 @@ export async function checkEntry(
     if ("problem" in link) throw refusal(address, link.problem);
     if (!mayBeHeld(address)) await requireUnused(address, lan);
   }
-  const problem = command && await runEntryCommand(command, { args: ["check"] });
+  const problem = command && await runIngressCommand(command, { args: ["check"] });
   if (!problem) return;
   throw new RuntimeError(
     "precondition",

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { TestLan } from "../../../tests/support/lan.ts";
-import { runEntryCommand } from "./entry_command.ts";
-import { acceptEntry, newEntry } from "./first_use.ts";
+import { runIngressCommand } from "./entry_command.ts";
+import { acceptIngress, newIngress } from "./first_use.ts";
 
 const CONFIG = new URL("../../../deno.json", import.meta.url).pathname;
 
@@ -10,9 +10,9 @@ Deno.test("a program that is missing, fails or hangs has a reason", async () => 
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const run = async (script: string, { mode = 0o755, timeoutMs = 60_000 } = {}) => {
     await Deno.writeTextFile(`${dir}/program`, `#!/bin/sh\n${script}\n`, { mode });
-    return await runEntryCommand(`${dir}/program`, { args: ["check"], timeoutMs });
+    return await runIngressCommand(`${dir}/program`, { args: ["check"], timeoutMs });
   };
-  assert.equal(await runEntryCommand(`${dir}/program`, { args: ["check"] }), "there is no such file");
+  assert.equal(await runIngressCommand(`${dir}/program`, { args: ["check"] }), "there is no such file");
   assert.equal(await run("true", { mode: 0o644 }), "it is not executable");
   assert.equal(await run('test "$1" = check'), undefined);
   assert.equal(
@@ -26,9 +26,9 @@ Deno.test("a program that is missing, fails or hangs has a reason", async () => 
   );
   assert.equal(await run("sleep 9999 &"), undefined);
 
-  await acceptEntry({ addresses: ["10.0.0.100"], command: "/entry" }, dir);
+  await acceptIngress({ addresses: ["10.0.0.100"], command: "/entry" }, dir);
   const wanted = { addresses: ["10.0.0.100", "10.0.0.101"], command: "/entry" };
-  assert.deepEqual(await newEntry(wanted, dir), { addresses: ["10.0.0.101"], command: undefined });
+  assert.deepEqual(await newIngress(wanted, dir), { addresses: ["10.0.0.101"], command: undefined });
 });
 
 Deno.test("a machine notices who has an address, and gives up only a floating one", async () => {

@@ -8,7 +8,7 @@ import { Mutex } from "async-mutex";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { LanAddress } from "../../../runtime/network/floating/mod.ts";
-import type { ClusterWing } from "../../cluster/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { isMajority } from "../../cluster/state/core/rank.ts";
@@ -33,25 +33,25 @@ import { publicAddresses } from "./core/public_addresses.ts";
 import {
   candidatesFor,
   COMMAND,
-  type EntryNode,
-  entryNodes,
-  type ParsedEntries,
-  type PublishedEntry,
+  type IngressNode,
+  ingressNodes,
+  type ParsedIngresses,
+  type PublishedIngress,
   servingAddresses,
   subjectsOf,
 } from "./core/published.ts";
 import { AddressElection, CommandElection, type Election } from "./elections.ts";
-import { acceptEntry, newEntry, requireUnused } from "./first_use.ts";
+import { acceptIngress, newIngress, requireUnused } from "./first_use.ts";
 
 /** Maximum number of other machines that are probed to check whether this node can reach a majority. */
 const MAX_ROLL_CALL = 6;
 /** How often to check whether an ingress handover has completed, in milliseconds. */
 const HAND_OVER_POLL_MS = 25;
 
-export interface EntryOptions {
+export interface IngressOptions {
   config: Pick<AgentConfig, "entry" | "nodeName" | "dataDir">;
   nodeId: string;
-  cluster: Pick<ClusterWing, "core" | "membership" | "members" | "durable" | "events">;
+  cluster: Pick<ClusterSubsystem, "core" | "membership" | "members" | "durable" | "events">;
   proxy: Pick<Proxy, "unattendedMs">;
   /**
    * Reports whether this node can write to disk, start containers, run the proxy, and reach the workloads of
@@ -70,7 +70,7 @@ export interface EntryOptions {
   tunnel?: { pathTo(nodeId: string): { status: string } | undefined; suspect(nodeId: string): void };
   /** Returns the machine's addresses, excluding floating addresses. */
   machineNetwork: () => MachineNetwork;
-  /** Publishes this node's state, with {@linkcode Entry.tags}. */
+  /** Publishes this node's state, with {@linkcode Ingress.tags}. */
   publish: () => void;
   /**
    * Called when a floating address was added to or removed from this machine. Resolves once the published
@@ -84,24 +84,24 @@ export interface EntryOptions {
  * This node's part in all ingress elections. Does nothing unless a floating address or `--entry-command` is
  * configured.
  */
-export class Entry implements Feature {
-  readonly #options: EntryOptions;
+export class Ingress implements Feature {
+  readonly #options: IngressOptions;
   readonly #stack = new DisposableStack();
   readonly #signal = this.#stack.adopt(new AbortController(), (each) => each.abort()).signal;
   readonly #ticks = new Mutex();
   /** The elections, by floating address or {@linkcode COMMAND}. */
   readonly #elections = new Map<string, Election>();
   readonly #reach = new NodeReach();
-  readonly #parsed: ParsedEntries = new WeakMap();
+  readonly #parsed: ParsedIngresses = new WeakMap();
   #hasSmallFrames = false;
   #hadMajority = false;
-  #published: PublishedEntry = { standings: {}, addresses: [] };
-  #others: readonly EntryNode[] = [];
+  #published: PublishedIngress = { standings: {}, addresses: [] };
+  #others: readonly IngressNode[] = [];
   #ownAddresses = { list: [] as string[], atMs: -Infinity };
   #affinities = { bySubject: new Map<string, number>(), atMs: -Infinity };
   #phase: "starting" | "serving" | "stopping" = "starting";
 
-  constructor(options: EntryOptions) {
+  constructor(options: IngressOptions) {
     const { config: { entry, nodeName }, onMoved, log } = this.#options = options;
     for (const address of entry?.addresses ?? []) {
       const election = new AddressElection({
@@ -137,12 +137,12 @@ export class Entry implements Feature {
    */
   async start(): Promise<void> {
     const { config: { entry, dataDir }, cluster } = this.#options;
-    const known = subjectsOf(entryNodes(cluster.core.nodes()).filter(({ isSelf }) => !isSelf));
-    for (const address of (await newEntry(entry, dataDir)).addresses) {
+    const known = subjectsOf(ingressNodes(cluster.core.nodes()).filter(({ isSelf }) => !isSelf));
+    for (const address of (await newIngress(entry, dataDir)).addresses) {
       using lan = new LanAddress(address);
       if (!known.includes(address) && "mac" in lan.locate()) await requireUnused(address, lan);
     }
-    await acceptEntry(entry, dataDir);
+    await acceptIngress(entry, dataDir);
   }
 
   /** Begins to take part in the elections. Call it once the proxy and the published ports serve clients. */
@@ -192,7 +192,7 @@ export class Entry implements Feature {
     return this.#ticks.runExclusive(async () => {
       if (this.#signal.aborted) return;
       const [self, ...others] = this.#options.cluster.core.nodes();
-      this.#others = entryNodes(others, this.#parsed);
+      this.#others = ingressNodes(others, this.#parsed);
       this.#hasSmallFrames = conditionsOf(self).includes("network");
       this.#hadMajority ||= this.#options.cluster.core.hasMajority;
       this.#probePaths(others);
@@ -273,7 +273,7 @@ export class Entry implements Feature {
     return durable.isCordoned || !isHealthy() ? FITNESS.lastResort : FITNESS.ready;
   }
 
-  #own(): PublishedEntry {
+  #own(): PublishedIngress {
     const standings = Object.fromEntries(
       this.#elections.entries().map(([key, { standing }]) => [key, standing]),
     );

@@ -58,7 +58,7 @@ export interface LocalTunnelSide {
 }
 
 /** Returns why this node cannot peer with another node's tunnel endpoint, or undefined if it can. */
-export function obstacleOf(
+export function blockerOf(
   { kind, host, publicKey }: TunnelEndpoint,
   own: LocalTunnelSide,
 ): string | undefined {

@@ -23,9 +23,9 @@ import type { Records } from "../../cluster/records/records.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import {
+  blockerOf,
   encodeTunnelEndpoint,
   isOnMachine,
-  obstacleOf,
   parseTunnelEndpoint,
   TUNNEL_PREFIX,
   type TunnelEndpoint,
@@ -88,7 +88,7 @@ export class NodeTunnel implements Feature {
   /** The last valid tunnel endpoint of each other node, with the oldest announcement first. */
   readonly #ends = new Map<string, TunnelEndpoint>();
   #peers = new Map<string, TunnelPeer>();
-  #obstacles = new Map<string, string>();
+  #blockers = new Map<string, string>();
   #dead = new Set<string>();
   #own: { end: TunnelEndpoint; privateKey: string; identityKey: Uint8Array };
   #isUpdateDue = false;
@@ -141,7 +141,7 @@ export class NodeTunnel implements Feature {
    * node, and for a node that has not announced an endpoint.
    */
   pathTo(nodeId: string): TunnelPath | undefined {
-    const reason = this.#obstacles.get(nodeId);
+    const reason = this.#blockers.get(nodeId);
     if (reason === undefined && !this.#peers.has(nodeId)) return undefined;
     const { kind, port } = this.#ends.get(nodeId)!;
     const state = reason === undefined ? this.#paths.statusOf(nodeId) : { status: "unusable", reason };
@@ -153,7 +153,7 @@ export class NodeTunnel implements Feature {
    * since the node's agent went down, several probes must be lost in a row.
    */
   isCutOff(nodeId: string): boolean {
-    return this.#obstacles.has(nodeId) || this.#paths.isDead(nodeId);
+    return this.#blockers.has(nodeId) || this.#paths.isDead(nodeId);
   }
 
   /**
@@ -252,7 +252,7 @@ export class NodeTunnel implements Feature {
       const kept = this.#peers.has(id) ? subnetsOf(this.#peers.get(id)!) : [];
       for (const subnet of subnetsOf(peer)) if (!kept.includes(subnet)) await this.#reset(subnet);
     }
-    const remote = [...this.#peers.keys(), ...this.#obstacles.keys()]
+    const remote = [...this.#peers.keys(), ...this.#blockers.keys()]
       .filter((id) => !isOnMachine(this.#ends.get(id)!.host, addresses)).flatMap((id) =>
         [subnets.of(id) ?? [], subnets.furtherOf(id)].flat()
       );
@@ -287,13 +287,13 @@ export class NodeTunnel implements Feature {
   #choosePeers(addresses: ReadonlySet<string>): void {
     const { subnets, enrolled, log } = this.#options;
     const own = { end: this.#own.end, addresses, keys: new Set([this.#own.end.publicKey]) };
-    const reported = this.#obstacles;
+    const reported = this.#blockers;
     this.#peers = new Map();
-    this.#obstacles = new Map();
+    this.#blockers = new Map();
     for (const [id, end] of this.#ends) {
       if (!enrolled.isMember(id)) continue;
       const subnet = subnets.of(id);
-      const reason = obstacleOf(end, own);
+      const reason = blockerOf(end, own);
       if (subnet !== undefined && reason === undefined) {
         const { host, port, publicKey } = end;
         const further = subnets.furtherOf(id);
@@ -301,7 +301,7 @@ export class NodeTunnel implements Feature {
         own.keys.add(end.publicKey);
         continue;
       }
-      this.#obstacles.set(id, reason ?? "it has no subnet that can be routed");
+      this.#blockers.set(id, reason ?? "it has no subnet that can be routed");
       if (reason && reason !== reported.get(id)) {
         log.warn("there is no tunnel to a node", { node: id, reason });
       }

@@ -13,9 +13,9 @@ import {
   conditionText,
   type ProbeResults,
 } from "../../cluster/state/core/liveness/conditions.ts";
-import type { ClusterWing } from "../../cluster/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import type { StorageWing } from "../../storage/mod.ts";
+import type { StorageSubsystem } from "../../storage/mod.ts";
 import type { NodeContext } from "../../wing.ts";
 import { Prober, TICK_MS } from "./prober.ts";
 import { diskProbe, networkProbe, proxyProbe, runtimeProbe } from "./probes.ts";
@@ -23,8 +23,8 @@ import { markUnseenExits } from "./unseen_exits.ts";
 import { UnservedWorkloads, type UnservedWorkloadsOptions } from "./unserved_workloads.ts";
 
 export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
-  cluster: Pick<ClusterWing, "network" | "core" | "driver" | "events">;
-  storage: Pick<StorageWing, "failedVolumes" | "outdatedVolumes">;
+  cluster: Pick<ClusterSubsystem, "network" | "core" | "driver" | "events">;
+  storage: Pick<StorageSubsystem, "failedVolumes" | "outdatedVolumes">;
   processes: RuntimeProcesses;
   runtimeCheck: { readonly failure: string | undefined };
   proxy: { readonly failure?: string };

@@ -33,7 +33,7 @@ export class UnservedWorkloads {
   readonly #options: UnservedWorkloadsOptions;
   /** Monotonic times at which workloads that cannot be stopped are killed, milliseconds. */
   readonly #killAtMs = new WeakMap<Workload, number>();
-  #hasGivenUp = false;
+  #hasEvicted = false;
 
   constructor(options: UnservedWorkloadsOptions) {
     this.#options = options;
@@ -45,7 +45,7 @@ export class UnservedWorkloads {
     // Other nodes take a node with a bad link for failed.
     const conditions = faults.conditions.filter((each) => each !== "network");
     const count = conditions.length + faults.failedVolumes.length + faults.outdatedVolumes.length;
-    if (count === 0 && !this.#hasGivenUp) return;
+    if (count === 0 && !this.#hasEvicted) return;
     const workloads = manager.list();
     const staying = workloads.filter(({ phase }) => phase !== "stopping");
     const keyOf = ({ id, record }: Workload) => groupKey(id, record.request.replica, apps);
@@ -53,7 +53,7 @@ export class UnservedWorkloads {
       await this.#reviewGroup(group, { ...faults, conditions });
     }
     for (const each of workloads) if (each.phase === "stopping") await this.#enforceStop(each, conditions);
-    this.#hasGivenUp = workloads.some(({ givenUp }) => givenUp !== undefined);
+    this.#hasEvicted = workloads.some(({ givenUp }) => givenUp !== undefined);
   }
 
   /** Workloads that share volumes can only leave together. */
@@ -70,7 +70,7 @@ export class UnservedWorkloads {
     const reason = isOutdated ? OUTDATED : reasonFor(conditions.length > 0 ? conditions : ["disk"]);
     for (const each of group.filter(({ phase }) => phase !== "stopping")) {
       const hasEnded = ended.has(each);
-      each.setGivenUp(hasEnded || (leaves && movable.includes(each)) ? { reason, hasEnded } : undefined);
+      each.setEvicted(hasEnded || (leaves && movable.includes(each)) ? { reason, hasEnded } : undefined);
     }
   }
 
@@ -86,7 +86,7 @@ export class UnservedWorkloads {
     const graceMs = givenUp === undefined ? Math.max(KILL_AFTER_MS, spec.stopGraceMs) : KILL_AFTER_MS;
     if (performance.now() < this.#killAtMs.getOrInsert(workload, performance.now() + graceMs)) return;
     await this.#options.processes.kill(workload.id);
-    workload.setGivenUp({ reason: givenUp?.reason ?? reasonFor(conditions), hasEnded: true });
+    workload.setEvicted({ reason: givenUp?.reason ?? reasonFor(conditions), hasEnded: true });
   }
 }
 

@@ -2,19 +2,19 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import type { GivenUp, Workload } from "../../workloads/workload.ts";
+import type { Workload, WorkloadEviction } from "../../workloads/workload.ts";
 import { UnservedWorkloads } from "./unserved_workloads.ts";
 
 /** Reports whether a node with a bad disk gives up a running workload without volumes. */
-async function isGivenUp({ isReadOnly, status }: { isReadOnly: boolean; status?: string }): Promise<boolean> {
-  let givenUp: GivenUp | undefined;
+async function isEvicted({ isReadOnly, status }: { isReadOnly: boolean; status?: string }): Promise<boolean> {
+  let givenUp: WorkloadEviction | undefined;
   const workload = {
     id: "web",
     phase: "running",
     health: status && { status },
     spec: { mounts: [], health: {}, security: { isReadOnly } },
     record: { request: create(VmSpawnRequestSchema) },
-    setGivenUp: (value?: GivenUp) => givenUp = value,
+    setEvicted: (value?: WorkloadEviction) => givenUp = value,
   } as unknown as Workload;
   await new UnservedWorkloads({
     manager: { list: () => [workload], isMirrored: () => false },
@@ -25,8 +25,8 @@ async function isGivenUp({ isReadOnly, status }: { isReadOnly: boolean; status?:
 }
 
 Deno.test("a workload stays on a bad disk only if it writes no files, and shows that it serves", async () => {
-  assert(!await isGivenUp({ isReadOnly: true, status: "healthy" }));
-  assert(await isGivenUp({ isReadOnly: true, status: "unhealthy" }));
-  assert(await isGivenUp({ isReadOnly: true }));
-  assert(await isGivenUp({ isReadOnly: false, status: "healthy" }));
+  assert(!await isEvicted({ isReadOnly: true, status: "healthy" }));
+  assert(await isEvicted({ isReadOnly: true, status: "unhealthy" }));
+  assert(await isEvicted({ isReadOnly: true }));
+  assert(await isEvicted({ isReadOnly: false, status: "healthy" }));
 });

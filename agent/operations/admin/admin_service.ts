@@ -23,7 +23,7 @@ import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../cluster/mem
 import { joinTokenText } from "../../cluster/members/join_token.ts";
 import type { Mover } from "../../scheduling/moves/mover.ts";
 import { clientName } from "../../rpc/principal.ts";
-import { entryNodes, entryRoles } from "../../network/entry/core/published.ts";
+import { ingressNodes, ingressRoles } from "../../network/entry/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
@@ -59,7 +59,7 @@ export interface AdminServiceOptions {
   /** Called before this node joins others. */
   prepareJoin: () => Promise<void>;
   /** Returns why this node cannot leave; undefined if it can. */
-  leaveObstacle: () => Promise<string | undefined>;
+  leaveBlocker: () => Promise<string | undefined>;
   /** Stops the agent after it has left the cluster. */
   stop: () => void;
 }
@@ -70,7 +70,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
   return {
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
-      const roles = entryRoles(entryNodes([...nodes.values()]));
+      const roles = ingressRoles(ingressNodes([...nodes.values()]));
       return {
         members: [...membership.participants().values()].map((member) => ({
           ...memberMessage(member, { membership, node: nodes.get(member.id) }),
@@ -88,9 +88,9 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return { joined: await membership.join(checked, signal) };
     },
     async leave() {
-      const obstacle = await options.leaveObstacle();
-      if (obstacle !== undefined) {
-        throw new RuntimeError("precondition", `Cannot leave the cluster: ${obstacle}`);
+      const blocker = await options.leaveBlocker();
+      if (blocker !== undefined) {
+        throw new RuntimeError("precondition", `Cannot leave the cluster: ${blocker}`);
       }
       await membership.leave();
       setTimeout(options.stop, LEAVE_ANSWER_MS);

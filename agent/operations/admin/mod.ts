@@ -25,7 +25,7 @@ import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { all, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { coversObstacle } from "../../storage/covers/whole_node.ts";
+import { managedDirectoriesBlocker } from "../../storage/covers/whole_node.ts";
 import type { ContainerTrial } from "../trial/mod.ts";
 import { adminService, type AdminServiceOptions } from "./admin_service.ts";
 import { Revocation } from "./revocation.ts";
@@ -106,7 +106,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
           entryCommand: options.config.entry?.command,
           addresses: options.addresses,
           prepareJoin,
-          leaveObstacle: () => coversObstacle(options.config.dataDir),
+          leaveBlocker: () => managedDirectoriesBlocker(options.config.dataDir),
           stop,
         }),
       ),

@@ -1,4 +1,4 @@
-import type { Trouble as TroubleMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import type { Trouble as ProblemMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { withoutSubject, withoutVolumes } from "../../../runtime/lib/wording/repeats.ts";
 import { type Finding, identityOf } from "../loss/core/finding.ts";
 import type { Assessment } from "../loss/list/finding_list.ts";
@@ -9,10 +9,10 @@ export const BATCH_MS = 600_000;
 const BATCHED = ["copies", "backup"];
 
 /** A finding as the webhook reports it. */
-export type Trouble = Omit<TroubleMessage, "$typeName">;
+export type Problem = Omit<ProblemMessage, "$typeName">;
 
 /** The beginning, worsening or end of a trouble. */
-export interface Alert extends Trouble {
+export interface Alert extends Problem {
   state: "firing" | "resolved";
 }
 
@@ -23,17 +23,17 @@ export class AlertPlan {
   /** Returns the alerts that are due, again and again until `reported` reflects them. `nowMs` is monotonic. */
   due(
     { findings, isOver }: Assessment,
-    { reported, afterMs, nowMs }: { reported: readonly Trouble[]; afterMs: number; nowMs: number },
+    { reported, afterMs, nowMs }: { reported: readonly Problem[]; afterMs: number; nowMs: number },
   ): Alert[] {
     const current = Map.groupBy(findings, identityOf);
     const told = new Map(reported.map((each) => [identityOf(each), each]));
     const alerts: Alert[] = [];
     for (const [key, [worst]] of current) {
       const isKnown = [worst.status, "critical"].includes(told.get(key)?.status ?? "");
-      if (!isKnown) alerts.push({ ...troubleOf(worst), state: "firing" });
+      if (!isKnown) alerts.push({ ...problemOf(worst), state: "firing" });
     }
-    for (const [key, trouble] of told) {
-      if (!current.has(key) && isOver(trouble)) alerts.push({ ...trouble, state: "resolved" });
+    for (const [key, problem] of told) {
+      if (!current.has(key) && isOver(problem)) alerts.push({ ...problem, state: "resolved" });
     }
     const changeOf = (alert: Alert) =>
       `${identityOf(alert)} ${told.get(identityOf(alert))?.status} ${alert.state}`;
@@ -64,11 +64,11 @@ export class AlertPlan {
 }
 
 /** Returns a text that is the same for like troubles of different subjects. */
-export function causeOf({ topic, status, gist }: Trouble): string {
+export function causeOf({ topic, status, gist }: Problem): string {
   return `${topic} ${status} ${gist}`;
 }
 
-function troubleOf(finding: Finding): Trouble {
+function problemOf(finding: Finding): Problem {
   const { topic, subject, aspect = "", status, text, cause = "", summary, commands = [] } = finding;
   // A firewall's rules are not for a chat.
   const remedy = commands.length > 0

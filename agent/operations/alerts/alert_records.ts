@@ -2,7 +2,7 @@ import { createHash } from "node:crypto";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { TroubleSchema, type Webhook, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import type { Alert, Trouble } from "./alert_plan.ts";
+import type { Alert, Problem } from "./alert_plan.ts";
 import { identityOf } from "../loss/core/finding.ts";
 
 const SETTINGS = "webhook/settings";
@@ -31,15 +31,15 @@ export class AlertRecords {
     await this.setProblem("");
   }
 
-  reported(): Trouble[] {
+  reported(): Problem[] {
     return this.#records.list(REPORTED).map(({ value }) => fromBinary(TroubleSchema, value!));
   }
 
   async markReported(alerts: readonly Alert[]): Promise<void> {
-    await Promise.all(alerts.map(({ state, ...trouble }) => {
-      const key = REPORTED + createHash("sha256").update(identityOf(trouble)).digest("hex").slice(0, 32);
+    await Promise.all(alerts.map(({ state, ...problem }) => {
+      const key = REPORTED + createHash("sha256").update(identityOf(problem)).digest("hex").slice(0, 32);
       if (state === "resolved") return this.#records.remove(key);
-      return this.#records.put(key, toBinary(TroubleSchema, create(TroubleSchema, trouble)));
+      return this.#records.put(key, toBinary(TroubleSchema, create(TroubleSchema, problem)));
     }));
   }
 

@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { TroubleSchema, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
-import { type Alert, AlertPlan, BATCH_MS, type Trouble } from "./alert_plan.ts";
+import { type Alert, AlertPlan, BATCH_MS, type Problem } from "./alert_plan.ts";
 import { AlertRecords } from "./alert_records.ts";
 import { Notifier } from "./notifier.ts";
 import { Receiver } from "./testing.ts";
@@ -98,7 +98,7 @@ Deno.test("the text of a message is bounded and has no markup", () => {
 });
 
 Deno.test("one cause is one line, and those that it hits later make few messages", () => {
-  const plan = new AlertPlan(), reported = new Map<string, Trouble>();
+  const plan = new AlertPlan(), reported = new Map<string, Problem>();
   let nowMs = 0;
   const late = (subject: string, problem = "the target is full"): Finding => ({
     topic: "backup",

@@ -34,7 +34,7 @@ export interface AlertsOptions {
 export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifier } {
   const { config, nodeId, list, log } = options;
   const { core, view, recordSync, signal } = options.cluster;
-  const senderId = () => core.arbiters("webhook", 1).at(0) ?? nodeId;
+  const senderId = () => core.lockManagers("webhook", 1).at(0) ?? nodeId;
   const shared = {
     records: new AlertRecords(options.records),
     origin: () => ({

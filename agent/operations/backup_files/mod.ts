@@ -38,7 +38,7 @@ import { findVolumePath, type Sources } from "./volume_path.ts";
 const FILES_PER_MESSAGE = 500;
 
 export interface BackupFilesOptions {
-  apps: Pick<AppStore, "folders" | "allFolders">;
+  apps: Pick<AppStore, "folders" | "allDirectories">;
   view: Pick<ClusterView, "find">;
   volumeRecords: Pick<VolumeRecords, "get" | "registers">;
   backupRecords: Pick<BackupRecords, "hasKey">;

@@ -35,7 +35,7 @@ const incident = (name: string, startedAtMs: number, endedAtMs = startedAtMs + 1
     replicas: { w1: 0 },
   });
 
-async function folder() {
+async function directory() {
   const dir = await Deno.makeTempDir();
   return {
     dir,
@@ -48,7 +48,7 @@ async function folder() {
 }
 
 Deno.test("a crash loop displaces no events or incidents but its own", async () => {
-  await using files = await folder();
+  await using files = await directory();
   const quiet = ["blog/web.1", "shop/db.1", "single", ""].map((name) => event(name));
   for (let round = 0; round < 3; round++) {
     await using store = await files.open();
@@ -86,7 +86,7 @@ Deno.test("thousands of sandboxes displace no application, and old entries are f
 });
 
 Deno.test("a history is read again after a stop or a crash, despite a broken line", async () => {
-  await using files = await folder();
+  await using files = await directory();
   {
     await using store = await files.open();
     assert.equal(store.lastRun, undefined);
@@ -112,7 +112,7 @@ Deno.test("a history is read again after a stop or a crash, despite a broken lin
 });
 
 Deno.test("a stop is recorded only after the lines are synced", async () => {
-  await using files = await folder();
+  await using files = await directory();
   const store = await files.open();
   store.addEvent(event("a"));
   store.putIncident(incident("shop", NOW_MS));
@@ -128,7 +128,7 @@ Deno.test("a stop is recorded only after the lines are synced", async () => {
 });
 
 Deno.test("a node gets from another one what its crash has kept from the disk", async () => {
-  await using files = await folder();
+  await using files = await directory();
   const periods = [{ fromMs: NOW_MS - 3_600_000, visibility: Visibility.FULL }];
   await Deno.writeTextFile(`${files.dir}/coverage.json`, JSON.stringify({ periods }));
   await Deno.utime(`${files.dir}/coverage.json`, new Date(NOW_MS), new Date(NOW_MS));
@@ -142,7 +142,7 @@ Deno.test("a node gets from another one what its crash has kept from the disk", 
 Deno.test("a step of the clock moves an open incident, also on disk, and no old one", async () => {
   const oldMs = NOW_MS - 86_400_000;
   for (const stepMs of [3_600_000, -3_600_000]) {
-    await using files = await folder();
+    await using files = await directory();
     let nowMs = NOW_MS;
     {
       await using store = await files.open(() => nowMs);
@@ -202,7 +202,7 @@ Deno.test("stored events have no payloads and no output of health checks", () =>
 });
 
 Deno.test("malformed entries of a file or of another node are left out", async () => {
-  await using files = await folder();
+  await using files = await directory();
   const open = { subject: "shop", kind: "crash", startedAtMs: NOW_MS };
   const write = (file: string, ...lines: object[]) =>
     Deno.writeTextFile(`${files.dir}/${file}`, lines.map((line) => `${JSON.stringify(line)}\n`).join(""));
@@ -233,7 +233,7 @@ Deno.test("responses leave out what is too old, and the incidents of an earlier 
   }, { idsOf: () => ["second"] }).methods as ServiceImpl<typeof HistoryService>;
   const { incidents = [] } = await methods.listIncidents(create(ListIncidentsRequestSchema), CONTEXT);
   assert.deepEqual(incidents.map(({ startedAtMs }) => Number(startedAtMs)), [NOW_MS]);
-  await using files = await folder();
+  await using files = await directory();
   await using store = await files.open();
   for (const atMs of [oldMs, NOW_MS, NOW_MS + 2 * MAX_EVENT_LEAD_MS]) store.addEvent(event("a", "", atMs));
   const stored = historyApi(store, { idsOf: () => [] }).methods as ServiceImpl<typeof HistoryService>;

@@ -6,7 +6,7 @@
 
 import { HistoryPeerService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
-import type { ClusterWing } from "../../cluster/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
@@ -19,7 +19,7 @@ import { HistoryStore } from "./history_store.ts";
 import { Recorder, TICK_MS } from "./recorder.ts";
 
 export interface HistoryOptions {
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
   apps: AppStore;
   watcher: Pick<AppWatcher, "listen">;
   /** Whether this node's proxy has run while no agent did. */

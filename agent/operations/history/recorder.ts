@@ -52,7 +52,7 @@ export class Recorder implements Disposable {
   #early: ClusterEventInit[] | undefined = [];
   readonly #changed = { subjects: new Set<string>(), nodes: new Set<string>(), shutdowns: new Set<string>() };
   /** The subjects with incidents that are going on, or of which this node knows too little yet. */
-  readonly #troubled = new Set<string>();
+  readonly #withProblems = new Set<string>();
   #visibility = Visibility.NONE;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #ticks = 0;
@@ -146,7 +146,7 @@ export class Recorder implements Disposable {
       askOthers();
     }
     if (++this.#ticks % TICKS_PER_TOUCH === 0) store.touch();
-    for (const subject of this.#troubled) this.changed(subject);
+    for (const subject of this.#withProblems) this.changed(subject);
   }
 
   /** Observes what is left, such as the end of the workloads at a shutdown. */
@@ -223,7 +223,7 @@ export class Recorder implements Disposable {
       try {
         const observation = observer.observe(subject, nowMs);
         if (observer.isIncomplete(observation)) {
-          this.#troubled.add(subject);
+          this.#withProblems.add(subject);
           continue;
         }
         if (awaitsState(observation)) waiting.push(subject);
@@ -236,8 +236,8 @@ export class Recorder implements Disposable {
         if (incidents.some((each) => each.endedAtMs > 0 && this.#isDoubtful(each))) {
           this.#doubtfulEndMs = nowMs;
         }
-        if (incidents.some(({ endedAtMs }) => endedAtMs === 0)) this.#troubled.add(subject);
-        else this.#troubled.delete(subject);
+        if (incidents.some(({ endedAtMs }) => endedAtMs === 0)) this.#withProblems.add(subject);
+        else this.#withProblems.delete(subject);
       } catch (error) {
         log.error("cannot record an incident", { subject, error: reasonOf(error) });
       }

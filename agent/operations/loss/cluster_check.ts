@@ -16,9 +16,14 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
-import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
-import type { HomeRecords } from "../../storage/volumes/home_records.ts";
-import { absenceFinding, formerHomeFinding, homeFindings, keptDataFinding } from "./core/home_findings.ts";
+import type { AppHomeNodes } from "../../scheduling/apps/app_homes.ts";
+import type { HomeNodeRecords } from "../../storage/volumes/home_records.ts";
+import {
+  absenceFinding,
+  formerHomeNodeFinding,
+  homeNodeFindings,
+  keptDataFinding,
+} from "./core/home_findings.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -40,7 +45,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import { isForVisitors } from "../../../runtime/network/firewall/visitors.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
-import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../spec/folder_volumes.ts";
 import { probedPath, unpinnedPaths } from "../../spec/folders.ts";
 import { isNearlyUsedUp, type LimitUse } from "../../spec/limits.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
@@ -50,7 +55,7 @@ import type { Groundwork, Survey } from "../connectivity/survey.ts";
 import { type AllAnswers, allAnswers } from "./core/answers.ts";
 import { withCauses } from "./core/causes.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
-import { type DomainAddresses, entryFindings } from "./core/entry_findings.ts";
+import { type DomainAddresses, ingressFindings } from "./core/entry_findings.ts";
 import { type Finding, identityOf } from "./core/finding.ts";
 import { missingFindings } from "./core/missing_findings.ts";
 import { mountFindings } from "./core/mount_findings.ts";
@@ -63,7 +68,7 @@ import {
   problemsOf,
   strandedFindings,
 } from "./core/findings.ts";
-import { type Fate, Forecast } from "./core/forecast.ts";
+import { Forecast, type PredictedOutcome } from "./core/forecast.ts";
 import { withOutage } from "./list/outage_findings.ts";
 import type { ProbedFindings } from "./list/probed_findings.ts";
 import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -71,7 +76,7 @@ import { type Outage, outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { settingFindings } from "./core/setting_findings.ts";
 import { visitorFindings } from "./core/visitor_findings.ts";
-import { renewalFindings, scheduleFindings, suspensionFindings } from "./core/upkeep_findings.ts";
+import { quarantineFindings, renewalFindings, scheduleFindings } from "./core/upkeep_findings.ts";
 import type { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
 import type { Certificates } from "../../network/certificates/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
@@ -106,11 +111,11 @@ export interface ClusterCheckOptions extends ProbeOptions {
   apps: Pick<AppStore, "names">;
   appStates: Pick<AppStates, "list">;
   inventory: Pick<AppInventory, "down">;
-  appHomes: Pick<AppHomes, "of" | "absences" | "checkoutCommand">;
-  homes: Pick<HomeRecords, "nodes" | "former">;
+  appHomes: Pick<AppHomeNodes, "of" | "absences" | "checkoutCommand">;
+  homes: Pick<HomeNodeRecords, "nodes" | "former">;
   core: Pick<ClusterCore, "list">;
   policies: Pick<ClusterPolicies, "judges">;
-  fitness: RefusalsOptions["fitness"];
+  eligibility: RefusalsOptions["eligibility"];
   network: Pick<PeerNetwork, "client">;
   survey: Pick<Survey, "probe" | "blocks">;
   domainNetwork: Pick<DomainNetwork, "resolve">;
@@ -151,10 +156,10 @@ export class ClusterCheck {
       resolveDomains(snapshot, { network: this.#options.domainNetwork, signal }),
     ]);
     this.#keepProbed(snapshot, { domains, hadTrials: triesContainers });
-    const { fates, omissions } = await this.#forecast(snapshot, live, signal);
+    const { predictions, omissions } = await this.#forecast(snapshot, live, signal);
     const findings = [
-      ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
-      ...withDown(ownerFindings(snapshot, fates.flat()), down),
+      ...live.map(({ name }, at) => nodeFinding(name, predictions[at])),
+      ...withDown(ownerFindings(snapshot, predictions.flat()), down),
       ...this.#problems(snapshot, { applications, domains }),
       ...Array.from(this.#options.inventory.down(), ([name, volumes]) => keptDataFinding(name, volumes)),
       ...omissions,
@@ -183,9 +188,9 @@ export class ClusterCheck {
     const { snapshot, applications, down } = this.#state();
     snapshot.unprobed = { needsNoMajority: config.quorum === "any" };
     await snapshots.addBackups(snapshot, snapshot.volumes, signal);
-    const { fates } = await this.#forecast(snapshot, liveNodes(snapshot), signal);
+    const { predictions } = await this.#forecast(snapshot, liveNodes(snapshot), signal);
     const findings = [
-      ...withDown(ownerFindings(snapshot, fates.flat()), down),
+      ...withDown(ownerFindings(snapshot, predictions.flat()), down),
       ...this.#problems(snapshot, { applications }),
     ];
     return { snapshot, applications, findings };
@@ -220,11 +225,13 @@ export class ClusterCheck {
     );
     const applications = appStates.list(name);
     const down = downFindings(applications, named);
-    const folders = this.#homeFindings(name);
+    const directories = this.#homeNodeFindings(name);
     const keptData = apps.names.has(name) ? undefined : this.#options.inventory.down().get(name);
     // Whoever asks about one application expects it to run.
-    if (keptData !== undefined) folders.unshift({ ...keptDataFinding(name, keptData), status: "warning" });
-    if (workloads.length + down.length + folders.length === 0 && !apps.names.has(name)) {
+    if (keptData !== undefined) {
+      directories.unshift({ ...keptDataFinding(name, keptData), status: "warning" });
+    }
+    if (workloads.length + down.length + directories.length === 0 && !apps.names.has(name)) {
       throw new RuntimeError(
         "not-found",
         `Cannot check "${name.slice(0, 64)}": no application or workload has this name`,
@@ -254,15 +261,15 @@ export class ClusterCheck {
         },
       ),
     ]);
-    const { fates, omissions } = await this.#forecast(snapshot, dying, signal);
+    const { predictions, omissions } = await this.#forecast(snapshot, dying, signal);
     const firewalls = sample.flatMap((node) =>
       firewallFindings(node, (block) => block.certainty === "all" || isForVisitors(block))
     );
     const findings = [
-      ...withDown(ownerFindings({ ...snapshot, workloads }, fates.flat()), down),
+      ...withDown(ownerFindings({ ...snapshot, workloads }, predictions.flat()), down),
       ...degradedFindings(applications),
       ...omissions,
-      ...folders,
+      ...directories,
       ...missingFindings({ ...snapshot, volumes: [...volumes] }),
       ...mountFindings({ ...snapshot, workloads }),
       ...renewalFindings(this.#options.certificates.statuses(), Date.now())
@@ -321,11 +328,11 @@ export class ClusterCheck {
     return [
       ...degradedFindings(applications),
       ...problemsOf(snapshot),
-      ...this.#homeFindings(),
+      ...this.#homeNodeFindings(),
       ...missingFindings(snapshot),
       ...mountFindings(snapshot),
-      ...this.#upkeepFindings(),
-      ...entryFindings(snapshot, domains),
+      ...this.#maintenanceFindings(),
+      ...ingressFindings(snapshot, domains),
       ...visitorFindings(snapshot),
       ...settingFindings(this.#options.settings.differing()),
       ...openAccessFindings(this.#options.insecure),
@@ -339,33 +346,33 @@ export class ClusterCheck {
   ): void {
     const unasked = { probe: undefined, probeFailure: undefined, packets: undefined, blocks: undefined };
     const nodes = new Map(snapshot.nodes.entries().map(([id, node]) => [id, { ...node, ...unasked }]));
-    const isTrouble = ({ status }: Finding) => status !== "ok";
-    const known = new Set(this.#problems({ ...snapshot, nodes }, {}).filter(isTrouble).map(identityOf));
-    const found = this.#problems(snapshot, { domains }).filter(isTrouble);
+    const isProblem = ({ status }: Finding) => status !== "ok";
+    const known = new Set(this.#problems({ ...snapshot, nodes }, {}).filter(isProblem).map(identityOf));
+    const found = this.#problems(snapshot, { domains }).filter(isProblem);
     this.#options.probed.set(found.filter((each) => !known.has(identityOf(each))), {
       ...snapshot,
       hadTrials,
     });
   }
 
-  #upkeepFindings(): Finding[] {
+  #maintenanceFindings(): Finding[] {
     const { certificates, schedules, unconfirmed, core } = this.#options;
     return [
       ...renewalFindings(certificates.statuses(), Date.now()),
       ...scheduleFindings(schedules, core.list()),
-      ...suspensionFindings(unconfirmed.list()),
+      ...quarantineFindings(unconfirmed.list()),
     ];
   }
 
   /** Returns the findings about the home of one application, or of all. */
-  #homeFindings(name?: string): Finding[] {
+  #homeNodeFindings(name?: string): Finding[] {
     const { homes, appHomes } = this.#options;
     const names = name === undefined ? homes.nodes().map(({ application }) => application) : [name];
     return [
-      ...names.flatMap((each) => homeFindings(each, appHomes.of(each))),
+      ...names.flatMap((each) => homeNodeFindings(each, appHomes.of(each))),
       ...names.flatMap((each) => appHomes.absences(each).map((absence) => absenceFinding(each, absence))),
       ...homes.former().filter(({ application }) => application === (name ?? application)).map(
-        (former) => formerHomeFinding(former, appHomes.checkoutCommand(former.application)),
+        (former) => formerHomeNodeFinding(former, appHomes.checkoutCommand(former.application)),
       ),
     ];
   }
@@ -375,7 +382,7 @@ export class ClusterCheck {
     snapshot: Snapshot,
     nodes: readonly NodeInfo[],
     signal: AbortSignal,
-  ): Promise<{ fates: Fate[][]; omissions: Finding[] }> {
+  ): Promise<{ predictions: PredictedOutcome[][]; omissions: Finding[] }> {
     const judgeOf = this.#options.policies.judges();
     const ids = new Set<string | undefined>(nodes.map(({ id }) => id));
     const workloads = snapshot.workloads.filter(({ nodeId }) => ids.has(nodeId));
@@ -387,18 +394,18 @@ export class ClusterCheck {
       workload.judge = judge && (() => ++judged <= most ? judge() : () => undefined);
     }
     const forecast = new Forecast(snapshot);
-    const fates: Fate[][] = [];
+    const predictions: PredictedOutcome[][] = [];
     for (const { id } of nodes) {
       // In a large cluster, the agent must do its other work in between.
       await nextTurn();
       signal.throwIfAborted();
-      fates.push(forecast.ofNode(id));
+      predictions.push(forecast.ofNode(id));
     }
     const text = `the policies of ${
       judged - most
     } workloads were not evaluated, because the cluster is too large; "hypercore check APP" evaluates those of one application`;
     const omission: Finding = { status: "ok", topic: "policy", subject: "cluster", text, remedy: "" };
-    return { fates, omissions: judged > most ? [omission] : [] };
+    return { predictions, omissions: judged > most ? [omission] : [] };
   }
 
   /** Adds the answers of nodes to their descriptions. With `triesPorts`, each tries the ports of the few that follow it in the list. */
@@ -424,7 +431,7 @@ export class ClusterCheck {
       ),
     ].slice(
       0,
-      MAX_FOLDERS,
+      MAX_DIRECTORIES,
     );
     const byNode = Map.groupBy(workloads, (each) => each.nodeId);
     const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
@@ -592,7 +599,7 @@ export async function probeNode(
     trialFailure,
     freeMemoryMib: Math.floor(manager.room().memoryBytes / 2 ** 20),
     usedMemoryMib: manager.usedMemoryMib(),
-    emptyPaths: await emptyPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
+    emptyPaths: await emptyPaths(paths.slice(0, MAX_DIRECTORIES), options.dataDir),
     replacedMounts: await replacedMounts(options),
     missingVolumeIds: (await manager.volumes().catch(fallBack(options, "volumes", [])))
       .filter(({ path, mirror }) => path === undefined && mirror === undefined).map(({ id }) => id),

@@ -14,7 +14,7 @@ import {
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Revocation } from "../admin/revocation.ts";
-import type { AppHomes } from "../../scheduling/apps/app_homes.ts";
+import type { AppHomeNodes } from "../../scheduling/apps/app_homes.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
@@ -68,7 +68,7 @@ export interface LossOptions {
   imageRecords: ImageRecords;
   apps: AppStore;
   appStates: AppStates;
-  appHomes: AppHomes;
+  appHomes: AppHomeNodes;
   inventory: AppInventory;
   engine: ContainerEngine;
   images: Images;
@@ -155,7 +155,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     homes: registers.records.homes,
     core,
     policies,
-    fitness: options.placement.fitness,
+    eligibility: options.placement.eligibility,
     domainNetwork: options.domainNetwork,
     settings: options.settings,
     certificates: options.certificates,

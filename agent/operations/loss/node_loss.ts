@@ -66,7 +66,7 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
   volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
   snapshots: Snapshots;
   inventory: Pick<AppInventory, "down">;
-  core: Pick<ClusterCore, "arbiters" | "find" | "nodeName" | "replicas">;
+  core: Pick<ClusterCore, "lockManagers" | "find" | "nodeName" | "replicas">;
   driver: Pick<CoreDriver, "tombstone">;
   membership: Pick<SerfMember, "participants" | "serf">;
   enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "isDenied">;
@@ -122,7 +122,7 @@ export class NodeLoss {
   async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
     const { snapshots, recordSync, core, nodeId } = this.#options;
     if (names.length === 0) throw new RuntimeError("invalid", "Cannot declare nodes lost: none is named");
-    const witnesses = core.arbiters("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
+    const witnesses = core.lockManagers("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
     // The lost nodes may have told their last changes to others only.
     await Promise.all(witnesses.map((id) => recordSync.catchUpAll(id)));
     const before = snapshots.take();

@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
-import type { Fitness } from "../../scheduling/placement/fitness.ts";
+import type { Eligibility } from "../../scheduling/placement/fitness.ts";
 import { isPortable, unpinnedPaths } from "../../spec/folders.ts";
 import { hostPrivileges } from "../../spec/host_privileges.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
@@ -10,7 +10,7 @@ import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./
 const [MAX_CALLS, PER_CALL, MAX_UNMIRRORED] = [32, 32, 256];
 
 export interface RefusalsOptions {
-  fitness: Pick<Fitness, "ofEach">;
+  eligibility: Pick<Eligibility, "ofEach">;
   signal: AbortSignal;
 }
 
@@ -42,13 +42,13 @@ export async function addRefusals(snapshot: Snapshot, options: RefusalsOptions):
 
 async function ask(
   node: NodeInfo,
-  { workloads, fitness, signal }: RefusalsOptions & { workloads: readonly WorkloadInfo[] },
+  { workloads, eligibility, signal }: RefusalsOptions & { workloads: readonly WorkloadInfo[] },
 ): Promise<void> {
   try {
     for (let first = 0; first < workloads.length; first += PER_CALL) {
       const batch = workloads.slice(first, first + PER_CALL);
       const requests = batch.map(({ request, state }) => ({ ...request, workloadId: state.id }));
-      const { verdicts } = await fitness.ofEach(requests, { nodeId: node.id, signal });
+      const { verdicts } = await eligibility.ofEach(requests, { nodeId: node.id, signal });
       for (const [at, { refusal }] of verdicts.entries()) {
         if (refusal !== "") (batch[at].refusals ??= new Map()).set(node.id, refusal);
       }

@@ -24,13 +24,13 @@ import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { Offsite } from "../offsite/offsite.ts";
-import { folderUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
-import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
+import { directoryUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
+import type { DirectoryRecords } from "../../scheduling/placement/folder_records.ts";
 import { decidedValue } from "../../storage/volumes/core/joint_steps.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { namedNode, pinnedFolders } from "../../spec/folders.ts";
+import { namedNode, pinnedDirectories } from "../../spec/folders.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
-import type { CoveringNode } from "../../storage/volumes/home_records.ts";
+import type { ManagingNode } from "../../storage/volumes/home_records.ts";
 import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from "./core/snapshot.ts";
@@ -47,7 +47,7 @@ export interface SnapshotsOptions {
   backupRecords: Pick<BackupRecords, "places" | "key">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;
   imageRecords: Pick<ImageRecords, "get">;
-  folders: Pick<FolderRecords, "uses">;
+  folders: Pick<DirectoryRecords, "uses">;
   offsite: Pick<Offsite, "state">;
   log: Log;
 }
@@ -104,7 +104,7 @@ export class Snapshots {
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
       const info = { ...describe(state, { whole, nodeId }), formerNodeId: this.#formerNodeId(state) };
       // Nothing starts a stopped workload when its node is gone, but until then its data is at risk like any other.
-      const hasData = info.volumes.length + pinnedFolders(info.request).length > 0;
+      const hasData = info.volumes.length + pinnedDirectories(info.request).length > 0;
       if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
       if (move === undefined) return info;
       const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
@@ -115,7 +115,7 @@ export class Snapshots {
       workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
     }
     const homes = volumeRecords.homes.all();
-    for (const each of workloads) each.folderOwner = folderOwner(each.request, homes);
+    for (const each of workloads) each.directoryOwner = directoryOwner(each.request, homes);
     return {
       nowMs: Date.now(),
       homes: volumeRecords.homes.nodes().map((home) => ({
@@ -284,16 +284,16 @@ export class Snapshots {
         hasLoadedImage: imageDigest !== "" && isLoaded.get(imageRef)!,
         isProtected: imageDigest !== "" && replica !== undefined && apps.hasCopies(replica.application),
         volumes: [...own, ...others],
-        folderNodeId: pinnedFolders(request).length === 0
+        directoryNodeId: pinnedDirectories(request).length === 0
           ? undefined
-          : nodeId ?? uses.find((use) => isSameUser(use, folderUser(request)))?.nodeId,
+          : nodeId ?? uses.find((use) => isSameUser(use, directoryUser(request)))?.nodeId,
       };
     };
   }
 }
 
-function folderOwner(request: VmSpawnRequest, homes: readonly CoveringNode[]): string | undefined {
-  const pinned = pinnedFolders(request);
+function directoryOwner(request: VmSpawnRequest, homes: readonly ManagingNode[]): string | undefined {
+  const pinned = pinnedDirectories(request);
   return homes.find(({ node, folders }) =>
     pinned.length > 0 && node === namedNode(request) &&
     pinned.every((each) => folders.some(({ path }) => isWithin(each, path)))

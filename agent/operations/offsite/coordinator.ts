@@ -15,7 +15,7 @@ import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
-import { type Connect, runJointly } from "../../storage/backups/joint_run.ts";
+import { type Connect, runInLockstep } from "../../storage/backups/joint_run.ts";
 import {
   BACKUP_RETRY_MS,
   FIRST_BACKUP_MS,
@@ -61,7 +61,7 @@ const MAX_STAGED = 4;
 export interface CoordinatorOptions extends ResticNode, ClusterSources {
   /** This node's directory for offsite backups. */
   dir: string;
-  core: ClusterSources["core"] & Pick<ClusterCore, "arbiters">;
+  core: ClusterSources["core"] & Pick<ClusterCore, "lockManagers">;
   offsiteRecords: OffsiteRecords;
   recordSync: Pick<RecordSync, "isBehind">;
   /** Clock by which backups become due, milliseconds since the epoch. */
@@ -98,7 +98,7 @@ export class Coordinator implements AsyncDisposable {
 
   /** Id of the node that coordinates. */
   get nodeId(): string {
-    return this.#options.core.arbiters("offsite", 1).at(0) ?? this.#options.nodeId;
+    return this.#options.core.lockManagers("offsite", 1).at(0) ?? this.#options.nodeId;
   }
 
   /** Starts the periodic backups. */
@@ -478,23 +478,23 @@ async function stageApplications(
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   const places = new Semaphore(MAX_STAGED);
   const problems = await Promise.all(Array.from(apps.knownNames(), async (name) => {
-    const holders = Map.groupBy(
+    const primaries = Map.groupBy(
       inventory.volumes(name).filter(({ node, isOwned, state }) =>
         live.has(node?.id ?? "") && (isOwned || state === "used")
       ),
       ({ node }) => node!.id,
     );
-    if (holders.values().some((volumes) => volumes.length > MAX_RESTORE_POINT_VOLUMES)) return [];
-    const names = [...holders.values()].flat().map(({ name }) => name);
+    if (primaries.values().some((volumes) => volumes.length > MAX_RESTORE_POINT_VOLUMES)) return [];
+    const names = [...primaries.values()].flat().map(({ name }) => name);
     applications.set(name, names);
     if (names.some((volume) => pending.has(volume))) return [];
-    const tasks = new Map(Array.from(holders, ([nodeId, volumes]) => {
+    const tasks = new Map(Array.from(primaries, ([nodeId, volumes]) => {
       const value = { label, volumes: volumes.map(({ name }) => name) };
       return [nodeId, { order: { case: "offsite" as const, value } }];
     }));
     // The first round begins when the application has its turn on all its nodes.
     const { promise: begun, resolve: onRound } = Promise.withResolvers<void>();
-    const work = (signal: AbortSignal) => runJointly(tasks, { connect, onRound: () => onRound(), signal });
+    const work = (signal: AbortSignal) => runInLockstep(tasks, { connect, onRound: () => onRound(), signal });
     // The node on which the work fails logs the reason.
     const timing = { volumes: names, deadlineMs: deadlineOf(settings), begun, signal, onLateError() {} };
     return await places.run(() => late.run(work, timing), signal).then(

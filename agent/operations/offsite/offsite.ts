@@ -13,7 +13,7 @@ import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Restore } from "../../storage/volumes/restores.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
-import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
+import { type OffsiteRecords, QUARANTINED, type Settings } from "./offsite_records.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
 import { backupsIn, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
@@ -80,7 +80,7 @@ export class Offsite {
     const settings = offsiteRecords.settings();
     if (settings === undefined) return undefined;
     const { url, volumesAtMs, ...progress } = offsiteRecords.progress(settings.target);
-    const problem = offsiteRecords.isSuspended ? SUSPENDED : progress.problem;
+    const problem = offsiteRecords.isSuspended ? QUARANTINED : progress.problem;
     const [everyMs, setAtMs] = [settings.everySeconds * 1000, Number(settings.setAtMs)];
     const completeAtMs = Number(progress.completeAtMs) || undefined;
     const isLate = Math.abs(scheduleClock() - (completeAtMs ?? setAtMs)) > 2 * everyMs;
@@ -295,7 +295,7 @@ export class Offsite {
         'it has the backups of another cluster. To restore that cluster, run "hypercore backup recover". To write there anyway, add --key-file and --take-over; ' +
           "the other cluster can then no longer back up there, and its backups are deleted as they expire",
       );
-    if (parseTargetAddress(url).kind === "folder") await requireFolder(url, dataDir);
+    if (parseTargetAddress(url).kind === "folder") await requireDirectory(url, dataDir);
     await using repository = await TargetRepository.open(target, { dir, containerdNamespace, signal });
     let { owner, formerOwners } = before ?? newOwnership([]);
     const snapshots = await repository.list().catch((error) => {
@@ -395,7 +395,7 @@ function isSameAccess(a: Target, b: Target): boolean {
  * Throws `precondition` unless a folder exists outside the data directory, and is empty or has a repository. A missing one is often a
  * disk that is not mounted.
  */
-async function requireFolder(url: string, dataDir: string): Promise<void> {
+async function requireDirectory(url: string, dataDir: string): Promise<void> {
   const path = await Deno.realPath(url).catch(() => undefined); // it does not exist
   const reason = path === undefined || !(await Deno.stat(path)).isDirectory
     ? "it is not a directory on this node; create or mount it first"

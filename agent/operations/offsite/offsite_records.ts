@@ -14,7 +14,7 @@ const PROGRESS = "offsite/progress";
 const RECOVERY = "offsite/recovery";
 
 /** Why nothing is backed up while {@linkcode OffsiteRecords.isSuspended}. */
-export const SUSPENDED =
+export const QUARANTINED =
   'the offsite target is quarantined, because a revoked node set it; see "hypercore node review"';
 
 /** The target of a cluster, and how it is used. */
@@ -51,7 +51,7 @@ export class OffsiteRecords {
 
   /** Throws `precondition` if the settings are suspended. `action` follows "Cannot" in the message. */
   requireConfirmed(action: string): void {
-    if (this.isSuspended) throw new RuntimeError("precondition", `Cannot ${action}: ${SUSPENDED}`);
+    if (this.isSuspended) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
   }
 
   /** Like {@linkcode settings}, but throws `not-found` without a target. `action` follows "Cannot" in the message. */

@@ -16,7 +16,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
+import { pinnedDirectories } from "../../spec/folders.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -185,14 +185,14 @@ export class Recovery {
       const content = snapshot === "" ? undefined : { workload, target, sizeBytes, fill };
       const mirroring = content && mirroringOf(volume);
       const recovered = { id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring };
-      const onNoRoom = (reason: string) => {
+      const onNoSpace = (reason: string) => {
         delete outcome.volumesAtMs[name];
         outcome.problems.push(
           `${reason}; the volume was skipped because no workload uses it, and restic can read its files until this backup expires`,
         );
       };
       // The image of a mirror that was set aside can be as large as its former disk, because a restore fills its holes.
-      if (!volume.isUsed && workload === "" && endsWithTime(name)) setAside.push({ ...recovered, onNoRoom });
+      if (!volume.isUsed && workload === "" && endsWithTime(name)) setAside.push({ ...recovered, onNoSpace });
       else volumes.push(recovered);
     }
     return [...volumes, ...setAside];
@@ -245,9 +245,9 @@ export class Recovery {
     const { core, placer, signal } = this.#options;
     const name = request.name || id;
     onStep(`starting workload ${name}`);
-    outcome.warnings.push(...folderWarnings(name, request));
+    outcome.warnings.push(...directoryWarnings(name, request));
     // The node that it names is gone. With folders, only the operator knows where their data is.
-    const node = pinnedFolders(request).length > 0 ? request.node : "";
+    const node = pinnedDirectories(request).length > 0 ? request.node : "";
     try {
       if (core.find(id).kind !== "found") await placer.place({ ...request, node }, { id, signal });
       outcome.running.push(name);
@@ -269,7 +269,7 @@ export class Recovery {
       if (record === undefined) return void outcome.problems.push(`application "${name}" does not exist`);
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") continue;
       for (const { service } of apps.revision(name, record.revision)?.services ?? []) {
-        outcome.warnings.push(...folderWarnings(`${name}/${service!.name}`, service!.template!));
+        outcome.warnings.push(...directoryWarnings(`${name}/${service!.name}`, service!.template!));
       }
       const { home, volumes } = apps.folders(name);
       if (home !== undefined || volumes.length > 0) {
@@ -279,10 +279,10 @@ export class Recovery {
           }" as root on a node`,
         );
       }
-      const hasRealPaths = apps.releases(name).some(({ service }) =>
-        pinnedFolders(service!.template!).length > 0
+      const hasBindMounts = apps.releases(name).some(({ service }) =>
+        pinnedDirectories(service!.template!).length > 0
       );
-      if (rollout.phase === "failed" && home !== undefined && hasRealPaths) {
+      if (rollout.phase === "failed" && home !== undefined && hasBindMounts) {
         return void outcome.problems.push(
           `application "${name}" cannot start without the files of its bind mounts; run "hypercore checkout", copy those files to the node, and run "hypercore up"`,
         );
@@ -338,8 +338,8 @@ function withUniqueNames(volumes: readonly SavedVolume[]): SavedVolume[] {
   });
 }
 
-function folderWarnings(user: string, request: VmSpawnRequest): string[] {
-  return pinnedFolders(request).map((path) =>
+function directoryWarnings(user: string, request: VmSpawnRequest): string[] {
+  return pinnedDirectories(request).map((path) =>
     `"${user}" uses the bind mount "${path}", which is in no backup`
   );
 }

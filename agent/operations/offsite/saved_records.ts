@@ -67,13 +67,14 @@ export function savedRecords(
  * home and its services. `copied` are the records that an interrupted recovery may have stored itself.
  */
 export function applicationOfRoot(
-  apps: Pick<AppStore, "allFolders">,
+  apps: Pick<AppStore, "allDirectories">,
   copied: readonly SavedRecord[],
 ): string | undefined {
-  for (const [name, folders] of apps.allFolders()) {
+  for (const [name, directories] of apps.allDirectories()) {
     const saved = copied.find(({ key }) => key === `app-folders/${name}`);
-    const isCopied = saved && equals(AppFoldersSchema, folders, fromBinary(AppFoldersSchema, saved.value));
-    if (limitsTokens(folders) && !isCopied) return name;
+    const isCopied = saved &&
+      equals(AppFoldersSchema, directories, fromBinary(AppFoldersSchema, saved.value));
+    if (limitsTokens(directories) && !isCopied) return name;
   }
 }
 

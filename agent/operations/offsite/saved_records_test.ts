@@ -48,12 +48,12 @@ Deno.test("a recovered service reads its copies, and still needs its written pat
 });
 
 Deno.test("a recovery tells root's applications from those that it has copied itself", () => {
-  const folders = create(AppFoldersSchema, { home: { folder: "/srv/shop" }, hadRealPaths: true });
-  const apps = { allFolders: () => new Map([["blog", create(AppFoldersSchema)], ["shop", folders]]) };
-  const copied = (value: typeof folders) => [
+  const directories = create(AppFoldersSchema, { home: { folder: "/srv/shop" }, hadRealPaths: true });
+  const apps = { allDirectories: () => new Map([["blog", create(AppFoldersSchema)], ["shop", directories]]) };
+  const copied = (value: typeof directories) => [
     create(SavedRecordSchema, { key: "app-folders/shop", value: toBinary(AppFoldersSchema, value) }),
   ];
   assert.equal(applicationOfRoot(apps, []), "shop");
-  assert.equal(applicationOfRoot(apps, copied({ ...folders, home: undefined })), "shop");
-  assert.equal(applicationOfRoot(apps, copied(folders)), undefined);
+  assert.equal(applicationOfRoot(apps, copied({ ...directories, home: undefined })), "shop");
+  assert.equal(applicationOfRoot(apps, copied(directories)), undefined);
 });

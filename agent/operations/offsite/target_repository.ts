@@ -351,11 +351,11 @@ export class TargetRepository implements AsyncDisposable {
     { writable, source }: Pick<Run, "writable" | "source">,
   ): Promise<Command> {
     const { url } = this.target;
-    const isFolder = parseTargetAddress(url).kind === "folder";
-    if (writable === undefined && !isFolder) return command;
+    const isDirectory = parseTargetAddress(url).kind === "folder";
+    if (writable === undefined && !isDirectory) return command;
     const ofTarget: string[] = [];
     const places = { cache: this.#cacheDir, cwd: this.workDir };
-    for (const path of isFolder ? [url] : new Set([...NETWORK_FILES, ...authorityPaths()])) {
+    for (const path of isDirectory ? [url] : new Set([...NETWORK_FILES, ...authorityPaths()])) {
       if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
     }
     if (writable === undefined) {

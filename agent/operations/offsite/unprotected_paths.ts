@@ -1,11 +1,11 @@
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { namedNode, unprotectedPaths } from "../../spec/folders.ts";
-import type { HomeRecords } from "../../storage/volumes/home_records.ts";
+import type { HomeNodeRecords } from "../../storage/volumes/home_records.ts";
 
 /** Returns the paths of nodes that applications write, and that are neither covered nor excluded. No offsite backup has them. */
 export function allUnprotectedPaths(
   apps: Pick<AppStore, "names" | "releases" | "folders">,
-  homes: Pick<HomeRecords, "all">,
+  homes: Pick<HomeNodeRecords, "all">,
 ): { application: string; path: string }[] {
   return [...apps.names].sort().flatMap((application) => {
     const services = apps.releases(application).map(({ service }) => service!);

@@ -18,7 +18,7 @@ import { checkAppName, refusal } from "../../scheduling/apps/check_application.t
 import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
-import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
+import type { DirectoryRecords } from "../../scheduling/placement/folder_records.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import { isPurgeable } from "../../spec/purge.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
@@ -40,7 +40,7 @@ export interface PurgeOptions extends RecordSources {
   registers: Pick<Registers, "records" | "publish">;
   backupRecords: Pick<BackupRecords, "hasKey">;
   repositories: Pick<VolumeRepositories, "removeAll">;
-  folders: Pick<FolderRecords, "forget">;
+  folders: Pick<DirectoryRecords, "forget">;
   schedules: Pick<ScheduleRecords, "remove">;
   secrets: Pick<SecretRecords, "remove">;
   deleteOffsite: DeleteApplication;
@@ -94,7 +94,7 @@ export class Purge {
     const { application } = this.#request;
     if (docker?.node?.id !== nodeId) return;
     const dockerMigration = { ...inventory.migration(application)!, isPurged: true };
-    await store.putFolders(application, { ...store.folders(application), dockerMigration });
+    await store.putDirectories(application, { ...store.folders(application), dockerMigration });
   }
 
   async #deleteSchedules({ schedules }: Inventory): Promise<void> {
@@ -143,7 +143,7 @@ export class Purge {
     const stored = store.folders(application);
     const { claims = create(AppClaimsSchema), purgedVolumeIds } = stored;
     const extended = (earlier: readonly string[]) => [...new Set([...earlier, ...ids])];
-    await store.putFolders(application, {
+    await store.putDirectories(application, {
       ...stored,
       claims: { ...claims, declaredVolumeIds: extended(claims.declaredVolumeIds) },
       purgedVolumeIds: hasOffsiteTarget ? extended(purgedVolumeIds) : purgedVolumeIds,
@@ -153,8 +153,8 @@ export class Purge {
   async #deleteData({ id, name, createdAtMs, node }: InventoryVolume): Promise<void> {
     const { apps, recordSync, nodeId, by, signal } = this.#options;
     if (node === undefined) return;
-    const holder = { id, name, createdAtMs, restoredAtMs: 0, nodeId: node.id, nodeName: node.name };
-    await retry(() => apps.calls.removeVolume(holder, { by }), {
+    const primary = { id, name, createdAtMs, restoredAtMs: 0, nodeId: node.id, nodeName: node.name };
+    await retry(() => apps.calls.removeVolume(primary, { by }), {
       isRetryable: (error) => error instanceof RuntimeError && error.code === "precondition",
       giveUpAfterMs: RELEASE_MS,
       pause: () => sleep(RETRY_MS, signal),
@@ -194,7 +194,7 @@ export class Purge {
       keptVolumes: keptNames.filter((name) => isNamedAfter(application, name)),
       keptSecrets: secrets.map(({ name }) => name),
     }, signal);
-    await apps.store.putFolders(application, {
+    await apps.store.putDirectories(application, {
       ...stored,
       purgedVolumeIds: stored.purgedVolumeIds.filter(isKept),
     });
@@ -211,7 +211,7 @@ export class Purge {
     const hasHome = remaining.managedDirectories.some(({ isOnFormerHome }) => !isOnFormerHome);
     const hasDocker = remaining.docker?.isMigratedBack === false;
     const migration = inventory.migration(application);
-    await store.putFolders(application, {
+    await store.putDirectories(application, {
       ...withoutDeployment(stored),
       // Otherwise a token could take root's application: by a purge that deletes nothing, and then a deployment.
       home: isRoot(this.#options.client) ? undefined : stored.home,

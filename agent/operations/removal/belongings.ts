@@ -3,8 +3,8 @@ import { ReplicaSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/s
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
 import { runRequest } from "../../scheduling/cron/scheduler.ts";
-import { folderUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
+import { directoryUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
+import { pinnedDirectories } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { listedName, replicaName } from "../../spec/replica_name.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
@@ -30,8 +30,8 @@ export async function belongingsOf(context: RemovalContext, signal: AbortSignal)
       (group !== undefined && isOfGroup(name, group))
     );
     const isHere = isActive ||
-      uses.some((use) => use.nodeId === nodeId && isSameUser(use, folderUser(request)));
-    const folder = isHere ? pinnedFolders(request).at(0) : undefined;
+      uses.some((use) => use.nodeId === nodeId && isSameUser(use, directoryUser(request)));
+    const folder = isHere ? pinnedDirectories(request).at(0) : undefined;
     return {
       name,
       request,

@@ -2,12 +2,12 @@ import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts"
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterWing } from "../../cluster/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
-import type { SchedulingWing } from "../../scheduling/mod.ts";
+import type { SchedulingSubsystem } from "../../scheduling/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
-import type { StorageWing } from "../../storage/mod.ts";
+import type { StorageSubsystem } from "../../storage/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Revocation } from "../admin/revocation.ts";
 import type { Snapshots } from "../loss/snapshots.ts";
@@ -21,11 +21,11 @@ const MAX_CALLED = 32;
 export interface RemovalContext {
   config: Pick<AgentConfig, "nodeName" | "dataDir">;
   nodeId: string;
-  cluster: ClusterWing;
+  cluster: ClusterSubsystem;
   manager: WorkloadManager;
   images: Pick<Images, "names" | "ensure">;
-  storage: StorageWing;
-  scheduling: SchedulingWing;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
   snapshots: Pick<Snapshots, "take">;
   revocation: Pick<Revocation, "revoke">;
   /** Stops the agent. */

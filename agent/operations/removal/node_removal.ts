@@ -164,10 +164,10 @@ export class NodeRemoval {
 
   async #moveBackups(volumeId: string): Promise<void> {
     const { nodeId, cluster: { network }, storage: { registers, backups } } = this.#context;
-    const holder = registers.records.get(volumeId)?.holder || nodeId;
-    if (holder === nodeId) {
+    const primary = registers.records.get(volumeId)?.holder || nodeId;
+    if (primary === nodeId) {
       await backups.repositories.moveOff(volumeId, { from: nodeId, signal: this.#call.signal });
-    } else await network.client(SuccessorService, holder).moveBackups({ volumeId }, this.#callOptions());
+    } else await network.client(SuccessorService, primary).moveBackups({ volumeId }, this.#callOptions());
   }
 
   /** Has the node download an image that others ask for it first. Returns its name. */
@@ -189,12 +189,14 @@ export class NodeRemoval {
     const foreign = records.registers().filter(({ holder }) => holder !== "" && holder !== nodeId);
     const pending: Pending[] = [];
     for (
-      const [holder, mirrored] of Map.groupBy(
+      const [primary, mirrored] of Map.groupBy(
         foreign.filter((each) => copiesOf(each).some(isOwn)),
         ({ holder }) => holder,
       )
     ) {
-      const { volumes } = await network.client(VolumeService, holder).list({}, { signal: this.#call.signal });
+      const { volumes } = await network.client(VolumeService, primary).list({}, {
+        signal: this.#call.signal,
+      });
       for (const { id, name } of mirrored) {
         const { copies = [], warnings = [] } = volumes.find((volume) => volume.id === id) ?? {};
         const { node, progress } = copies.findLast(({ state }) => state !== "in sync") ?? {};

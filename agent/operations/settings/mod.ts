@@ -13,7 +13,7 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import type { ClusterWing } from "../../cluster/mod.ts";
+import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { SettingName } from "../../config.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
@@ -38,7 +38,7 @@ const MAX_CALLS = 32;
 const POLL_MS = 250;
 
 export interface SettingsOptions {
-  cluster: Pick<ClusterWing, "core" | "records" | "recordSync" | "network" | "members" | "signal">;
+  cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "members" | "signal">;
   /** Whether this node was told to join others, whose settings it may then lack. */
   hasJoined: boolean;
   /** Returns the domains of all workloads and applications. */

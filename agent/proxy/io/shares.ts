@@ -50,7 +50,7 @@ export class Shares {
    * client or workload already has a fair share.
    */
   take(holder: Holder, occupant: Occupant): Place | undefined {
-    if (!this.#makeRoom(holder) || (this.parent && !this.parent.#makeRoom(holder))) return undefined;
+    if (!this.#makeSpace(holder) || (this.parent && !this.parent.#makeSpace(holder))) return undefined;
     const place = new Place(holder, occupant, this.#ledger);
     this.#ledger.add(place);
     return place;
@@ -75,7 +75,7 @@ export class Shares {
     },
   };
 
-  #makeRoom(newcomer: Holder): boolean {
+  #makeSpace(newcomer: Holder): boolean {
     if (this.size < this.max) return true;
     const victim = (this.#census ??= new Census(this.#places)).victim(newcomer);
     victim?.release();

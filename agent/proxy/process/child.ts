@@ -43,9 +43,9 @@ export class ProxyChild {
     const dir = resolve(stateDir, "proxies");
     // This mode keeps all other users from the socket.
     Deno.mkdirSync(dir, { recursive: true, mode: 0o700 });
-    const folder = Deno.makeTempDirSync({ dir });
-    Deno.chmodSync(folder, 0o711);
-    return new ProxyChild(folder);
+    const directory = Deno.makeTempDirSync({ dir });
+    Deno.chmodSync(directory, 0o711);
+    return new ProxyChild(directory);
   }
 
   get kind(): string {

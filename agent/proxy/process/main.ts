@@ -4,13 +4,13 @@ import { returnFreeMemory } from "../../../runtime/deno/free_memory.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { openProxy } from "../mod.ts";
 import { ProxyHost } from "./host.ts";
-import { OWN_FOLDER, SOCKET_FILE, STAT_FILE } from "./protocol.ts";
+import { OWN_DIRECTORY, SOCKET_FILE, STAT_FILE } from "./protocol.ts";
 
 const host = new ProxyHost({
-  connect: () => Deno.connect({ transport: "unix", path: `${OWN_FOLDER}/${SOCKET_FILE}` }),
+  connect: () => Deno.connect({ transport: "unix", path: `${OWN_DIRECTORY}/${SOCKET_FILE}` }),
   isAbandoned() {
     try {
-      return !Deno.statSync(`${OWN_FOLDER}/${STAT_FILE}`).isFile;
+      return !Deno.statSync(`${OWN_DIRECTORY}/${STAT_FILE}`).isFile;
     } catch (error) {
       return error instanceof Deno.errors.NotFound;
     }

@@ -5,7 +5,7 @@ import type { AccessLogOptions } from "../telemetry/access_log.ts";
 import type { ListenOptions, Proxy, ProxyOptions, RouteGroup, StaleRoute } from "../types.ts";
 
 /** Where the process sees its folder, which only root can change. */
-export const OWN_FOLDER = "/agent";
+export const OWN_DIRECTORY = "/agent";
 /** Socket in that folder, on which an agent listens while it waits for the process. */
 export const SOCKET_FILE = "socket";
 /** File in that folder with the first content of the process's /proc/PID/stat. The process ends when the file is gone. */

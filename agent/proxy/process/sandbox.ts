@@ -4,7 +4,7 @@ import { libc } from "../../../runtime/deno/c_library.ts";
 import { moduleUrl } from "../../../runtime/deno/modules.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { PROXY_USER } from "../../../runtime/lib/processes.ts";
-import { OWN_FOLDER, STAT_FILE } from "./protocol.ts";
+import { OWN_DIRECTORY, STAT_FILE } from "./protocol.ts";
 
 /** File in a process's folder with its error output. */
 export const ERRORS_FILE = "errors";
@@ -33,10 +33,10 @@ const ENTER = /* sh */ `set -e; umask 022
 read -r stat </proc/self/stat; echo "$stat" >"$1/${STAT_FILE}"
 [ ! -e /proc/self/coredump_filter ] || echo 0 >/proc/self/coredump_filter
 mount -nci -t tmpfs -o nosuid,nodev,mode=755 proxy /sys; cd /sys
-mkdir -p .${OWN_FOLDER} bin dev lib lib64 old proc tmp usr/bin usr/lib usr/lib64; : >dev/null; : >hypercore
+mkdir -p .${OWN_DIRECTORY} bin dev lib lib64 old proc tmp usr/bin usr/lib usr/lib64; : >dev/null; : >hypercore
 show() { mount -nci -o bind,ro,nosuid "$1" "./$2"; }
 for path in bin dev/null lib lib64 usr/bin usr/lib usr/lib64; do [ ! -e /$path ] || show /$path $path; done
-show "$1" ${OWN_FOLDER}
+show "$1" ${OWN_DIRECTORY}
 case $(stat -c %A "$2") in -*r?x) show "$2" hypercore ;; *) install -m 555 "$2" hypercore ;; esac
 [ -z "$3" ] || install -m 444 "$3/proxy.js" "$3/proxy_worker.js" .
 mount -nci -t tmpfs -o nosuid,nodev,noexec,size=1m tmp tmp
@@ -92,13 +92,13 @@ export function sandboxAdvice(reason: string): string {
 }
 
 /** Starts the proxy in a session of its own. It inherits no variables and no open files. Returns its parent, which ends with it. */
-export function spawnSandboxed({ dir }: ProxyProgram, folder: string): Deno.ChildProcess {
+export function spawnSandboxed({ dir }: ProxyProgram, directory: string): Deno.ChildProcess {
   const command = [Deno.build.standalone ? "" : dir, ...proxyArguments("")];
   const unshare = ["setsid", "unshare", ...NAMESPACES];
-  const enter = ["sh", "-c", ENTER, "hypercore-proxy", folder, executable()];
+  const enter = ["sh", "-c", ENTER, "hypercore-proxy", directory, executable()];
   closeFilesOnExec();
   return new Deno.Command("sh", {
-    args: ["-c", 'exec "$@" 2>>"$0"', `${folder}/${ERRORS_FILE}`, ...unshare, ...enter, ...command],
+    args: ["-c", 'exec "$@" 2>>"$0"', `${directory}/${ERRORS_FILE}`, ...unshare, ...enter, ...command],
     cwd: "/",
     clearEnv: true,
     env: { ...helperEnvironment(), ...PROXY_VARIABLES },

@@ -1,6 +1,6 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
-import { isPrivateAddress, STAND_IN_ADDRESS } from "../../../runtime/network/private_address.ts";
+import { isPrivateAddress, SNAT_ADDRESS } from "../../../runtime/network/private_address.ts";
 import type { WorkerContext } from "../context.ts";
 import { isPeerFailure } from "../io/accepting.ts";
 import type { BufferPool } from "../io/buffers.ts";
@@ -246,7 +246,7 @@ type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promi
 
 /** Returns the address under which a workload sees a relayed client; undefined for the gateway's, which is private. */
 function sourceFor(client: string): string | undefined {
-  return isPrivateAddress(client.split("%")[0]) ? undefined : STAND_IN_ADDRESS;
+  return isPrivateAddress(client.split("%")[0]) ? undefined : SNAT_ADDRESS;
 }
 
 /** Reports whether a relay without a connection may still get one: its target is starting, is being replaced, or may be on a dead node. */

@@ -81,8 +81,8 @@ function resolved(segments: readonly string[]): string {
     if (segment === "..") kept.pop();
     else if (segment !== "" && segment !== ".") kept.push(segment);
   }
-  const isFolder = kept.length > 0 && ["", ".", ".."].includes(segments.at(-1)!);
-  return `/${kept.join("/")}${isFolder ? "/" : ""}`;
+  const isDirectory = kept.length > 0 && ["", ".", ".."].includes(segments.at(-1)!);
+  return `/${kept.join("/")}${isDirectory ? "/" : ""}`;
 }
 
 function ambiguous(): HttpError {

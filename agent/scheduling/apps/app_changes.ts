@@ -2,7 +2,7 @@ import { createHmac, randomBytes } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
 import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
-  type AppFolders as Folders,
+  type AppFolders as Directories,
   type Application,
   type AppRevision,
   AppRevisionSchema,
@@ -29,7 +29,7 @@ import type { GetProjectResponse, Project } from "../../../proto/gen/hypercore/v
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isPartial, numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
-import type { FolderRecords } from "../placement/folder_records.ts";
+import type { DirectoryRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import { isAdmin, isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
@@ -37,13 +37,13 @@ import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { withHome } from "../../spec/home/project_home.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
-import { withFolderVolumes } from "../../spec/folder_volumes.ts";
+import { withDirectoryVolumes } from "../../spec/folder_volumes.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { choiceProblem } from "../../spec/home/mount_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
-import { AppFolders, sourceNodes } from "./app_folders.ts";
+import { AppDirectories, sourceNodes } from "./app_folders.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppLocks } from "./app_locks.ts";
 import { checkProject, projectContent, projectWithOrphans, readProject } from "./app_projects.ts";
@@ -98,7 +98,7 @@ import {
   requireRoot,
 } from "./home/token_changes.ts";
 import { checkEntry } from "./home/token_mounts.ts";
-import { homeAfter, homeAt, type HomeChange } from "./home/home_choice.ts";
+import { homeNodeAfter, homeNodeAt, type HomeNodeChange } from "./home/home_choice.ts";
 import { withHomeTies } from "./home/staying_services.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 
@@ -112,7 +112,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   garbage: Pick<AppGarbage, "reserve">;
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of" | "used">;
-  folders: Pick<FolderRecords, "uses">;
+  folders: Pick<DirectoryRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
   dataGuard: Pick<DataGuard, "check">;
   uniqueness: Pick<Uniqueness, "lockAll">;
@@ -302,7 +302,7 @@ export class AppChanges {
         : this.#merged(services, { ...application, current, only, merge, action });
       const { services: all, isChosen } = selection;
       const kept = all.map(({ name }) => name).filter((service) => !isChosen(service));
-      const folders = new AppFolders(this.#options).ofNodes(name);
+      const folders = new AppDirectories(this.#options).ofNodes(name);
       this.#projects.requireHome(application, { ...options, folders, action, kept, isJob: false });
       if (only.length > 0 || current !== undefined) {
         checkApplication({ name, services: [...all], contents: [] }, action);
@@ -402,9 +402,9 @@ export class AppChanges {
     const before = baseOf(this.#current(name, `deploy "${name.slice(0, 64)}"`));
     // When the client calls this, paths in managed directories are still bind mounts in its request. So add
     // the volumes behind those paths.
-    const covered = this.#options.store.folders(name).rootMounts
+    const managed = this.#options.store.folders(name).rootMounts
       .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
-    const volumes = [...undeclared.volumes, ...covered.map(({ mount }) => mount!.source)];
+    const volumes = [...undeclared.volumes, ...managed.map(({ mount }) => mount!.source)];
     return {
       copies: new AppCopies(name, this.#options).remembered(before, { ...undeclared, volumes }),
       backup: this.#rememberedBackup(name, before),
@@ -416,24 +416,24 @@ export class AppChanges {
    * `before` or, without one, the policy saved when the application was removed.
    */
   #rememberedBackup(name: string, before: AppRevision | undefined): BackupPolicy | undefined {
-    return before ? before.backup : new AppFolders(this.#options).ofNodes(name).keptBackup?.policy;
+    return before ? before.backup : new AppDirectories(this.#options).ofNodes(name).keptBackup?.policy;
   }
 
   /**
    * Returns the directory record to keep after an application is removed. It includes the backup policy, so
    * that a later deployment can inherit it.
    */
-  #foldersAfterRemoval(name: string, action: string) {
+  #directoriesAfterRemoval(name: string, action: string) {
     const { store, appVolumes } = this.#options;
-    const folders = {
-      ...new AppFolders(this.#options).of(name),
+    const directories = {
+      ...new AppDirectories(this.#options).of(name),
       claims: claimsToStore(name, this.#options),
     };
     const { isRemoving, revision } = store.record(name)!;
-    if (isRemoving || store.revision(name, revision) === undefined) return folders;
+    if (isRemoving || store.revision(name, revision) === undefined) return directories;
     const policy = baseOf(this.#current(name, action))!.backup;
     const volumeIds = appVolumes.used(name).map(({ id }) => id);
-    return { ...folders, keptBackup: policy && create(KeptBackupSchema, { policy, volumeIds }) };
+    return { ...directories, keptBackup: policy && create(KeptBackupSchema, { policy, volumeIds }) };
   }
 
   /**
@@ -491,7 +491,7 @@ export class AppChanges {
     const lock = await this.#options.locks.take(name, { action: `deploy "${name}"`, ...options });
     try {
       const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
-      const folders = new AppFolders(this.#options).of(name);
+      const directories = new AppDirectories(this.#options).of(name);
       const { store, nodeId, nodeName } = this.#options;
       const isDeployed = store.record(name)?.isRemoving === false;
       const present = isDeployed ? servicesOf(this.#current(name, `deploy "${name}"`)!) : [];
@@ -499,7 +499,7 @@ export class AppChanges {
         node: nodeName,
         nodeId,
         isDeployed,
-        folders: { ...folders, updatedImages: withPresentImages(folders.updatedImages, present) },
+        folders: { ...directories, updatedImages: withPresentImages(directories.updatedImages, present) },
         hasHome: this.#options.volumeRecords.homes.assigned(name) !== undefined,
         homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
       });
@@ -516,10 +516,10 @@ export class AppChanges {
   async takeHome(name: string, folder: string, options: ChangeOptions): Promise<void> {
     const { nodeId, nodeName: node, nowMs, volumeRecords: { homes } } = this.#options;
     const action = `check out "${name}"`;
-    await this.#recordForRoot(name, { action, ...options }, async (folders) => {
+    await this.#recordForRoot(name, { action, ...options }, async (directories) => {
       const before = homes.assigned(name);
-      await homes.assign(name, before && homeAt(before, { node, nodeId, nowMs: nowMs() }));
-      return withHome(folders, { node, nodeId, folder });
+      await homes.assign(name, before && homeNodeAt(before, { node, nodeId, nowMs: nowMs() }));
+      return withHome(directories, { node, nodeId, folder });
     });
   }
 
@@ -532,20 +532,20 @@ export class AppChanges {
     await this.#recordForRoot(
       name,
       { action, ...options },
-      (folders) => ({ ...folders, hasReservedPaths: isReserved }),
+      (directories) => ({ ...directories, hasReservedPaths: isReserved }),
     );
   }
 
   async #recordForRoot(
     name: string,
     options: ChangeOptions & { action: string },
-    next: (folders: Folders) => Folders | Promise<Folders>,
+    next: (directories: Directories) => Directories | Promise<Directories>,
   ): Promise<void> {
     const { store, locks, nodeId } = this.#options;
     requireRoot(options.client, options.action);
     const lock = await locks.take(name, options);
     try {
-      await store.putFolders(name, await next(store.folders(name)));
+      await store.putDirectories(name, await next(store.folders(name)));
     } finally {
       await lock.release(nodeId);
     }
@@ -719,7 +719,7 @@ export class AppChanges {
       await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
       await this.#options.dataImages.noteRemoval(name);
       await store.putHostnames(name, this.#inheritedNames(name));
-      await store.putFolders(name, this.#foldersAfterRemoval(name, action));
+      await store.putDirectories(name, this.#directoriesAfterRemoval(name, action));
       if (onlyIfWithheld && !store.isWithheld(name)) {
         throw refusal(action, "already-exists", "it may already have served clients");
       }
@@ -776,7 +776,7 @@ export class AppChanges {
           isDeployed: asked.deployed && asked.isChosen,
         }),
       };
-      const home = this.#homeAfter(name, {
+      const home = this.#homeNodeAfter(name, {
         deployed: asked.deployed,
         takeOver: options.takeOver,
         isNew: current === undefined,
@@ -821,7 +821,7 @@ export class AppChanges {
           await this.#keepProject(name, { key, project }, options);
         }
         if (!options.isDryRun) {
-          await store.putFolders(name, moved);
+          await store.putDirectories(name, moved);
           await homes.assign(name, home);
         }
         isChanged = !options.isDryRun && (await images.commit() || asked.sources !== undefined);
@@ -864,8 +864,8 @@ export class AppChanges {
         plan.warnings.push(...warnings);
       }
       const growth = store.growthOf(name, { key, value: revision }, contents);
-      using room = await this.#options.garbage.reserve(name, growth, options);
-      plan.warnings.push(...room.warnings);
+      using capacity = await this.#options.garbage.reserve(name, growth, options);
+      plan.warnings.push(...capacity.warnings);
       const conversions = options.convertsFirst
         ? new AppCopies(name, this.#options).conversions(revision)
         : [];
@@ -889,8 +889,8 @@ export class AppChanges {
       // application's record is stored. If this agent dies before that, the source data is still the one in
       // use.
       const hasCopies = Boolean(asked.sources?.copyId);
-      if (hasCopies) await store.putPendingFolders(name, { revision: key, folders: stored });
-      else await store.putFolders(name, stored);
+      if (hasCopies) await store.putPendingDirectories(name, { revision: key, folders: stored });
+      else await store.putDirectories(name, stored);
       await homes.assign(name, home);
       const byMinority = !core.hasMajority;
       // Wakes the controller, which starts the replicas.
@@ -901,7 +901,7 @@ export class AppChanges {
         byMinority,
         addresses,
       }, { ...author, revision, contents });
-      if (hasCopies) await store.putFolders(name, stored);
+      if (hasCopies) await store.putDirectories(name, stored);
       await images.commit();
       return { plan, revision: key };
     } finally {
@@ -940,7 +940,7 @@ export class AppChanges {
     });
   }
 
-  #homeAfter(name: string, change: Omit<HomeChange, "node" | "nodeId" | "nowMs" | "isElsewhere">) {
+  #homeNodeAfter(name: string, change: Omit<HomeNodeChange, "node" | "nodeId" | "nowMs" | "isElsewhere">) {
     const { core, volumeRecords, nodeName: node, nodeId, nowMs } = this.#options;
     const isElsewhere = ({ name: service, template }: Service) =>
       [
@@ -948,7 +948,7 @@ export class AppChanges {
         ...core.replicas(name).filter(({ workload }) => workload.sourceRequest!.replica!.service === service),
       ].some((each) => each.nodeId !== nodeId);
     const before = volumeRecords.homes.assigned(name);
-    return homeAfter(before, { ...change, node, nodeId, isElsewhere, nowMs: nowMs() });
+    return homeNodeAfter(before, { ...change, node, nodeId, isElsewhere, nowMs: nowMs() });
   }
 
   /**
@@ -977,7 +977,7 @@ export class AppChanges {
     // Skip the update during a rollout, because the rollout's controller also writes the revision.
     if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
     const { added } = store.growthOf(name, { key, value }, [project]);
-    using _room = await garbage.reserve(name, { added, contents: [] }, options);
+    using _capacity = await garbage.reserve(name, { added, contents: [] }, options);
     await store.replaceProject(name, key, project);
   }
 
@@ -990,11 +990,11 @@ export class AppChanges {
     { services, folders: given, deployed, sources, isChosen = () => true }: Next,
     { action, client, scope, isDryRun, signal }: ChangeOptions & { action: string },
   ): Promise<Guarded> {
-    const known = new AppFolders(this.#options);
+    const known = new AppDirectories(this.#options);
     const folders = sources ? known.after(application, { given, action }) : known.ofNodes(application);
     // If a host directory has been converted to a volume, every change must mount the volume instead of the
     // outdated directory.
-    const all = services.map((each) => withFolderVolumes(each, folders.volumes));
+    const all = services.map((each) => withDirectoryVolumes(each, folders.volumes));
     if (sources === undefined) return { services: all, folders, warnings: [] };
     const chosen = all.filter(({ name }) => isChosen(name));
     const guarded = await this.#options.dataGuard.check(

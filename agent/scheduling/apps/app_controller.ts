@@ -20,12 +20,12 @@ import { hasLiveMajority } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppGarbage } from "./app_garbage.ts";
-import { withCoveredMounts } from "../../spec/folder_volumes.ts";
+import { withManagedMounts } from "../../spec/folder_volumes.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
 import type { LiveNode } from "./core/global_services.ts";
-import type { AbsentHolder, AppStep } from "./core/situation.ts";
+import type { AbsentPrimary, AppStep } from "./core/situation.ts";
 import { conditionsOf, missesRecords, startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
@@ -148,10 +148,10 @@ export class AppController implements Disposable {
         log.info("starting a replica", { application, service: request.replica?.service, id });
         // After a failed rollout, the serving revision may still bind-mount directories that have since
         // become managed directories. Mount their volumes instead.
-        const covered = this.#options.store.folders(application).volumes.filter(({ volume }) =>
-          !request.replica?.isGlobal && this.#options.view.holdersOf([volume]).length > 0
+        const managed = this.#options.store.folders(application).volumes.filter(({ volume }) =>
+          !request.replica?.isGlobal && this.#options.view.primariesOf([volume]).length > 0
         );
-        const placed = await placer.place(withCoveredMounts(request, covered), {
+        const placed = await placer.place(withManagedMounts(request, managed), {
           id,
           generation,
           to,
@@ -321,19 +321,19 @@ export class LiveAppsView implements AppsView {
     });
   }
 
-  holdersOf(volumes: readonly string[]): string[] {
+  primariesOf(volumes: readonly string[]): string[] {
     return volumes.flatMap((name) => this.#options.volumeRecords.holders(name)).map(({ nodeId }) => nodeId);
   }
 
-  absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
+  absentPrimary(volumes: readonly string[]): AbsentPrimary | undefined {
     const { core, enrolled, volumeRecords } = this.#options;
     const registers = volumes.flatMap((name) => volumeRecords.registers(name));
-    const holders = this.holdersOf(volumes);
+    const primaries = this.primariesOf(volumes);
     const mirrored = registers.filter(isMirrored);
     const ailing = mirrored.length < registers.length
       ? undefined
       : mirrored.find(({ holder }) => startsNothing(core.reads.conditions(holder)))?.holder;
-    const [nodeId = ailing] = core.unreachable(holders);
+    const [nodeId = ailing] = core.unreachable(primaries);
     if (nodeId === undefined) return undefined;
     const life = core.nodes().find(({ id }) => id === nodeId)?.life;
     return {

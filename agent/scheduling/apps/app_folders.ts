@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import {
-  type AppFolders as Folders,
+  type AppFolders as Directories,
   AppFoldersSchema,
   type Application,
   type FolderVolume,
@@ -10,7 +10,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { HomeNode } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { isVolumeName } from "../../../runtime/volumes/names.ts";
-import { MAX_FOLDERS, withFolderVolumes } from "../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES, withDirectoryVolumes } from "../../spec/folder_volumes.ts";
 import { overlaps } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -18,7 +18,7 @@ import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 import { guardsWith } from "./origins/present_data.ts";
 
-export interface AppFoldersOptions {
+export interface AppDirectoriesOptions {
   store: Pick<AppStore, "releases" | "folders" | "rollout" | "revision">;
   volumeRecords: Pick<VolumeRecords, "holders">;
 }
@@ -28,10 +28,10 @@ export interface AppFoldersOptions {
  * are excluded. Like the volumes, the record outlives the application. Callers must hold the application's
  * lock. See docs/explanations/files.md.
  */
-export class AppFolders {
-  readonly #options: AppFoldersOptions;
+export class AppDirectories {
+  readonly #options: AppDirectoriesOptions;
 
-  constructor(options: AppFoldersOptions) {
+  constructor(options: AppDirectoriesOptions) {
     this.#options = options;
   }
 
@@ -39,11 +39,11 @@ export class AppFolders {
    * Returns the application's directory record, updated with the mounts of the current services and without
    * the entries of removed volumes.
    */
-  of(application: string): Folders {
+  of(application: string): Directories {
     const { store, volumeRecords } = this.#options;
     const stored = this.ofNodes(application);
     const { volumes } = stored;
-    const services = store.releases(application).map(({ service }) => withFolderVolumes(service!, volumes))
+    const services = store.releases(application).map(({ service }) => withDirectoryVolumes(service!, volumes))
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));
     if (used.length + volumes.length + stored.origins.length + stored.mounts.length === 0) return stored;
@@ -76,7 +76,7 @@ export class AppFolders {
    * Returns the stored directory record, without the managed directories and backup settings of volumes that
    * have been removed.
    */
-  ofNodes(application: string): Folders {
+  ofNodes(application: string): Directories {
     const { store, volumeRecords } = this.#options;
     const record = store.folders(application);
     const outdated = Object.entries(record.outdated).filter(([name, id]) =>
@@ -104,14 +104,17 @@ export class AppFolders {
    * replace the stored ones. Throws `precondition` if another change has assigned one of the directories to a
    * different volume.
    */
-  after(application: string, { given, action }: { given: Folders | undefined; action: string }): Folders {
+  after(
+    application: string,
+    { given, action }: { given: Directories | undefined; action: string },
+  ): Directories {
     const before = this.of(application);
     if (given === undefined) return before;
-    for (const each of given.volumes) checkFolder(each, { application, action, before });
+    for (const each of given.volumes) checkDirectory(each, { application, action, before });
     const kept = before.volumes.filter(({ path }) => !given.volumes.some((each) => each.path === path));
     const volumes = [...kept, ...given.volumes];
-    if (volumes.length + given.excluded.length > MAX_FOLDERS) {
-      throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} bind mounts`);
+    if (volumes.length + given.excluded.length > MAX_DIRECTORIES) {
+      throw refusal(action, "exhausted", `it has more than ${MAX_DIRECTORIES} bind mounts`);
     }
     return create(AppFoldersSchema, { ...before, excluded: given.excluded, volumes });
   }
@@ -123,12 +126,12 @@ export class AppFolders {
  */
 export function requireCompleteVolumes(
   volumes: readonly string[],
-  { own, ...options }: AppFoldersOptions & { store: Pick<AppStore, "allFolders">; own?: string },
+  { own, ...options }: AppDirectoriesOptions & { store: Pick<AppStore, "allDirectories">; own?: string },
 ): void {
-  const find = ({ origins }: Folders) =>
+  const find = ({ origins }: Directories) =>
     origins.find(({ volume, isIncomplete }) => isIncomplete && volumes.includes(volume));
-  for (const [application, stored] of volumes.length > 0 ? options.store.allFolders() : []) {
-    const found = application !== own && find(stored) && find(new AppFolders(options).of(application));
+  for (const [application, stored] of volumes.length > 0 ? options.store.allDirectories() : []) {
+    const found = application !== own && find(stored) && find(new AppDirectories(options).of(application));
     if (!found) continue;
     const reason =
       "the deployment that fills it has not finished; repeat that deployment if it was interrupted";
@@ -139,9 +142,12 @@ export function requireCompleteVolumes(
 /** Throws `precondition` if another application has migrated one of these volumes back to Docker, which has made the volume outdated. */
 export function requireCurrentVolumes(
   volumes: readonly string[],
-  { own, store, volumeRecords }: AppFoldersOptions & { store: Pick<AppStore, "allFolders">; own: string },
+  { own, store, volumeRecords }: AppDirectoriesOptions & {
+    store: Pick<AppStore, "allDirectories">;
+    own: string;
+  },
 ): void {
-  for (const [application, { outdated }] of volumes.length > 0 ? store.allFolders() : []) {
+  for (const [application, { outdated }] of volumes.length > 0 ? store.allDirectories() : []) {
     const name = volumes.find((each) =>
       Object.hasOwn(outdated, each) && volumeRecords.holders(each).some(({ id }) => id === outdated[each])
     );
@@ -174,9 +180,9 @@ export function sourceNodes(
   }));
 }
 
-function checkFolder(
+function checkDirectory(
   { path, volume }: FolderVolume,
-  { application, action, before }: { application: string; action: string; before: Folders },
+  { application, action, before }: { application: string; action: string; before: Directories },
 ): void {
   const isOwn = isVolumeName(volume) && volume.startsWith(`${application}.`);
   if (posix.resolve("/", path) !== path || !isOwn) {

@@ -2,23 +2,23 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { AppFoldersSchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
-import { AppFolders, type AppFoldersOptions, requireCurrentVolumes } from "./app_folders.ts";
+import { MAX_DIRECTORIES } from "../../spec/folder_volumes.ts";
+import { AppDirectories, type AppDirectoriesOptions, requireCurrentVolumes } from "./app_folders.ts";
 
 const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", source: "/a/b" };
 
 /** Returns the folders of an application that has moved /a, and whose current revisions have one mount each. */
-function foldersOf(
+function directoriesOf(
   mounts: typeof BIND[],
   { exists = true } = {},
-): AppFolders {
+): AppDirectories {
   const stored = create(AppFoldersSchema, {
     volumes: [{ path: "/a", volume: "shop.a" }],
   });
   const releases = mounts.map((mount) =>
     create(ServiceReleaseSchema, { service: { template: { mounts: [mount] } } })
   );
-  return new AppFolders(fake<AppFoldersOptions>({
+  return new AppDirectories(fake<AppDirectoriesOptions>({
     store: {
       folders: () => stored,
       releases: () => releases,
@@ -30,11 +30,12 @@ function foldersOf(
 }
 
 function after(given: MessageInitShape<typeof AppFoldersSchema>) {
-  return foldersOf([VOLUME]).after("shop", { given: create(AppFoldersSchema, given), action: "deploy" });
+  return directoriesOf([VOLUME]).after("shop", { given: create(AppFoldersSchema, given), action: "deploy" });
 }
 
 Deno.test("a folder stays covered until its volume is removed, also if a rollout fails", () => {
-  const count = (...given: Parameters<typeof foldersOf>) => foldersOf(...given).of("shop").volumes.length;
+  const count = (...given: Parameters<typeof directoriesOf>) =>
+    directoriesOf(...given).of("shop").volumes.length;
   assert.deepEqual([count([VOLUME, BIND]), count([VOLUME], { exists: false }), count([])], [1, 1, 1]);
   assert.deepEqual([count([BIND]), count([], { exists: false })], [1, 0]);
 });
@@ -49,7 +50,7 @@ Deno.test("a folder gets neither a second volume nor one of another application"
 
 Deno.test("an application has a limited number of folders", () => {
   assert.throws(
-    () => after({ excluded: Array.from({ length: MAX_FOLDERS }, (_, at) => `/${at}`) }),
+    () => after({ excluded: Array.from({ length: MAX_DIRECTORIES }, (_, at) => `/${at}`) }),
     /more than 1024/,
   );
 });
@@ -61,7 +62,7 @@ Deno.test("an application cannot start on a volume that another one has migrated
       [volume],
       fake<Parameters<typeof requireCurrentVolumes>[1]>({
         own: "blog",
-        store: { allFolders: () => returned },
+        store: { allDirectories: () => returned },
         volumeRecords: { holders: () => [{ id }] },
       }),
     );

@@ -10,7 +10,7 @@ import type { Locks } from "../../cluster/state/locks.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import type { AppStore, Growth } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
-import { EVICTION_END, EVICTION_START, MAX_REVISIONS, ORPHAN_MS } from "./core/limits.ts";
+import { MAX_REVISIONS, ORPHAN_MS, RANGE_TOMBSTONE_END, RANGE_TOMBSTONE_START } from "./core/limits.ts";
 import {
   EVICTED_QUOTAS,
   evictionOf,
@@ -19,8 +19,8 @@ import {
   type Garbage,
   garbageOf,
   isLacking,
-  type Room,
-  roomOf,
+  type QuotaSpace,
+  quotaSpaceOf,
 } from "./core/retention.ts";
 
 /** Minimum interval between two searches for the records of removed applications, milliseconds. */
@@ -55,7 +55,7 @@ const SPARED = [MAX_REVISIONS - 1, 1, 0];
 /** Result of deleting old revisions: how many were deleted, and how much space is still missing. */
 interface Evicted {
   removed: number;
-  lack: Room;
+  lack: QuotaSpace;
 }
 
 interface Search {
@@ -111,10 +111,10 @@ export class AppGarbage {
       await store.removeOrphans(nowMs() - ORPHAN_MS);
     }
     const excess = (share: number) => excessOf((quota) => store.level(quota), share);
-    if (this.#isEvicting || !isLacking(excess(EVICTION_START))) return;
+    if (this.#isEvicting || !isLacking(excess(RANGE_TOMBSTONE_START))) return;
     this.#isEvicting = true;
     try {
-      await this.#evict(excess(EVICTION_END), { passes: SPARED.slice(0, -1) });
+      await this.#evict(excess(RANGE_TOMBSTONE_END), { passes: SPARED.slice(0, -1) });
     } finally {
       this.#isEvicting = false;
     }
@@ -146,7 +146,7 @@ export class AppGarbage {
     check("applications");
     // Only bytes can be freed now. A deleted record counts towards the record limit until a range tombstone
     // replaces its tombstone.
-    const lack = roomOf((quota) => {
+    const lack = quotaSpaceOf((quota) => {
       const { used, limit } = store.level(quota);
       const { bytes } = added[quota];
       return { size: 0, bytes: bytes > 0 ? used.bytes + bytes - limit.bytes : 0 };
@@ -166,7 +166,7 @@ export class AppGarbage {
   }
 
   /** Deletes old revisions until the missing space `lack` has been freed. */
-  async #evict(lack: Room, search: Search): Promise<Evicted> {
+  async #evict(lack: QuotaSpace, search: Search): Promise<Evicted> {
     let result: Evicted = { lack, removed: 0 };
     for (const spared of search.passes) {
       if (!isLacking(result.lack)) break;
@@ -221,7 +221,7 @@ export class AppGarbage {
   #evictionOf(
     name: string,
     options: Pick<EvictionOptions, "lack" | "spared">,
-  ): Garbage & { lack: Room } | undefined {
+  ): Garbage & { lack: QuotaSpace } | undefined {
     const { store, core, nowMs } = this.#options;
     const holdings = store.holdings(name);
     if (holdings === undefined) return undefined;

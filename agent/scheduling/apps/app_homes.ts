@@ -14,11 +14,11 @@ import { namedNode, overlaps } from "../../spec/folders.ts";
 import type { Home } from "../../storage/volumes/home_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { checkoutCommand } from "../../spec/advice.ts";
-import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "./app_folders.ts";
 import type { AppStore } from "./app_store.ts";
 
-export interface AppHomesOptions {
-  store: AppFoldersOptions["store"] & Pick<AppStore, "groupWith" | "allFolders" | "servesWith">;
+export interface AppHomeNodesOptions {
+  store: AppDirectoriesOptions["store"] & Pick<AppStore, "groupWith" | "allDirectories" | "servesWith">;
   core: Pick<ClusterCore, "unreachable">;
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
   /**
@@ -32,10 +32,10 @@ export interface AppHomesOptions {
  * Tells users where the files of managed directories are, and when services will fail back to their home
  * node. Also works for applications that have been removed.
  */
-export class AppHomes {
-  readonly #options: AppHomesOptions;
+export class AppHomeNodes {
+  readonly #options: AppHomeNodesOptions;
 
-  constructor(options: AppHomesOptions) {
+  constructor(options: AppHomeNodesOptions) {
     this.#options = options;
   }
 
@@ -65,8 +65,10 @@ export class AppHomes {
     const home = homes.nodeOf(application);
     if (home === undefined || home.isLost || core.unreachable([home.nodeId]).length > 0) return [];
     return home.groups.filter(({ isAway, isCovered }) => isAway && !isCovered).map((group) => {
-      const wayBack = `"hypercore move ${application}/${group.name} --to ${home.node}"`;
-      const time = homes.isMovedAway({ home, group }) ? `with ${wayBack}` : returnText(group, wayBack);
+      const failbackAdvice = `"hypercore move ${application}/${group.name} --to ${home.node}"`;
+      const time = homes.isMovedAway({ home, group })
+        ? `with ${failbackAdvice}`
+        : returnText(group, failbackAdvice);
       return `${group.name} moves back to its home node ${home.node} ${time}`;
     });
   }
@@ -98,9 +100,9 @@ export class AppHomes {
   /** Returns the volumes of other applications that were shared between projects in Docker. */
   volumesSharedWith(asking: string): SharedVolume[] {
     const { store, volumeRecords: { homes } } = this.#options;
-    return [...store.allFolders()].flatMap(([application, stored]) => {
+    return [...store.allDirectories()].flatMap(([application, stored]) => {
       if (application === asking || !stored.origins.some(({ isShared }) => isShared)) return [];
-      const { origins, outdated } = new AppFolders(this.#options).of(application);
+      const { origins, outdated } = new AppDirectories(this.#options).of(application);
       return origins.filter((each) => each.isShared && !each.isIncomplete).map(({ volume, dockerVolume }) =>
         create(SharedVolumeSchema, {
           application,
@@ -120,30 +122,30 @@ export class AppHomes {
    */
   #absence({ path, volume, problem }: HomeFolder, home: Home): string {
     const { core, volumeRecords } = this.#options;
-    const holder = volumeRecords.holders(volume).at(0);
-    if (holder === undefined) return `its volume ${volume} no longer exists`;
-    const place = `its files are on ${holder.nodeName}`;
+    const primary = volumeRecords.holders(volume).at(0);
+    if (primary === undefined) return `its volume ${volume} no longer exists`;
+    const place = `its files are on ${primary.nodeName}`;
     if (home.isLost) {
       return `${home.node} is lost, and ${place}; to choose a new home node, run ${
         this.checkoutCommand(home.application)
       } as root on a node`;
     }
     const isDown = core.unreachable([home.nodeId]).length > 0;
-    if (holder.nodeId === home.nodeId) {
+    if (primary.nodeId === home.nodeId) {
       if (isDown) return `${home.node} is unreachable`;
       return problem ||
         (this.#options.isCutOff?.(path, home) ? "its volume is not mounted at that path" : "");
     }
     const group = home.groups.find(({ volumes }) => volumes.includes(volume));
-    const wayBack = this.#wayBack(volume, home);
+    const failbackAdvice = this.#failbackAdvice(volume, home);
     if (group !== undefined && volumeRecords.homes.isMovedAway({ home, group })) {
-      return `${place} after a move, and come back with ${wayBack}`;
+      return `${place} after a move, and come back with ${failbackAdvice}`;
     }
     if (isDown) return `${place}, where the services can use them, until ${home.node} is back`;
-    return `${place}, and come back ${returnText(group, wayBack)}`;
+    return `${place}, and come back ${returnText(group, failbackAdvice)}`;
   }
 
-  #wayBack(volume: string, { application, node }: Home): string {
+  #failbackAdvice(volume: string, { application, node }: Home): string {
     const service = this.#options.store.groupWith(application, volume)?.services.at(-1);
     return service === undefined
       ? `${this.checkoutCommand(application)} as root on ${node}`
@@ -151,11 +153,11 @@ export class AppHomes {
   }
 }
 
-function returnText(group: HomeGroup | undefined, wayBack: string): string {
+function returnText(group: HomeGroup | undefined, failbackAdvice: string): string {
   const { awaited, returnsAtMs, failure } = group ?? {};
   const minutes = Math.ceil(((returnsAtMs ?? 0) - Date.now()) / 60_000);
   const time = minutes > 0
-    ? `in about ${minutes} min, or at once with ${wayBack}`
+    ? `in about ${minutes} min, or at once with ${failbackAdvice}`
     : returnsAtMs
     ? "now"
     : "automatically";

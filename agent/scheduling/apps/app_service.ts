@@ -13,7 +13,7 @@ import { parseImage } from "../../spec/mod.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
-import type { AppHomes } from "./app_homes.ts";
+import type { AppHomeNodes } from "./app_homes.ts";
 import type { AppStates } from "./app_states.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { AppBackups } from "./backups/mod.ts";
@@ -35,7 +35,7 @@ import {
   type RolloutSources,
 } from "./rollout_stream.ts";
 import type { ServiceJobs } from "./service_jobs.ts";
-import type { Suspensions } from "./suspensions.ts";
+import type { ReplicaStops } from "./suspensions.ts";
 
 export interface AppServiceOptions {
   changes: Pick<
@@ -54,7 +54,7 @@ export interface AppServiceOptions {
   >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
-  homes: AppHomes;
+  homes: AppHomeNodes;
   inventory: Pick<AppInventory, "of" | "volumes">;
   leftVolumes: Pick<LeftVolumes, "takeOverIdle">;
   backups: Pick<
@@ -66,7 +66,7 @@ export interface AppServiceOptions {
   imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
   core: Pick<ClusterCore, "nodes">;
   rollouts: RolloutSources;
-  suspensions: Suspensions;
+  replicaStops: ReplicaStops;
   restarts: Restarts;
   sources: SourceChangesOptions;
   jobs: ServiceJobs;
@@ -79,14 +79,14 @@ export interface AppServiceOptions {
  * nodes.
  */
 export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
-  const { changes, adoption, states, homes, backups, rollouts, suspensions, jobs } = options;
+  const { changes, adoption, states, homes, backups, rollouts, replicaStops, jobs } = options;
   const follow = (
     name: string,
     change: Change,
     context: HandlerContext,
     { named, merge }: Pick<Following, "named" | "merge"> = {},
   ) => {
-    const starts = suspensions.start(name, {
+    const starts = replicaStops.start(name, {
       ...optionsOf(context),
       revision: change.revision,
       services: servicesToStart(change.plan, named),
@@ -216,7 +216,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return {};
     },
     stop: ({ application, services, graceMs }, context) =>
-      suspensions.stop(application, { ...optionsOf(context), services, graceMs }),
+      replicaStops.stop(application, { ...optionsOf(context), services, graceMs }),
     async *start({ application, services, reruns, areDependencies }, context) {
       const change = await changes.revive(application, services, {
         ...optionsOf(context),
@@ -324,7 +324,7 @@ function servicesToStart({ changes }: Plan, named: readonly string[] | undefined
  * Throws `precondition` if a service mounts another application's volume under the name that the volume had
  * in Docker. Only `hypercore up` translates that name, so any other client would get an empty volume.
  */
-function refuseSharedVolumes({ name, services }: Application, homes: AppHomes): void {
+function refuseSharedVolumes({ name, services }: Application, homes: AppHomeNodes): void {
   const mounted = services.flatMap(({ template }) => template ? requestedVolumes(template) : []);
   const shared = homes.volumesSharedWith(name).find(({ volume, dockerVolume }) =>
     dockerVolume !== volume && mounted.includes(dockerVolume)

@@ -17,7 +17,7 @@ import { isRunning } from "../../cluster/state/core/instances.ts";
 import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
 import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
+import { pinnedDirectories } from "../../spec/folders.ts";
 import { nestedAnonymousTargets } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -38,9 +38,9 @@ import {
   isSuspended,
   observe,
   type Observed,
-  type Trouble,
-  TROUBLES,
-  troublesOf,
+  type Problem,
+  PROBLEMS,
+  problemsOf,
   unavailableIds,
 } from "./core/troubles.ts";
 import type { ImageChoice } from "./image_choice.ts";
@@ -84,7 +84,7 @@ export class AppStates {
    * Returns the services that have been down for longer than an update should take. Must be called after each
    * change of an application.
    */
-  trackDowntimes(name: string): Trouble[] {
+  trackDowntimes(name: string): Problem[] {
     const { store, core } = this.#options;
     const rollout = store.rollout(name)?.value;
     return this.#downtimes.observe(name, {
@@ -113,13 +113,13 @@ export class AppStates {
     // the revision.
     const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
     const lasting = status === "rolling out" ? this.trackDowntimes(name) : [];
-    const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : lasting;
+    const problems = status === undefined ? problemsOf(shown?.services ?? [], observed) : lasting;
     return create(AppStateSchema, {
       name,
       revision: BigInt(numberOf(rollout?.serving ?? "")),
-      status: status ?? TROUBLES.find((worst) => troubles.some(({ status }) => status === worst)) ??
+      status: status ?? PROBLEMS.find((worst) => problems.some(({ status }) => status === worst)) ??
         activityOf(services, observed),
-      troubles: troubles.map(({ text }) => text),
+      troubles: problems.map(({ text }) => text),
       problem: rollout?.phase === "failed" ? rollout.problem + keptText(name, this.#options) : "",
       services,
       urls: hasUrls ? urls.of(name) : [],
@@ -136,9 +136,9 @@ export class AppStates {
     // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
     const requests = replicaIds.map((id) => instances.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
-    const holders = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
+    const primaries = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
     const nodes = [...new Set(replicaIds.flatMap((id) => instances.get(id)?.nodeName ?? []))].join(" and ");
-    const folders = nodes === "" ? [] : pinnedFolders(template).map((path) => [path, nodes]);
+    const directories = nodes === "" ? [] : pinnedDirectories(template).map((path) => [path, nodes]);
     return create(ServiceStateSchema, {
       name: service!.name,
       image: template.imageRef,
@@ -146,12 +146,15 @@ export class AppStates {
       ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
       stopped: replicaIds.filter((id) => isSuspended(id, observed)).length,
       workloadIds: replicaIds,
-      volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
+      volumes: Object.fromEntries([
+        ...primaries.map(({ name, nodeName }) => [name, nodeName]),
+        ...directories,
+      ]),
       copies: Object.fromEntries(
-        holders.map(({ id, name }) => [name, this.#copiesOf(id, reach)]).filter(([, text]) => text !== ""),
+        primaries.map(({ id, name }) => [name, this.#copiesOf(id, reach)]).filter(([, text]) => text !== ""),
       ),
       restoredAtMs: Object.fromEntries(
-        holders.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
+        primaries.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
           each,
         ) => [each.name, BigInt(each.restoredAtMs)]),
       ),
@@ -346,12 +349,12 @@ export class AppUrls {
       }));
     const named = services.filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
     const { nodeHost, unregisteredDomain } = this.#hosts();
-    const entryHost = floatingAddress === undefined ? nodeHost : urlHost(floatingAddress);
+    const ingressHost = floatingAddress === undefined ? nodeHost : urlHost(floatingAddress);
     return services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
       const id = named.length === 1 ? application : serviceLabel(application, name);
       const host = unregisteredDomain === ""
         ? `${id}.${this.#options.settings.current.baseDomain}`
-        : entryHost;
+        : ingressHost;
       const byHost = Map.groupBy(
         published.filter(({ protocol }) => protocol === "tcp"),
         ({ hostAddress }) =>
@@ -374,7 +377,7 @@ export class AppUrls {
       const own = { ports: ports.filter(({ hostPort }) => ownPorts.includes(hostPort)), ownPorts };
       const proxied = [
         ...domains.map(urlOf),
-        ...own.ports.length > 0 ? [manager.domainUrl(entryHost, own)] : [],
+        ...own.ports.length > 0 ? [manager.domainUrl(ingressHost, own)] : [],
       ];
       return [...proxied.length > 0 ? proxied : [urlOf("")], ...direct];
     });

@@ -44,7 +44,7 @@ import type { Origin } from "./core/apps_core.ts";
 import type { InheritedNames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
-import type { Garbage, Holdings, RevisionSummary, Room } from "./core/retention.ts";
+import type { Garbage, Holdings, QuotaSpace, RevisionSummary } from "./core/retention.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
@@ -58,7 +58,7 @@ const REVISION = "app-revision/";
 const ROLLOUT = "app-rollout/";
 const HOSTNAMES = "app-hostnames/";
 const CONTENT = "content/";
-const FOLDERS = "app-folders/";
+const DIRECTORIES = "app-folders/";
 
 /** Maximum number of decoded revisions in the cache. A revision can be large. */
 const MAX_CACHED = 64;
@@ -80,7 +80,7 @@ export interface RecordChange extends Author {
 
 /** What a change adds to the record store. */
 export interface Growth {
-  added: Room & { applications: Amount };
+  added: QuotaSpace & { applications: Amount };
   /**
    * Record keys of all file contents that the change refers to, including contents that are already stored.
    */
@@ -648,17 +648,17 @@ export class AppStore
    * app_folders.ts filters out the obsolete entries.
    */
   folders(name: string): AppFolders {
-    const value = this.#records.get(`${FOLDERS}${name}`)?.value ?? new Uint8Array();
+    const value = this.#records.get(`${DIRECTORIES}${name}`)?.value ?? new Uint8Array();
     return this.#committed(name, fromBinary(AppFoldersSchema, value));
   }
 
   /** Returns the stored directory records of all applications, by application name. */
-  allFolders(): Map<string, AppFolders> {
+  allDirectories(): Map<string, AppFolders> {
     return new Map(
-      this.#records.list(FOLDERS).flatMap((record) => {
+      this.#records.list(DIRECTORIES).flatMap((record) => {
         const name = ownerOf(record.key);
-        const folders = this.#records.read(record, (value) => fromBinary(AppFoldersSchema, value));
-        return folders === undefined ? [] : [[name, this.#committed(name, folders)]];
+        const directories = this.#records.read(record, (value) => fromBinary(AppFoldersSchema, value));
+        return directories === undefined ? [] : [[name, this.#committed(name, directories)]];
       }),
     );
   }
@@ -678,26 +678,32 @@ export class AppStore
    * Released directories are left out.
    */
   coveredFolders(): AppFolders["volumes"] {
-    return [...this.allFolders().values()].flatMap(({ volumes, outdated }) =>
+    return [...this.allDirectories().values()].flatMap(({ volumes, outdated }) =>
       volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume))
     );
   }
 
   /** Stores an application's directory record if it has changed. */
-  async putFolders(name: string, folders: AppFolders): Promise<void> {
-    const key = `${FOLDERS}${name}`;
-    const value = toBinary(AppFoldersSchema, folders);
+  async putDirectories(name: string, directories: AppFolders): Promise<void> {
+    const key = `${DIRECTORIES}${name}`;
+    const value = toBinary(AppFoldersSchema, directories);
     if (value.toHex() === (this.#records.get(key)?.value?.toHex() ?? "")) return;
     await (value.length === 0 ? this.#records.remove(key) : this.#records.put(key, value));
   }
 
   /**
    * Stores a directory record that takes effect only once {@linkcode putRecord} has made `revision` the
-   * desired one. Afterwards, call {@linkcode putFolders} with the same value, because nodes that run version
+   * desired one. Afterwards, call {@linkcode putDirectories} with the same value, because nodes that run version
    * 0.4.0 ignore pending records.
    */
-  async putPendingFolders(name: string, pending: { revision: string; folders: AppFolders }): Promise<void> {
-    await this.putFolders(name, { ...this.folders(name), pending: create(PendingFoldersSchema, pending) });
+  async putPendingDirectories(
+    name: string,
+    pending: { revision: string; folders: AppFolders },
+  ): Promise<void> {
+    await this.putDirectories(name, {
+      ...this.folders(name),
+      pending: create(PendingFoldersSchema, pending),
+    });
   }
 
   level(quota: Quota): QuotaLevel {
@@ -708,7 +714,7 @@ export class AppStore
    * Returns the names of the applications, including removed ones, that have records in these quotas. The
    * application that uses the most bytes comes first.
    */
-  largestHolders(quotas: readonly (keyof Room)[]): string[] {
+  largestHolders(quotas: readonly (keyof QuotaSpace)[]): string[] {
     const sums = new Map<string, number>();
     for (
       const record of quotas.flatMap((quota) => this.#records.list(quota === "contents" ? CONTENT : REVISION))
@@ -803,7 +809,7 @@ export class AppStore
 
   /** Returns the keys of an application's mutable records. */
   keysOf(name: string): string[] {
-    return [APP, ROLLOUT, VERSIONS_PREFIX, HOSTNAMES, FOLDERS].map((prefix) => prefix + name);
+    return [APP, ROLLOUT, VERSIONS_PREFIX, HOSTNAMES, DIRECTORIES].map((prefix) => prefix + name);
   }
 
   /**
@@ -811,9 +817,10 @@ export class AppStore
    * deployed applications.
    */
   knownNames(): string[] {
-    const left = [VERSIONS_PREFIX, HOSTNAMES, FOLDERS].flatMap((prefix) => this.#records.list(prefix)).map((
-      { key },
-    ) => ownerOf(key));
+    const left = [VERSIONS_PREFIX, HOSTNAMES, DIRECTORIES].flatMap((prefix) => this.#records.list(prefix))
+      .map((
+        { key },
+      ) => ownerOf(key));
     return [...new Set(left).difference(this.#names), ...this.#names];
   }
 

@@ -4,9 +4,9 @@ import { isNamedAfter } from "../../../runtime/volumes/names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
 import { type BackupPlan, parseBackup } from "../../spec/backup_plan.ts";
-import { isFolderVolume } from "../../spec/home/mount_sources.ts";
+import { isDirectoryVolume } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import type { VolumeHolder, VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { VolumePrimary, VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import { onNode } from "./core/global_services.ts";
 import { desiredReplicas, slotIdOf } from "./core/situation.ts";
@@ -18,7 +18,7 @@ export interface AppVolumesOptions {
 }
 
 /** A volume of an application. */
-export interface AppVolume extends VolumeHolder {
+export interface AppVolume extends VolumePrimary {
   /** Why `remove --volumes` keeps this volume. Undefined if the command deletes it. */
   keptFor: string | undefined;
   /** Path of the managed directory on the home node that this volume backs, if any. */
@@ -26,7 +26,7 @@ export interface AppVolume extends VolumeHolder {
 }
 
 /** A volume that an application uses now. */
-export interface UsedVolume extends VolumeHolder {
+export interface UsedVolume extends VolumePrimary {
   /** The schedule of the volume's periodic backups. Absent if the volume has none. */
   plan?: BackupPlan;
 }
@@ -75,13 +75,13 @@ export class AppVolumes {
       return reasonByName(application, name) ??
         (isUsed(name) ? this.#otherUser(application, name) : UNUSED);
     };
-    const covered = volumeRecords.homes.all().flatMap(({ folders }) => folders);
+    const managed = volumeRecords.homes.all().flatMap(({ folders }) => folders);
     return () =>
       volumeRecords.holders().filter(({ name }) => known.has(name) || isNamedAfter(application, name))
-        .map((holder) => ({
-          ...holder,
-          keptFor: reasonOf(holder.name),
-          coveredFolder: covered.find(({ volume }) => volume === holder.name)?.path,
+        .map((primary) => ({
+          ...primary,
+          keptFor: reasonOf(primary.name),
+          coveredFolder: managed.find(({ volume }) => volume === primary.name)?.path,
         }));
   }
 
@@ -91,7 +91,7 @@ export class AppVolumes {
    */
   used(application: string): UsedVolume[] {
     const { store, volumeRecords } = this.#options;
-    const holders = volumeRecords.holders();
+    const primaries = volumeRecords.holders();
     const slots = [
       ...slotsOf(application, store.revisions(application).flatMap(({ value }) => value.services)),
     ];
@@ -108,10 +108,10 @@ export class AppVolumes {
       );
       const slotIds = named.length > 0 && !service!.isGlobal ? own : current;
       const plan = parseBackup(service!.template!.backup);
-      for (const holder of holders) {
-        const { id, name } = holder;
+      for (const primary of primaries) {
+        const { id, name } = primary;
         const isOwn = named.includes(name) || slotIds.some((each) => each === slotOfVolume(name));
-        if (isOwn && !used.has(id)) used.set(id, { ...holder, plan });
+        if (isOwn && !used.has(id)) used.set(id, { ...primary, plan });
       }
     }
     return [...used.values()].sort((a, b) => a.name < b.name ? -1 : 1);
@@ -135,7 +135,7 @@ export class AppVolumes {
  */
 function reasonByName(application: string, volume: string): string | undefined {
   if (!isNamedAfter(application, volume)) return `its name does not begin with ${application}_`;
-  if (isFolderVolume(volume, application)) return "it holds the data of one of the project's directories";
+  if (isDirectoryVolume(volume, application)) return "it holds the data of one of the project's directories";
 }
 
 /** Returns the per-node variants of a global service, or a list with just the service if it is not global. */

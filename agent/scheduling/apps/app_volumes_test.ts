@@ -13,7 +13,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
   const revision = create(AppRevisionSchema, {
     services: [{ service: { name: "db", template: { mounts } }, replicaIds: ["a"] }],
   });
-  const holders = own.flatMap((name) => [name, nameWithTime(name, 0)]).map((name) => ({ id: name, name }));
+  const primaries = own.flatMap((name) => [name, nameWithTime(name, 0)]).map((name) => ({ id: name, name }));
   const volumes = new AppVolumes(fake<AppVolumesOptions>({
     store: {
       record: () => ({ revision: "r" }),
@@ -24,14 +24,14 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
       owner() {},
     },
     volumeRecords: {
-      holders: () => holders,
+      holders: () => primaries,
       homes: { all: () => [], ofVolumes() {} },
     },
     view: { withVolume() {} },
   }));
 
   const all = volumes.of("shop")();
-  assert.equal(all.length, holders.length);
+  assert.equal(all.length, primaries.length);
   assert.deepEqual(all.filter(({ keptFor }) => keptFor === undefined).map(({ name }) => name), own);
   assert.deepEqual(volumes.used("shop").map(({ name }) => name), own.toSorted());
 });

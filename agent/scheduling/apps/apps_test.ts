@@ -41,7 +41,7 @@ import { ImageChoice } from "./image_choice.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { followRollout } from "./rollout_stream.ts";
 import { ServiceJobs } from "./service_jobs.ts";
-import { Suspensions } from "./suspensions.ts";
+import { ReplicaStops } from "./suspensions.ts";
 
 const imageChoice = new ImageChoice(
   {
@@ -508,7 +508,7 @@ Deno.test("an application whose revision has not arrived is not taken for one wi
   const parts = await afterRollout() as never, { signal } = new AbortController();
   assert.equal(new AppStates(parts).list("shop")[0].status, "rolling out");
   const reason = /has not received revision 1 yet/;
-  await assert.rejects(new Suspensions(parts).stop("shop", { services: ["web"], signal }).next(), reason);
+  await assert.rejects(new ReplicaStops(parts).stop("shop", { services: ["web"], signal }).next(), reason);
   const job = application([{ name: "web", template }]);
   await assert.rejects(new ServiceJobs(parts).run(job, { isTemporary: true }), reason);
 });

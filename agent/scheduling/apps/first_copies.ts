@@ -47,14 +47,14 @@ export async function awaitFirstCopies(
           core.reads.conditions(each).includes("disk")
         );
     });
-  const holders = Map.groupBy(lacking(), ({ nodeId }) => nodeId);
-  const problems = await Promise.all(Array.from(holders, async ([nodeId, held]) => {
+  const primaries = Map.groupBy(lacking(), ({ nodeId }) => nodeId);
+  const problems = await Promise.all(Array.from(primaries, async ([nodeId, held]) => {
     const names = held.map(({ name }) => name);
     if (nodeId === selfId) return await volumes.copies.mirrors?.awaitCopies(names, signal) ?? [];
     const call = { signal, timeoutMs: NO_TIMEOUT };
     return (await network.client(CopyService, nodeId).awaitSync({ volumes: names }, call)).problems;
   }));
-  if (holders.size > 0) await catchUp();
+  if (primaries.size > 0) await catchUp();
   const lackingImages = await awaitImages(core.replicas(application), {
     ...options,
     apps: store,

@@ -23,7 +23,7 @@ export interface ImageUpdatesOptions {
   choice: Pick<ImageChoice, "ask" | "isRegistryTag">;
   images: Pick<Images, "resolve">;
   locks: Pick<AppLocks, "take">;
-  core: Pick<ClusterCore, "arbiters" | "replicas">;
+  core: Pick<ClusterCore, "lockManagers" | "replicas">;
   calls: Pick<WorkloadCalls, "pullImage">;
   nowMs: () => number;
   log: Log;
@@ -81,7 +81,7 @@ export class ImageUpdates {
   async check(signal: AbortSignal): Promise<void> {
     const { nodeId, store, core, log } = this.#options;
     for (const application of [...store.names]) {
-      if (core.arbiters(`app/${application}`, 1)[0] !== nodeId) continue;
+      if (core.lockManagers(`app/${application}`, 1)[0] !== nodeId) continue;
       try {
         await this.#check(application, signal);
       } catch (error) {

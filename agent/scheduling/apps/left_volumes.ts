@@ -8,7 +8,7 @@ import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { adviseNodeLost } from "../../spec/advice.ts";
-import { commonFolder, namedNode, pinnedFolders } from "../../spec/folders.ts";
+import { commonDirectory, namedNode, pinnedDirectories } from "../../spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
@@ -149,7 +149,7 @@ export class LeftVolumes {
     { application, action, held }: { application: string; action: string; held: Register[] },
   ): LeftGroup[] {
     const slotIds = slots.map(({ id }) => id);
-    const home = slots.map(({ service }) => this.#followedHome(service, application)).find(Boolean);
+    const home = slots.map(({ service }) => this.#followedHomeNode(service, application)).find(Boolean);
     const isStarting = slots.some((slot) => slot.isStarting);
     if (home === undefined && !isStarting) return [];
     let to = home?.nodeId ?? this.#gatheringNode(held);
@@ -226,15 +226,16 @@ export class LeftVolumes {
     return this.options.core.unreachable([nodeId]).length === 0;
   }
 
-  #followedHome({ template }: Service, application: string) {
+  #followedHomeNode({ template }: Service, application: string) {
     const named = namedNode(template!);
     if (named === undefined) return undefined;
     const assigned = this.options.volumeRecords.homes.assigned(application);
     if (template!.homeTie !== undefined && assigned?.node === named) return { ...assigned, application };
     const own = this.options.store.folders(application).home;
-    if (own?.node === named && pinnedFolders(template!).length > 0) return { ...own, application };
+    if (own?.node === named && pinnedDirectories(template!).length > 0) return { ...own, application };
     return this.options.volumeRecords.homes.all().find(({ node, isLost, folders }) =>
-      !isLost && node === named && commonFolder(pinnedFolders(template!), folders.map(({ path }) => path))
+      !isLost && node === named &&
+      commonDirectory(pinnedDirectories(template!), folders.map(({ path }) => path))
     );
   }
 }

@@ -16,7 +16,7 @@ interface Cluster {
 }
 
 /** Returns the moves for a service that mounts all volumes of a cluster of three nodes. */
-function movesIn({ copies, down = ["n1"], user, replicaIds = ["new"] }: Cluster): string[] {
+function migratesFromDocker({ copies, down = ["n1"], user, replicaIds = ["new"] }: Cluster): string[] {
   const registers = Object.entries(copies).map(([name, nodes]) => ({
     name,
     holder: nodes[0],
@@ -48,27 +48,27 @@ function movesIn({ copies, down = ["n1"], user, replicaIds = ["new"] }: Cluster)
 
 Deno.test("a mirror takes over an idle volume only for a replica that starts", () => {
   const copies = { pg: ["n1", "n2"] };
-  assert.deepEqual(movesIn({ copies }), ["pg: n1 n2 n2"]);
-  assert.deepEqual(movesIn({ copies, user: "stopped" }), ["pg: n1 n2 n2"]);
-  assert.deepEqual(movesIn({ copies, user: "running" }), []);
-  assert.deepEqual(movesIn({ copies, replicaIds: [] }), []);
-  assert.deepEqual(movesIn({ copies, down: [] }), []);
+  assert.deepEqual(migratesFromDocker({ copies }), ["pg: n1 n2 n2"]);
+  assert.deepEqual(migratesFromDocker({ copies, user: "stopped" }), ["pg: n1 n2 n2"]);
+  assert.deepEqual(migratesFromDocker({ copies, user: "running" }), []);
+  assert.deepEqual(migratesFromDocker({ copies, replicaIds: [] }), []);
+  assert.deepEqual(migratesFromDocker({ copies, down: [] }), []);
 });
 
 Deno.test("an unused volume follows the managed directory, if need be through a mirror", () => {
   const copies = { pg: ["n1", "n2"], [MANAGED]: ["n3", "n2"] };
-  assert.deepEqual(movesIn({ copies }), ["pg: n1 n2 n3"]);
-  assert.deepEqual(movesIn({ copies, down: [] }), ["pg: n1 n3"]);
-  assert.deepEqual(movesIn({ copies, down: [], user: "running" }), []);
+  assert.deepEqual(migratesFromDocker({ copies }), ["pg: n1 n2 n3"]);
+  assert.deepEqual(migratesFromDocker({ copies, down: [] }), ["pg: n1 n3"]);
+  assert.deepEqual(migratesFromDocker({ copies, down: [], user: "running" }), []);
 });
 
 Deno.test("without a majority or a copy in sync, a deployment names the reason and the remedy", () => {
   assert.throws(
-    () => movesIn({ copies: { pg: ["n1"] } }),
+    () => migratesFromDocker({ copies: { pg: ["n1"] } }),
     /No reachable node has a copy in sync.*node lost n1/,
   );
   assert.throws(
-    () => movesIn({ copies: { pg: ["n1", "n2"] }, down: ["n1", "n3"] }),
+    () => migratesFromDocker({ copies: { pg: ["n1", "n2"] }, down: ["n1", "n3"] }),
     /majority.*node lost n1/,
   );
 });

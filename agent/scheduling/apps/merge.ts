@@ -7,7 +7,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { Merge, Service, ServiceRelease, SharedData } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
-import { commonFolder, writtenFolders } from "../../spec/folders.ts";
+import { commonDirectory, writtenDirectories } from "../../spec/folders.ts";
 import { applicationAddresses } from "./check_application.ts";
 import { sharesMounts } from "./core/start_plan.ts";
 import { isSuspended, type Observed } from "./core/troubles.ts";
@@ -81,7 +81,7 @@ export function orphanProblem(
   for (const orphan of services.filter(({ name }) => orphans.includes(name))) {
     const advice = `--remove-orphans removes "${orphan.name}", which these Compose files do not define`;
     for (const service of added) {
-      const data = commonFolder(writtenData(service.template!), writtenData(orphan.template!)) ??
+      const data = commonDirectory(writtenData(service.template!), writtenData(orphan.template!)) ??
         (sharesMounts([service.name, orphan.name], sharedData) ? "the same files" : undefined);
       if (data !== undefined && running.includes(orphan.name)) {
         return `the new service "${service.name}" would write to ${data} while "${orphan.name}" does; ${advice}. ` +
@@ -135,6 +135,6 @@ function writtenData(template: VmSpawnRequest): string[] {
   );
   return [
     ...volumes.map(({ source, subpath }) => `the volume ${source}${subpath && `/${subpath}`}`),
-    ...writtenFolders(template),
+    ...writtenDirectories(template),
   ];
 }

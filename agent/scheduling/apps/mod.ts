@@ -67,7 +67,7 @@ import { newId } from "../../workloads/mod.ts";
 import { Adoption } from "./adoption.ts";
 import { AppChanges } from "./app_changes.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
-import { AppHomes } from "./app_homes.ts";
+import { AppHomeNodes } from "./app_homes.ts";
 import { AppLocks } from "./app_locks.ts";
 import { appService } from "./app_service.ts";
 import { AppStates } from "./app_states.ts";
@@ -91,7 +91,7 @@ import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
 import { RouteProtections } from "../../cluster/state/route_protections.ts";
 import { ServiceJobs } from "./service_jobs.ts";
-import { Suspensions } from "./suspensions.ts";
+import { ReplicaStops } from "./suspensions.ts";
 
 const CHANGE = {
   role: "operate",
@@ -139,7 +139,7 @@ export interface Apps extends Feature {
   calls: WorkloadCalls;
   urls: AppUrls;
   states: AppStates;
-  homes: AppHomes;
+  homes: AppHomeNodes;
   imageUpdates: ImageUpdates;
 }
 
@@ -217,7 +217,7 @@ export function openApps(options: AppsOptions): Apps {
   });
   cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
   const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
-  const homes = new AppHomes({
+  const homes = new AppHomeNodes({
     store,
     core,
     volumeRecords,
@@ -292,7 +292,7 @@ export function openApps(options: AppsOptions): Apps {
   watcher.listen((application) => appStates.trackDowntimes(application));
   const protections = new RouteProtections({ store, core, routes: cluster.routes, manager, network });
   const rollouts = { store, core, states, watcher, urls, manager, protections };
-  const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
+  const replicaStops = new ReplicaStops({ store, core, watcher, manager, network, states });
   const service = appService({
     changes,
     adoption: new Adoption({
@@ -323,7 +323,7 @@ export function openApps(options: AppsOptions): Apps {
       locks: appLocks,
       core,
       watcher,
-      suspensions,
+      replicaStops,
       backups,
       inPlace,
       recreate: options.backups.recreate,
@@ -332,8 +332,16 @@ export function openApps(options: AppsOptions): Apps {
       volumes,
     }),
     dataImages,
-    suspensions,
-    restarts: new Restarts({ ...rollouts, changes, suspensions, dataImages, locks, appLocks, volumeRecords }),
+    replicaStops,
+    restarts: new Restarts({
+      ...rollouts,
+      changes,
+      replicaStops,
+      dataImages,
+      locks,
+      appLocks,
+      volumeRecords,
+    }),
     sources: { nodeId, store, locks: appLocks, garbage, core, manager },
     originCopies: new OriginCopies({
       nodeId,

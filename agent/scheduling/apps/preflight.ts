@@ -19,27 +19,33 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
-import { hasData, pinnedFolders } from "../../spec/folders.ts";
+import { hasData, pinnedDirectories } from "../../spec/folders.ts";
 import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
-import type { Room } from "./core/packing.ts";
+import type { FreeCapacity } from "./core/packing.ts";
 import { type Usage, usageOf } from "../../workloads/admission.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
 import { refusal, specOf } from "./check_application.ts";
-import { type CoveredProject, failoverProblem, needsOfNode } from "./core/covered_failover.ts";
+import { failoverProblem, type ManagedProject, needsOfNode } from "./core/covered_failover.ts";
 import {
   atSources,
   planAtSources,
-  planRollingRoom,
+  planRollingCapacity,
   type Predecessor,
-  type RollingRoomPlan,
+  type RollingCapacityPlan,
   type Successor,
 } from "./core/rolling_room.ts";
 import { desiredReplicas, type Situation } from "./core/situation.ts";
-import { ailingHolder, followsFolders, inTheWay, replicaRequest, shareFiles } from "./core/start_plan.ts";
+import {
+  ailingPrimary,
+  followsDirectories,
+  inTheWay,
+  replicaRequest,
+  shareFiles,
+} from "./core/start_plan.ts";
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 import type { LeftGroup } from "./left_volumes.ts";
@@ -48,7 +54,7 @@ export interface PreflightOptions {
   nodeId: string;
   store: Pick<AppStore, "folders" | "rollout" | "revision" | "revisions">;
   core: Pick<ClusterCore, "nodes" | "replicas">;
-  view: Pick<Situation, "absentHolder" | "isLive">;
+  view: Pick<Situation, "absentPrimary" | "isLive">;
   placer: Pick<Placer, "eligibility">;
   manager: Pick<WorkloadManager, "preview">;
   network: Pick<PeerNetwork, "peer">;
@@ -65,7 +71,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   /** The name of the node on which each service should start, by service name. */
   sourceNodes?: ReadonlyMap<string, string>;
   /** Set if the deployed project's directory is a managed directory with mirrors. */
-  covered?: CoveredProject;
+  covered?: ManagedProject;
   /** The volumes that will be moved before the rollout. */
   left?: readonly LeftGroup[];
 }
@@ -110,7 +116,7 @@ export class Preflight {
   async check(
     application: string,
     subject: Subject,
-  ): Promise<RollingRoomPlan & { sharedData: SharedData[]; warnings: string[] }> {
+  ): Promise<RollingCapacityPlan & { sharedData: SharedData[]; warnings: string[] }> {
     const idle = subject.value.services.find(({ service, nodes }) =>
       service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
       joinedService(service!.template!) === undefined
@@ -136,7 +142,7 @@ export class Preflight {
       .sort((a, b) => a.length - b.length);
     // Also ask the nodes that get no replica, because they open the host ports too.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
-    const rooms = new Map<string, Room>();
+    const freeCapacities = new Map<string, FreeCapacity>();
     const usedMib: Record<string, number> = {};
     const warned: { name: string; text: string }[] = [];
     const shared = new Map<string, SharedData>();
@@ -151,7 +157,7 @@ export class Preflight {
             pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
             signal: subject.signal,
           });
-          if (room !== undefined) rooms.set(nodeId, room);
+          if (room !== undefined) freeCapacities.set(nodeId, room);
           // Ignore the measured memory use if all old replicas stop first. Such an update adds no load, and
           // may be the fix for a node that is out of memory.
           if (turnover.ending.length < turnover.replaced.length) Object.assign(usedMib, usedMemoryMib);
@@ -161,18 +167,18 @@ export class Preflight {
       );
       const replicas = newReplicas(turnover.starts, { ...subject, usedMib }).map((each) => ({
         ...each,
-        nodeIds: each.nodeIds.filter((id) => rooms.has(id)),
+        nodeIds: each.nodeIds.filter((id) => freeCapacities.has(id)),
       }));
       // Count on the capacity of old replicas only after all nodes were asked, because an unasked node may
       // have capacity for all new replicas.
       const predecessors = unasked.length > 0
         ? []
         : this.#predecessors(application, { ...turnover, usedMib });
-      const cluster = { rooms, predecessors, nameOf };
+      const cluster = { freeCapacities, predecessors, nameOf };
       const plan = planAtSources(replicas, { ...cluster, sourceNodes: subject.sourceNodes }) ??
-        planRollingRoom(replicas, cluster);
+        planRollingCapacity(replicas, cluster);
       if ("plannedNodes" in plan) {
-        const target = { application, rooms, nameOf, nodeId: this.#options.nodeId };
+        const target = { application, freeCapacities, nameOf, nodeId: this.#options.nodeId };
         const near = takeOver &&
           (takeOverNodes(atSources(replicas, { nameOf, sourceNodes: subject.sourceNodes }), target) ??
             takeOverNodes(replicas, target));
@@ -220,7 +226,7 @@ export class Preflight {
    */
   async #requireFailover(
     application: string,
-    { covered, key, value, action, signal }: Subject & { covered: CoveredProject },
+    { covered, key, value, action, signal }: Subject & { covered: ManagedProject },
   ): Promise<void> {
     const { store, core, nodeId } = this.#options;
     const requests = covered.services.map((service) => {
@@ -286,11 +292,11 @@ export class Preflight {
       if (before && pace?.stopFirst) yielding.push(before);
       const lostNodeId = before
         ? undefined
-        : ailingHolder(service.template!, { view, instances, templates: wanted });
+        : ailingPrimary(service.template!, { view, instances, templates: wanted });
       const moving = left?.find(({ slotIds }) => slotIds.includes(request.replica!.slotId));
       const eligibility = await placer.eligibility(request, {
         ...lostNodeId !== undefined && { lostNodeId, exclude: new Set([lostNodeId]) },
-        to: before && followsFolders(replica, templates.get(before.workload.id)!)
+        to: before && followsDirectories(replica, templates.get(before.workload.id)!)
           ? before.nodeId
           : replica.node?.id,
         ...moving && { dataFrom: moving.from, to: moving.to },
@@ -324,7 +330,7 @@ export class Preflight {
     const { nodeId, core } = this.#options;
     const others = core.nodes().filter(({ id }) => id !== nodeId);
     const pinned = starts.filter(({ service: { isGlobal, template }, slot }) =>
-      !isGlobal && pinnedFolders(template!).length > 0 && (slot === 1 || !template!.onePerNode)
+      !isGlobal && pinnedDirectories(template!).length > 0 && (slot === 1 || !template!.onePerNode)
     );
     for (const { eligibility } of pinned) {
       for (const { id } of others) eligibility.refuse(id, "the data of its bind mounts is on another node");
@@ -360,7 +366,12 @@ export class Preflight {
     nodeId: string,
     options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
   ): Promise<
-    { room?: Room; usedMemoryMib?: Record<string, number>; sharedData?: SharedData[]; warnings: string[] }
+    {
+      room?: FreeCapacity;
+      usedMemoryMib?: Record<string, number>;
+      sharedData?: SharedData[];
+      warnings: string[];
+    }
   > {
     const { starts, signal } = options;
     const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
@@ -395,7 +406,7 @@ export class Preflight {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
         }
       }
-      return { room: roomOf(answer), usedMemoryMib: answer.usedMemoryMib, sharedData, warnings };
+      return { room: freeCapacityOf(answer), usedMemoryMib: answer.usedMemoryMib, sharedData, warnings };
     } catch (error) {
       signal?.throwIfAborted();
       for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));
@@ -481,7 +492,7 @@ function expectedUsage(spec: WorkloadSpec, usedMib = 0): Usage {
   return { ...usage, memoryBytes: Math.max(usage.memoryBytes, usedBytes) };
 }
 
-function roomOf(answer: PreviewResponse): Room {
+function freeCapacityOf(answer: PreviewResponse): FreeCapacity {
   const { freeMilliCpus: milliCpus, freeWorkloads: workloads, freeAddresses: addresses = workloads } = answer;
   return {
     milliCpus,

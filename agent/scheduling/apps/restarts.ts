@@ -13,16 +13,16 @@ import { notFound, notReceived, refusal } from "./check_application.ts";
 import { checkEntry } from "./home/token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
 import type { DesiredReplica } from "./core/situation.ts";
-import { observe, type Observed, troublesOf } from "./core/troubles.ts";
+import { observe, type Observed, problemsOf } from "./core/troubles.ts";
 import { followRollout, outcomeOf, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
-import type { Suspensions } from "./suspensions.ts";
+import type { ReplicaStops } from "./suspensions.ts";
 
 /** How often the uptime of a restarted replica is checked, in milliseconds. */
 const POLL_MS = 250;
 
 export interface RestartsOptions extends RolloutSources {
   changes: Pick<AppChanges, "rerun">;
-  suspensions: Pick<Suspensions, "control">;
+  replicaStops: Pick<ReplicaStops, "control">;
   dataImages: Pick<DataImages, "requireNamed">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
@@ -76,9 +76,9 @@ export class Restarts {
     // Wait until the rules for published ports are installed, because the client may connect at once.
     await manager.syncRoutes();
     const key = store.rollout(application)?.value.serving ?? "";
-    const troubles = troublesOf(store.revision(application, key)?.services ?? [], this.#observe(run));
+    const problems = problemsOf(store.revision(application, key)?.services ?? [], this.#observe(run));
     const warnings = problem === undefined
-      ? [...troubles.map(({ text }) => text), ...this.#unseenEdits(run)]
+      ? [...problems.map(({ text }) => text), ...this.#unseenEdits(run)]
       : [];
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
   }
@@ -210,7 +210,7 @@ export class Restarts {
     // Skip a replica that is already starting, because its node would reject the restart.
     if (instance.workload.status === "starting") return undefined;
     run.generations.set(id, instance.workload.generation);
-    return await this.#options.suspensions.control(instance, { ...run, verb: "restart" }).then(
+    return await this.#options.replicaStops.control(instance, { ...run, verb: "restart" }).then(
       () => undefined,
       reasonOf,
     );

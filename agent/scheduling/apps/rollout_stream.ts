@@ -19,7 +19,7 @@ import type { AppWatcher } from "./app_watcher.ts";
 import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
-import { observe, troublesOf } from "./core/troubles.ts";
+import { observe, problemsOf } from "./core/troubles.ts";
 import type { RouteProtections } from "../../cluster/state/route_protections.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
@@ -162,10 +162,10 @@ async function settle(
   while (store.record(name)?.revision === revision) {
     const observed = observe(core.replicas(name), store.rollout(name)?.value);
     const { instances } = observed;
-    const texts = troublesOf(services, observed).map(({ text }) => text);
-    const troubles = troublesOf(own, observed);
-    const isDown = troubles.some(({ isTotal }) => isTotal);
-    const isProblem = merge?.requiresHealth ? troubles.length > 0 : isDown && isNoChange(plan.changes);
+    const texts = problemsOf(services, observed).map(({ text }) => text);
+    const problems = problemsOf(own, observed);
+    const isDown = problems.some(({ isTotal }) => isTotal);
+    const isProblem = merge?.requiresHealth ? problems.length > 0 : isDown && isNoChange(plan.changes);
     const isStarting = desiredReplicas({ services: own }).map(({ id }) => instances.get(id)?.workload)
       .some((state) => state === undefined || state.status === "starting" || state.health === "starting");
     const startMs = Math.max(START_MS, (merge?.waitSeconds ?? 0) * 1_000);

@@ -16,13 +16,13 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
-import { withFolderVolumes } from "../../spec/folder_volumes.ts";
-import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
+import { withDirectoryVolumes } from "../../spec/folder_volumes.ts";
+import { commonDirectory, pinnedDirectories } from "../../spec/folders.ts";
 import { mountName } from "../../spec/home/mount_sources.ts";
 import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
-import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "./app_folders.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import {
@@ -45,7 +45,7 @@ import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home/staying_services.ts";
 
-export interface ServiceJobsOptions extends AppFoldersOptions {
+export interface ServiceJobsOptions extends AppDirectoriesOptions {
   nodeId: string;
   nodeName: string;
   store: AppStore;
@@ -154,12 +154,12 @@ export class ServiceJobs {
     const { action, scope, signal } = options;
     const lock = await locks.take(application, options);
     try {
-      const folders = new AppFolders(this.#options).of(application);
+      const folders = new AppDirectories(this.#options).of(application);
       // Check the author here, because a job defines a service but does not go through `putRecord`, which
       // normally checks that.
       checkAuthor(application, { store, client: options.client, action, definesServices: true });
       projects.requireHome(asked, { ...options, folders, kept: [], isJob: true });
-      const services = given.map((each) => withFolderVolumes(each, folders.volumes));
+      const services = given.map((each) => withDirectoryVolumes(each, folders.volumes));
       const guarded = await dataGuard.check(
         { application, services, sources, folders, action, scope },
         signal,
@@ -168,7 +168,7 @@ export class ServiceJobs {
       // Do not record mounts that only the job's flags add, because they do not belong to the service.
       const known = [...folders.mounts.map(nameOf), ...sources.localMounts.map(mountName)];
       const mounts = guarded.folders.mounts.filter((each) => known.includes(nameOf(each)));
-      if (sources.choices.length === 0) await store.putFolders(application, { ...next, mounts });
+      if (sources.choices.length === 0) await store.putDirectories(application, { ...next, mounts });
       return guarded;
     } finally {
       await lock.release(nodeId);
@@ -211,7 +211,7 @@ function jobRequest(
 ): VmSpawnRequest {
   const template = service.template!;
   const sharer = replicas.find(({ workload }) =>
-    commonFolder(pinnedFolders(template), pinnedFolders(workload.sourceRequest!)) !== undefined
+    commonDirectory(pinnedDirectories(template), pinnedDirectories(workload.sourceRequest!)) !== undefined
   );
   return {
     ...requireUnbegunTtl(template),

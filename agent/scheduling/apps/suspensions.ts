@@ -11,10 +11,10 @@ import { findService } from "./app_changes.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
 import { READY_MS } from "./core/limits.ts";
 import { inStages, withDependencies } from "./core/releases.ts";
-import { meets, observe, type Observed, troublesOf } from "./core/troubles.ts";
+import { meets, observe, type Observed, problemsOf } from "./core/troubles.ts";
 import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
-export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "protections" | "manager"> {
+export interface ReplicaStopsOptions extends Omit<RolloutSources, "urls" | "protections" | "manager"> {
   manager: Pick<WorkloadManager, Verb>;
   network: Pick<PeerNetwork, "client">;
 }
@@ -26,10 +26,10 @@ type Call = OnBehalf & { signal: AbortSignal };
  * Stops and starts the replicas of services in place, without creating a new revision. See
  * docs/explanations/applications.md.
  */
-export class Suspensions {
-  readonly #options: SuspensionsOptions;
+export class ReplicaStops {
+  readonly #options: ReplicaStopsOptions;
 
-  constructor(options: SuspensionsOptions) {
+  constructor(options: ReplicaStopsOptions) {
     this.#options = options;
   }
 
@@ -142,7 +142,7 @@ export class Suspensions {
       if (
         outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
       ) {
-        const reason = troublesOf([release!], observed).at(0)?.text ?? `"${service}" is not ${condition}`;
+        const reason = problemsOf([release!], observed).at(0)?.text ?? `"${service}" is not ${condition}`;
         throw refusal(`start "${name}"`, "precondition", reason);
       }
       await watcher.next(name, { signal, timeoutMs: POLL_MS });

@@ -100,13 +100,13 @@ Deno.test("a run whose node failed while it started the run is missed, not repea
 });
 
 Deno.test("runs that cannot start are counted until one starts", async () => {
-  let hasRoom = false;
+  let hasCapacity = false;
   using test = await startScheduler({
-    spawn: () => hasRoom ? Promise.resolve() : Promise.reject(new Error("no room")),
+    spawn: () => hasCapacity ? Promise.resolve() : Promise.reject(new Error("no room")),
   });
   for (const hour of [1, 2.5, 3]) await test.checkAt(hour);
   assert.equal(test.schedules.lastRun("s")!.missed, 3);
-  hasRoom = true;
+  hasCapacity = true;
   await test.checkAt(4);
   assert.equal(test.schedules.lastRun("s")!.missed, 0);
 });

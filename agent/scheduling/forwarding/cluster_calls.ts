@@ -21,7 +21,7 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
-import { OriginalNodes } from "../placement/original_nodes.ts";
+import { UpstreamNodes } from "../placement/original_nodes.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
@@ -56,11 +56,11 @@ export interface ClusterCallsOptions {
  */
 export class ClusterCalls {
   readonly #options: ClusterCallsOptions;
-  readonly #originals: OriginalNodes;
+  readonly #upstreamNodes: UpstreamNodes;
 
   constructor(options: ClusterCallsOptions) {
     this.#options = options;
-    this.#originals = new OriginalNodes(options.membership);
+    this.#upstreamNodes = new UpstreamNodes(options.membership);
   }
 
   /** Spawns a workload. With `dry_run`, only selects a node for it, and returns that node with an empty workload id. */
@@ -116,7 +116,7 @@ export class ClusterCalls {
     }
     const member = membership.members().get(nodeId);
     if (member !== undefined && isForeign(member)) {
-      const node = await this.#originals.stop(member, id);
+      const node = await this.#upstreamNodes.stop(member, id);
       // A node that runs the upstream Go implementation publishes no state after its last workload has
       // stopped. The tombstone informs the other members instead.
       driver.tombstone({ id, generation });

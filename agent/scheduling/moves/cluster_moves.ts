@@ -20,7 +20,7 @@ import type { Evictions } from "../placement/eviction.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
 import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
-import { dataPaths, howToLeave, pinnedFolders } from "../../spec/folders.ts";
+import { dataPaths, howToLeave, pinnedDirectories } from "../../spec/folders.ts";
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -167,8 +167,8 @@ export class ClusterMoves {
    * Locks a workload's group to prevent concurrent moves. `holder` describes this move, and is shown to other
    * callers whose attempt to lock is rejected.
    */
-  lock(groupKey: string, holder: string): Promise<Lock | LockConflict> {
-    return this.#options.locks.take(`workload/${groupKey}`, holder);
+  lock(groupKey: string, primary: string): Promise<Lock | LockConflict> {
+    return this.#options.locks.take(`workload/${groupKey}`, primary);
   }
 
   /** Reports whether a workload was stopped permanently. */
@@ -179,7 +179,7 @@ export class ClusterMoves {
   /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
   find(idOrName: string): Movable {
     const instance = this.#options.view.find(idOrName);
-    const reason = obstacleOf(instance);
+    const reason = blockerOf(instance);
     if (reason !== undefined) throw refusal(instance.workload.id, "precondition", reason);
     return this.#movable(instance);
   }
@@ -203,7 +203,7 @@ export class ClusterMoves {
         .flatMap(({ service }) => replicasOf(service)).map(({ workload }) => workload.id);
       return replicasOf(service).map((instance) => {
         const name = replicaName(instance.workload.sourceRequest!.replica!);
-        const reason = obstacleOf(instance);
+        const reason = blockerOf(instance);
         if (reason !== undefined) {
           throw refusal(
             id,
@@ -300,8 +300,8 @@ export class ClusterMoves {
       to,
       dataFrom: nodeId,
       isSetMember,
-      companions: companionsOf(companions),
-      companionRequests: companions?.map(({ request }) => request),
+      companions: groupMembersOf(companions),
+      groupMemberRequests: companions?.map(({ request }) => request),
       minUptimeMs,
       onTry(tried) {
         involved.add(tried);
@@ -350,7 +350,7 @@ export class ClusterMoves {
         await this.#options.placer.putBack(request, {
           ...start,
           isSetMember,
-          companions: companionsOf(there),
+          companions: groupMembersOf(there),
         });
         return await this.#catchUp(to);
       } catch (error) {
@@ -560,7 +560,7 @@ export class ClusterMoves {
 }
 
 /** Returns why a workload cannot leave its node; undefined if it can. */
-function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedInstance): string | undefined {
+function blockerOf({ nodeName, workload: { sourceRequest, status } }: ListedInstance): string | undefined {
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
@@ -570,13 +570,13 @@ function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedIns
     return `its data in ${written.join(", ")} is unprotected, and only on node "${nodeName}"; ` +
       `it can move after "hypercore up --copies 2" or "--backup every=1h", as root in the project's directory there`;
   }
-  const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
-  return folder &&
-    `its data is in the directory "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;
+  const [directory] = sourceRequest ? pinnedDirectories(sourceRequest) : [];
+  return directory &&
+    `its data is in the directory "${directory}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;
 }
 
-function companionsOf(companions: readonly Moved[] = []): Companion[] {
-  return companions.map(({ id, request: { imageRef, imageDigest } }) => ({ id, imageRef, imageDigest }));
+function groupMembersOf(groupMembers: readonly Moved[] = []): Companion[] {
+  return groupMembers.map(({ id, request: { imageRef, imageDigest } }) => ({ id, imageRef, imageDigest }));
 }
 
 /** Returns why an instance's process has exited. */

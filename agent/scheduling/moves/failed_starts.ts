@@ -17,7 +17,7 @@ import type { Registers } from "../../storage/volumes/registers.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { StartFailure } from "../../workloads/start_failures.ts";
 import type { Workload } from "../../workloads/workload.ts";
-import type { Fitness } from "../placement/fitness.ts";
+import type { Eligibility } from "../placement/fitness.ts";
 import { type PlacementCandidate, placementCandidates } from "../placement/offer_ranking.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { Mover } from "./mover.ts";
@@ -41,7 +41,7 @@ export interface FailedStartsOptions {
   manager: Pick<WorkloadManager, "startFailures" | "usersOf">;
   groups: Pick<VolumeGroups, "ofWorkload" | "around">;
   registers: Pick<Registers, "records" | "change">;
-  fitness: Pick<Fitness, "ofGroup">;
+  eligibility: Pick<Eligibility, "ofGroup">;
   mover: Pick<Mover, "move">;
   /** Moves volumes without a workload to the node with the id `to`. */
   sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
@@ -161,7 +161,7 @@ export class FailedStarts implements AsyncDisposable {
     const revision = (request.replica && apps.rollout(request.replica.application)?.value.serving) ??
       workloadId;
     const nodeIds = [...new Set([...earlier?.revision === revision ? earlier.nodeIds : [], nodeId])];
-    const target = await this.#fitMirror(volumes, { request, without: nodeIds });
+    const target = await this.#eligibleMirror(volumes, { request, without: nodeIds });
     if (target === undefined || !startFailures.has(workloadId)) return;
     await this.#store(first, { revision, nodeIds });
     note(
@@ -194,11 +194,11 @@ export class FailedStarts implements AsyncDisposable {
   }
 
   /** Returns a node that has all volumes in sync, and could run the whole group. */
-  async #fitMirror(
+  async #eligibleMirror(
     volumes: readonly Register[],
     { request, without }: { request: VmSpawnRequest; without: readonly string[] },
   ): Promise<PlacementCandidate | undefined> {
-    const { core, fitness } = this.#options;
+    const { core, eligibility } = this.#options;
     const { signal } = this.#closing;
     const others = this.#usersOf(volumes.map(({ name }) => name)).filter(({ id }) =>
       id !== request.workloadId
@@ -211,8 +211,8 @@ export class FailedStarts implements AsyncDisposable {
         without.includes(node.id) || exclusion(node) || !volumes.every((each) => isInSyncOn(each, node.id))
       ) continue;
       if (performance.now() < (this.#failedMoves.get(`${volumes[0].id} ${node.id}`)?.untilMs ?? 0)) continue;
-      const refusal = await fitness.ofGroup(members, { nodeId: node.id, signal }).then(
-        (fit) => fit.refusal,
+      const refusal = await eligibility.ofGroup(members, { nodeId: node.id, signal }).then(
+        (eligible) => eligible.refusal,
         reasonOf,
       );
       if (refusal === undefined) return node;

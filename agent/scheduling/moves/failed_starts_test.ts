@@ -36,7 +36,7 @@ async function targetsOf(phase: Workload["phase"], failedStart?: FailedStart): P
     manager: { startFailures, usersOf: () => [{ id: "db", phase }] },
     groups: { ofWorkload: () => [volume] },
     registers: { records: { get: () => volume, registers: () => [] }, change: () => Promise.resolve({}) },
-    fitness: { ofGroup: () => Promise.resolve({}) },
+    eligibility: { ofGroup: () => Promise.resolve({}) },
     mover: {
       move(_, { to }) {
         targets.push(to!);

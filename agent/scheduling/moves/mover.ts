@@ -392,16 +392,16 @@ class GroupMove {
   }
 
   /** Starts the companions, each once those that it awaits are healthy. Returns the reason if one cannot start. */
-  async #follow(companions: readonly Moved[], nodeId: string): Promise<string | undefined> {
+  async #follow(groupMembers: readonly Moved[], nodeId: string): Promise<string | undefined> {
     const { members, by } = this.#options;
     // They have stopped for good on the old node, so this goes on if the move is canceled.
     const { signal } = new AbortController();
-    for (const companion of companions) {
-      const awaited = members.filter(({ id }) => companion.awaitedIds.includes(id));
+    for (const groupMember of groupMembers) {
+      const awaited = members.filter(({ id }) => groupMember.awaitedIds.includes(id));
       const reason = await this.#cluster.groupHealthFailure(awaited, { nodeId, minUptimeMs: 0, signal }) ??
-        await this.#cluster.follow(companion, { nodeId, signal, by }).then(
+        await this.#cluster.follow(groupMember, { nodeId, signal, by }).then(
           () => undefined,
-          (error) => `${companion.name}: ${reasonOf(error)}`,
+          (error) => `${groupMember.name}: ${reasonOf(error)}`,
         );
       if (reason !== undefined) return reason;
     }

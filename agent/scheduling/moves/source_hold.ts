@@ -115,8 +115,8 @@ export class SourceHold implements SourceLease {
 }
 
 /** Returns the ids of the workloads that move with another one. */
-export function idsOf(companions: readonly Companion[] = []): string[] {
-  return companions.map(({ id }) => id);
+export function idsOf(groupMembers: readonly Companion[] = []): string[] {
+  return groupMembers.map(({ id }) => id);
 }
 
 /** Creates the error of a move that this node cannot receive. */

@@ -167,21 +167,21 @@ export class StrandedWorkloads implements AsyncDisposable {
     return step;
   }
 
-  async #stateOf(holder: string, workload: Workload): Promise<Stranding["holder"]> {
+  async #stateOf(primary: string, workload: Workload): Promise<Stranding["holder"]> {
     const failure = this.#failures.get(workload);
-    const hasJustFailed = failure?.nodeId === holder && performance.now() - failure.atMs < TAKE_BACK_MS;
-    if (hasJustFailed && this.#isUnreachable(holder)) return "failed";
-    if (await this.#options.states.refresh(holder)) return "answers";
-    return this.#isUnreachable(holder) ? "down" : "silent";
+    const hasJustFailed = failure?.nodeId === primary && performance.now() - failure.atMs < TAKE_BACK_MS;
+    if (hasJustFailed && this.#isUnreachable(primary)) return "failed";
+    if (await this.#options.states.refresh(primary)) return "answers";
+    return this.#isUnreachable(primary) ? "down" : "silent";
   }
 
   /** Returns the states of the holder's instance of a workload, and of the other users of its volumes there. */
-  #progressOn(holder: string, { id, record }: Workload): Pick<Stranding, "successor" | "group"> {
+  #progressOn(primary: string, { id, record }: Workload): Pick<Stranding, "successor" | "group"> {
     const { core, apps } = this.#options;
     const key = groupKey(id, record.request.replica, apps);
     const found = core.find(id);
     const there = (instances: readonly ListedInstance[]) =>
-      instances.filter(({ nodeId }) => nodeId === holder).map(({ workload }) => workload).filter((
+      instances.filter(({ nodeId }) => nodeId === primary).map(({ workload }) => workload).filter((
         { status },
       ) => status !== "stopping");
     const own = there(found.kind === "found" ? found.instances : []).find(({ generation }) =>

@@ -39,7 +39,7 @@ export interface VolumeReceiverOptions {
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
   manager: Pick<WorkloadManager, "dryRun" | "requiredSignatures">;
   images: Pick<Images, "ensure">;
-  volumes: Pick<NodeVolumes, "taken" | "requireRoom" | "operations">;
+  volumes: Pick<NodeVolumes, "taken" | "requireSpace" | "operations">;
   /** Backup program (restic). A node must have it to run workloads with backups. */
   restic: Pick<Restic, "require">;
   custody: Pick<BackupCustody, "share">;
@@ -105,7 +105,7 @@ export class VolumeReceiver implements IncomingVolumes {
         return await takeovers.switchOver({ names, from }, { signal });
       }
       await requireRsync();
-      await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
+      await own.requireSpace(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
       const source = network.client(TransferService, from);
       for (const volume of volumes) {
         const copy = await this.#copier(volume, { id: "", generation: 0, from, source });
@@ -147,7 +147,7 @@ export class VolumeReceiver implements IncomingVolumes {
     if (volumes.length > 0) await requireRsync();
     if (request.backup !== undefined) await restic.require();
     await check();
-    await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
+    await own.requireSpace(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
     const signatures = await manager.requiredSignatures(withoutVolumes(request));
     await images.ensure(request.imageRef, {
       digest: request.imageDigest || undefined,

@@ -5,14 +5,14 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { allocatedMib, reservedMilliCpus } from "../../spec/resources.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import type { GroupFit, GroupFitness } from "../../storage/mirrors/fit_nodes.ts";
+import type { EligibilityAnswer, GroupEligibility } from "../../storage/mirrors/fit_nodes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { creatableSources } from "./folder_survey.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "./offers.ts";
-import { plannedCompanions } from "./round.ts";
+import { plannedGroupMembers } from "./round.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 
-export interface FitnessOptions {
+export interface EligibilityOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "preview" | "findSources">;
   network: Pick<PeerNetwork, "peer">;
@@ -29,10 +29,10 @@ interface Asked {
  * Asks whether a node could take over workloads that run elsewhere. The node answers with `checkAdmission`, as for an offer, so the
  * choice of mirrors and `check` agree with the placement after a failure. As there, `exclusionOf` selects the nodes to ask.
  */
-export class Fitness implements GroupFitness {
-  readonly #options: FitnessOptions;
+export class Eligibility implements GroupEligibility {
+  readonly #options: EligibilityOptions;
 
-  constructor(options: FitnessOptions) {
+  constructor(options: EligibilityOptions) {
     this.#options = options;
   }
 
@@ -51,8 +51,8 @@ export class Fitness implements GroupFitness {
     return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });
   }
 
-  async ofGroup(members: readonly VmSpawnRequest[], asked: Asked): Promise<GroupFit> {
-    const absent = plannedCompanions(members[0], this.#options.apps)
+  async ofGroup(members: readonly VmSpawnRequest[], asked: Asked): Promise<EligibilityAnswer> {
+    const absent = plannedGroupMembers(members[0], this.#options.apps)
       .filter(({ replica }) => !members.some((each) => each.replica?.service === replica!.service));
     const requests = [...members, ...absent];
     const [answer, lack] = await Promise.all([
@@ -65,9 +65,9 @@ export class Fitness implements GroupFitness {
       needs.milliCpus += reservedMilliCpus(request);
       needs.memoryBytes += allocatedMib(request) * 2 ** 20;
     }
-    const hasRoom = needs.milliCpus <= room.milliCpus && needs.memoryBytes <= room.memoryBytes;
+    const hasCapacity = needs.milliCpus <= room.milliCpus && needs.memoryBytes <= room.memoryBytes;
     const refusal = answer.verdicts.find(({ refusal }) => refusal !== "")?.refusal ?? lack ??
-      (hasRoom ? undefined : "it has no capacity for all services that share the volumes");
+      (hasCapacity ? undefined : "it has no capacity for all services that share the volumes");
     return { refusal, needs, room };
   }
 

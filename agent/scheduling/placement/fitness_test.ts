@@ -5,12 +5,12 @@ import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { NodeDevices } from "../../workloads/admission.ts";
 import { request, startManager } from "../../workloads/testing.ts";
-import { Fitness, type FitnessOptions } from "./fitness.ts";
+import { Eligibility, type EligibilityOptions } from "./fitness.ts";
 
 Deno.test("a node is fit only with the devices, files and room of a whole group", async () => {
   const devices = new NodeDevices({ allowlist: fake<Allowlist>({ devices: () => [] }) });
   await using mirror = (await startManager({ devices })).manager;
-  const fitness = new Fitness(fake<FitnessOptions>({
+  const eligibility = new Eligibility(fake<EligibilityOptions>({
     nodeId: "holder",
     manager: { findSources: (paths) => Promise.resolve(paths.filter((path) => path !== "/srv/empty")) },
     network: {
@@ -22,7 +22,7 @@ Deno.test("a node is fit only with the devices, files and room of a whole group"
   }));
   const asked = { nodeId: "mirror", signal: new AbortController().signal };
   const verdict = async (...members: Parameters<typeof request>[0][]) =>
-    (await fitness.ofGroup(members.map((each) => request(each)), asked)).refusal ?? "fit";
+    (await eligibility.ofGroup(members.map((each) => request(each)), asked)).refusal ?? "fit";
   const mounting = (source: string) => ({
     mounts: [{ type: "bind", source, target: "/files", createSource: true }],
   });

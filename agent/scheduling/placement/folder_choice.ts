@@ -2,26 +2,26 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { FolderRecord } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
-  commonFolder,
+  commonDirectory,
   hasChosenNode,
   howToLeave,
   nodeSetting,
-  pinnedFolders,
+  pinnedDirectories,
   pinnedHome,
 } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../cluster/state/constraints.ts";
 
 /** The service or workload that uses pinned folders. It is the same for all revisions, and after a removal. */
-export type FolderUser = Pick<FolderRecord, "owner" | "service" | "slot">;
+export type DirectoryUser = Pick<FolderRecord, "owner" | "service" | "slot">;
 
 /** A node on which a service or workload has used pinned folders. */
-export interface FolderUse extends FolderUser, Pick<FolderRecord, "nodeName" | "paths"> {
+export interface DirectoryUse extends DirectoryUser, Pick<FolderRecord, "nodeName" | "paths"> {
   nodeId: string;
 }
 
 /** Nodes on which a workload with pinned folders can start. */
-export interface FolderChoice<N> {
+export interface DirectoryChoice<N> {
   allowed: readonly N[];
   /** Allowed nodes that are tried first, because other workloads use related folders there. */
   preferred: readonly N[];
@@ -29,9 +29,9 @@ export interface FolderChoice<N> {
   reason?: string;
 }
 
-export interface FolderChoiceOptions<N> {
+export interface DirectoryChoiceOptions<N> {
   /** All known uses of folders in the cluster. */
-  uses: readonly FolderUse[];
+  uses: readonly DirectoryUse[];
   /** Reachable nodes. */
   candidates: readonly N[];
   /** Id of the node on which the workload's predecessor ran, if it is known. */
@@ -48,13 +48,13 @@ export interface FolderChoiceOptions<N> {
  *
  * Throws `precondition` if the data is on several nodes, or on one that is no candidate.
  */
-export function chooseByFolders<N extends NodeAttributes>(
+export function chooseByDirectories<N extends NodeAttributes>(
   request: VmSpawnRequest,
-  options: FolderChoiceOptions<N>,
-): FolderChoice<N> {
+  options: DirectoryChoiceOptions<N>,
+): DirectoryChoice<N> {
   const { uses, candidates } = options;
-  const paths = pinnedFolders(request);
-  const user = folderUser(request);
+  const paths = pinnedDirectories(request);
+  const user = directoryUser(request);
   const siblings = request.onePerNode ? uses.filter((use) => isSibling(use, user)) : [];
   const free = candidates.filter(({ id }) => !siblings.some(({ nodeId }) => nodeId === id));
   const home = pinnedHome(request);
@@ -71,8 +71,8 @@ export function chooseByFolders<N extends NodeAttributes>(
   );
   if (homes.length > 0) {
     const nodes = new Map(homes.map(({ nodeId, nodeName }) => [nodeId, `"${nodeName}"`]));
-    const folder = commonFolder(paths, homes.flatMap((home) => home.paths)) ?? paths[0];
-    const place = `the data of directory "${folder}" is on ${[...nodes.values()].join(" and ")}`;
+    const directory = commonDirectory(paths, homes.flatMap((home) => home.paths)) ?? paths[0];
+    const place = `the data of directory "${directory}" is on ${[...nodes.values()].join(" and ")}`;
     const allowed = candidates.filter(({ id }) => nodes.has(id));
     if (nodes.size > 1) {
       throw refusal(`${place}; choose one with ${nodeSetting(request)}`);
@@ -86,13 +86,13 @@ export function chooseByFolders<N extends NodeAttributes>(
   if (free.length === 0 && siblings.length > 0) {
     throw refusal(`each node has a replica of "${user.service}", and max_replicas_per_node is 1`);
   }
-  const same = uses.filter((use) => commonFolder(paths, use.paths) !== undefined);
+  const same = uses.filter((use) => commonDirectory(paths, use.paths) !== undefined);
   const related = same.length > 0 ? same : uses.filter(({ owner }) => owner !== "" && owner === user.owner);
   return { allowed: free, preferred: free.filter(({ id }) => related.some(({ nodeId }) => nodeId === id)) };
 }
 
 /** Returns the user of a request's folders. A named workload is the same user as the application that an update makes of it. */
-export function folderUser({ replica, job, name, onePerNode }: VmSpawnRequest): FolderUser {
+export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest): DirectoryUser {
   if (replica !== undefined) {
     return { owner: replica.application, service: replica.service, slot: onePerNode ? replica.slot : 1 };
   }
@@ -101,34 +101,34 @@ export function folderUser({ replica, job, name, onePerNode }: VmSpawnRequest): 
 }
 
 /** Reports whether two users are the same. Workloads without an owner are all different. */
-export function isSameUser(a: FolderUser, b: FolderUser): boolean {
+export function isSameUser(a: DirectoryUser, b: DirectoryUser): boolean {
   return a.owner !== "" && a.owner === b.owner && a.service === b.service && a.slot === b.slot;
 }
 
-/** Returns the uses whose nodes have data that a workload needs: by rules 2 and 3 of {@linkcode chooseByFolders}. */
+/** Returns the uses whose nodes have data that a workload needs: by rules 2 and 3 of {@linkcode chooseByDirectories}. */
 function homesOf(
   request: VmSpawnRequest,
-  { uses, candidates, to }: FolderChoiceOptions<NodeAttributes>,
-): FolderUse[] {
-  const user = folderUser(request);
+  { uses, candidates, to }: DirectoryChoiceOptions<NodeAttributes>,
+): DirectoryUse[] {
+  const user = directoryUser(request);
   const all = uses.filter((use) => isSameUser(use, user));
   // A user has several nodes after it was sent to another one, or was first deployed on both sides of a partition.
   const own = all.some(({ nodeId }) => nodeId === to) ? all.filter(({ nodeId }) => nodeId === to) : all;
   if (request.replica === undefined || request.onePerNode) return own;
-  const added = pinnedFolders(request).filter((path) => !own.some(({ paths }) => paths.includes(path)));
+  const added = pinnedDirectories(request).filter((path) => !own.some(({ paths }) => paths.includes(path)));
   const constraints = parseConstraints(request.constraints);
   // Services whose constraints keep them apart mean different folders by the same path.
   const isExcluded = (nodeId: string) =>
     candidates.some((node) => node.id === nodeId && brokenConstraint(constraints, node) !== undefined);
   const others = uses.filter((use) =>
     use.owner === user.owner && use.service !== user.service &&
-    commonFolder(added, use.paths) !== undefined && !isExcluded(use.nodeId)
+    commonDirectory(added, use.paths) !== undefined && !isExcluded(use.nodeId)
   );
   const isTogether = others.some(({ nodeId }) => own.some((use) => use.nodeId === nodeId));
   return isTogether ? own : [...own, ...others];
 }
 
-function isSibling(a: FolderUser, b: FolderUser): boolean {
+function isSibling(a: DirectoryUser, b: DirectoryUser): boolean {
   return a.owner === b.owner && a.service === b.service && a.slot !== b.slot;
 }
 

@@ -3,9 +3,9 @@ import { fromJson, type JsonObject } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
-import { pinnedFolders } from "../../spec/folders.ts";
-import { chooseByFolders, type FolderUse } from "./folder_choice.ts";
-import { FolderRecords, type FolderRecordsOptions, MAX_FORMER_USES } from "./folder_records.ts";
+import { pinnedDirectories } from "../../spec/folders.ts";
+import { chooseByDirectories, type DirectoryUse } from "./folder_choice.ts";
+import { DirectoryRecords, type DirectoryRecordsOptions, MAX_FORMER_USES } from "./folder_records.ts";
 
 const NODES = ["n1", "n2", "n3"].map((id) => ({ id, name: id, tags: { rack: id } }));
 
@@ -17,17 +17,17 @@ function replica(service: string, slot = 1) {
   return { replica: { application: "shop", service, slot } };
 }
 
-function use(nodeId: string, fields: Partial<FolderUse> = {}): FolderUse {
+function use(nodeId: string, fields: Partial<DirectoryUse> = {}): DirectoryUse {
   return { owner: "shop", service: "db", slot: 1, nodeId, nodeName: nodeId, paths: ["/srv/db"], ...fields };
 }
 
-async function folderRecords(exists: (owner: string) => boolean): Promise<FolderRecords> {
-  return new FolderRecords(fake<FolderRecordsOptions>({ records: await memoryStore(), exists }));
+async function directoryRecords(exists: (owner: string) => boolean): Promise<DirectoryRecords> {
+  return new DirectoryRecords(fake<DirectoryRecordsOptions>({ records: await memoryStore(), exists }));
 }
 
 /** Returns the allowed nodes and, in parentheses, the preferred ones. */
-function choice(source: string, fields: JsonObject, ...uses: FolderUse[]): string {
-  const { allowed, preferred } = chooseByFolders(request(source, fields), { uses, candidates: NODES });
+function choice(source: string, fields: JsonObject, ...uses: DirectoryUse[]): string {
+  const { allowed, preferred } = chooseByDirectories(request(source, fields), { uses, candidates: NODES });
   return `${allowed.map(({ id }) => id)}${preferred.length > 0 ? ` (${preferred.map(({ id }) => id)})` : ""}`;
 }
 
@@ -39,12 +39,12 @@ Deno.test("only writable folders are pinned, unless the mount says otherwise", (
     { type: "bind", source: "/mnt/nfs", pinned: false },
     { type: "volume", source: "data" },
   ];
-  assert.deepEqual(pinnedFolders(fromJson(VmSpawnRequestSchema, { mounts })), ["/srv/db", "/srv/media"]);
+  assert.deepEqual(pinnedDirectories(fromJson(VmSpawnRequestSchema, { mounts })), ["/srv/db", "/srv/media"]);
 });
 
 Deno.test("a service goes to the node with its data, and prefers one with related data", () => {
   const schedule = use("n3", { owner: "5c4ed01e0000", service: "5c4ed01e0000" });
-  const cases: [string, JsonObject, FolderUse[], string][] = [
+  const cases: [string, JsonObject, DirectoryUse[], string][] = [
     ["/srv/db", replica("db"), [], "n1,n2,n3"],
     ["/srv/db", replica("db", 2), [use("n2")], "n2"],
     ["/srv/moved", replica("db"), [use("n2")], "n2"],
@@ -83,7 +83,7 @@ Deno.test("data on an unreachable node, or on two nodes, is refused with the way
   );
   const uses = [use("n1"), use("n2")];
   assert.throws(() => choice("/srv/db", replica("db"), ...uses), /is on "n1" and "n2"; choose one with/);
-  const { allowed } = chooseByFolders(request("/srv/db", replica("db")), {
+  const { allowed } = chooseByDirectories(request("/srv/db", replica("db")), {
     uses,
     candidates: NODES,
     to: "n2",
@@ -92,40 +92,40 @@ Deno.test("data on an unreachable node, or on two nodes, is refused with the way
 });
 
 Deno.test("rule 8: the records of folders whose owners are gone are limited", async () => {
-  const folders = await folderRecords((owner) => owner === "kept");
-  const add = (name: string) => folders.add(request("/srv/db", { name }), NODES[0]);
+  const directories = await directoryRecords((owner) => owner === "kept");
+  const add = (name: string) => directories.add(request("/srv/db", { name }), NODES[0]);
   for (const name of ["kept", "oldest"]) await add(name);
   await Promise.all(Array.from({ length: MAX_FORMER_USES - 2 }, (_, i) => add(`w${i}`)));
   for (const name of ["a", "b", "newest"]) await add(name);
-  const owners = folders.uses().map(({ owner }) => owner);
+  const owners = directories.uses().map(({ owner }) => owner);
   assert.deepEqual(["kept", "oldest", "newest"].map((name) => owners.includes(name)), [true, false, true]);
   assert.equal(owners.length, MAX_FORMER_USES + 2);
 });
 
 Deno.test("a start that has failed leaves no record of a new node", async () => {
-  const folders = await folderRecords(() => true);
+  const directories = await directoryRecords(() => true);
   const db = request("/srv/db", { name: "db" });
-  await (await folders.add(db, NODES[0])).confirm();
-  for (const node of NODES) await (await folders.add(db, node)).undo();
-  assert.deepEqual(folders.uses().map(({ nodeId }) => nodeId), ["n1"]);
+  await (await directories.add(db, NODES[0])).confirm();
+  for (const node of NODES) await (await directories.add(db, node)).undo();
+  assert.deepEqual(directories.uses().map(({ nodeId }) => nodeId), ["n1"]);
 });
 
 Deno.test("a first placement waits for another of its application, and learns its node", async () => {
   const [records, remote] = [await memoryStore(), await memoryStore()];
   const db = request("/srv/db", replica("db"));
-  await new FolderRecords(fake<FolderRecordsOptions>({ records: remote })).add(db, NODES[1]);
+  await new DirectoryRecords(fake<DirectoryRecordsOptions>({ records: remote })).add(db, NODES[1]);
   const released: (string | undefined)[] = [];
   const release = (nodeId?: string) => Promise.resolve(void released.push(nodeId));
   const answers = [{ kind: "held" as const }, { kind: "granted" as const, changedOn: "n3", release }];
-  const folders = new FolderRecords(fake<FolderRecordsOptions>({
+  const directories = new DirectoryRecords(fake<DirectoryRecordsOptions>({
     nodeId: "n1",
     records,
     locks: { take: () => Promise.resolve(answers.shift()!) },
     recordSync: { catchUpAll: () => records.put(remote.list("")[0].key, remote.list("")[0].value!) },
   }));
   {
-    await using _lock = await folders.lock(db);
-    assert.equal(choice("/srv/db", replica("db"), ...folders.uses()), "n2");
+    await using _lock = await directories.lock(db);
+    assert.equal(choice("/srv/db", replica("db"), ...directories.uses()), "n2");
   }
   assert.deepEqual(released, ["n1"]);
 });

@@ -5,8 +5,8 @@ import { FolderRecordSchema } from "../../../proto/gen/hypercore/v1/volume_pb.ts
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { Records } from "../../cluster/records/records.ts";
-import { namedNode, pinnedFolders } from "../../spec/folders.ts";
-import { type FolderUse, folderUser, isSameUser } from "./folder_choice.ts";
+import { namedNode, pinnedDirectories } from "../../spec/folders.ts";
+import { type DirectoryUse, directoryUser, isSameUser } from "./folder_choice.ts";
 import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
 
 const PREFIX = "folder/";
@@ -16,7 +16,7 @@ export const MAX_FORMER_USES = 1_024;
 /** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
 const LOCK_WAIT_MS = 60_000;
 
-export interface FolderRecordsOptions {
+export interface DirectoryRecordsOptions {
   nodeId: string;
   records: Pick<Records, "get" | "list" | "put" | "remove">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -38,14 +38,14 @@ export interface RecordedUse {
  * their owners. Each node has its own record, `folder/HASH@NODE-ID`, so that the two sides of a partition never overwrite each
  * other's.
  */
-export class FolderRecords {
-  readonly #options: FolderRecordsOptions;
+export class DirectoryRecords {
+  readonly #options: DirectoryRecordsOptions;
 
-  constructor(options: FolderRecordsOptions) {
+  constructor(options: DirectoryRecordsOptions) {
     this.#options = options;
   }
 
-  uses(): FolderUse[] {
+  uses(): DirectoryUse[] {
     return this.#options.records.list(PREFIX).map(({ key, value }) => ({
       ...fromBinary(FolderRecordSchema, value!),
       nodeId: key.slice(key.indexOf("@") + 1),
@@ -59,7 +59,7 @@ export class FolderRecords {
    */
   async lock(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
     const { nodeId, locks, recordSync } = this.#options;
-    const user = folderUser(request);
+    const user = directoryUser(request);
     const stack = new AsyncDisposableStack();
     if (user.owner === "" || this.uses().some((use) => isSameUser(use, user))) return stack;
     const take = () => locks.take(`folders/${user.owner}`, "a placement");
@@ -76,8 +76,8 @@ export class FolderRecords {
   /** Records that a workload uses its pinned folders on a node. It precedes the start, so that no data exists without a record. */
   async add(request: VmSpawnRequest, node: { id: string; name: string }): Promise<RecordedUse> {
     const { records } = this.#options;
-    const user = folderUser(request);
-    const paths = pinnedFolders(request);
+    const user = directoryUser(request);
+    const paths = pinnedDirectories(request);
     const identity = JSON.stringify(user.owner === "" ? paths : user);
     const prefix = `${PREFIX}${createHash("sha256").update(identity).digest("hex").slice(0, 32)}@`;
     const key = `${prefix}${node.id}`;

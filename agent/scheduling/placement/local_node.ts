@@ -20,7 +20,7 @@ import type { LocalState } from "../../cluster/state/core/contract.ts";
 import { cordonNote } from "../../cluster/state/core/state_tracker.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { DurableState } from "../../cluster/state/durable.ts";
-import type { Entry } from "../../network/entry/mod.ts";
+import type { Ingress } from "../../network/entry/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { hasData, namedNode } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -51,7 +51,7 @@ export interface LocalNodeOptions {
   receiver: IncomingVolumes;
   takeovers: Pick<Takeovers, "failOver">;
   apps: Adopters;
-  entry: Pick<Entry, "tags" | "handOver">;
+  entry: Pick<Ingress, "tags" | "handOver">;
   /** Returns the tag that says whose logs this node has. */
   logTag: () => Record<string, string>;
   /** See `NodeSettings.ownDigests`. */
@@ -418,13 +418,13 @@ export class LocalNode {
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#options;
     const present = await images.names().catch(() => []); // the offer is valid without this field
-    const room = manager.room();
+    const capacity = manager.room();
     const active = [...this.#active().values()];
     return create(OfferSchema, {
       nodeId,
-      freeMilliCpus: room.milliCpus,
-      freeMemoryBytes: BigInt(room.memoryBytes),
-      unclaimedMemoryBytes: BigInt(room.unclaimedBytes),
+      freeMilliCpus: capacity.milliCpus,
+      freeMemoryBytes: BigInt(capacity.memoryBytes),
+      unclaimedMemoryBytes: BigInt(capacity.unclaimedBytes),
       workloads: active.length,
       imagePresent: present.some(({ name, digest }) => {
         if (imageDigest === "") return isSameImage(name, imageRef);

@@ -12,7 +12,7 @@ import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { DurableState } from "../../cluster/state/durable.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
-import type { Entry } from "../../network/entry/mod.ts";
+import type { Ingress } from "../../network/entry/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { NodeSettings } from "../../settings/mod.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
@@ -33,8 +33,8 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { ClusterPolicies } from "./cluster_policies.ts";
 import { Evictions, type EvictionsOptions } from "./eviction.ts";
-import { Fitness } from "./fitness.ts";
-import { FolderRecords } from "./folder_records.ts";
+import { Eligibility } from "./fitness.ts";
+import { DirectoryRecords } from "./folder_records.ts";
 import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
 import { peerService } from "./peer_service.ts";
@@ -65,7 +65,7 @@ export interface PlacementOptions {
   beacon: NodeBeacon;
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
-  entry: Entry;
+  entry: Ingress;
   checkMounts: PlacerOptions["checkMounts"];
   /** Returns the tag that says whose logs this node has. */
   logTag: () => Record<string, string>;
@@ -78,12 +78,12 @@ export interface PlacementOptions {
 export interface Placement extends Feature {
   local: LocalNode;
   placer: Placer;
-  fitness: Fitness;
+  eligibility: Eligibility;
   evictions: Evictions;
   locks: Locks;
   uniqueness: Uniqueness;
   policies: ClusterPolicies;
-  folders: FolderRecords;
+  folders: DirectoryRecords;
   requests: RequestFinder;
 }
 
@@ -125,7 +125,7 @@ export function openPlacement(options: PlacementOptions): Placement {
   const uniqueness = new Uniqueness({ locks, core, view, states, schedules, apps, baseUrl });
   const exists = (owner: string) =>
     owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
-  const folders = new FolderRecords({ nodeId, records, recordSync, locks, exists });
+  const folders = new DirectoryRecords({ nodeId, records, recordSync, locks, exists });
   const placer = new Placer({
     manager,
     nodeId,
@@ -155,7 +155,7 @@ export function openPlacement(options: PlacementOptions): Placement {
   return {
     local,
     placer,
-    fitness: new Fitness({ nodeId, manager, network, apps }),
+    eligibility: new Eligibility({ nodeId, manager, network, apps }),
     evictions,
     locks,
     uniqueness,

@@ -1,16 +1,16 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { namedNode, pinnedFolders } from "../../spec/folders.ts";
+import { namedNode, pinnedDirectories } from "../../spec/folders.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import type { FolderRecords } from "./folder_records.ts";
+import type { DirectoryRecords } from "./folder_records.ts";
 
 /** What tells where the workloads that share a network are. */
 interface Sources {
   core: Pick<ClusterCore, "find">;
   apps: ServiceGroups;
-  folders: Pick<FolderRecords, "uses">;
+  folders: Pick<DirectoryRecords, "uses">;
 }
 
 /**
@@ -26,7 +26,7 @@ export function chooseByNetwork<N extends { id: string }>(
   const group = replica && namedNode(request) === undefined ? apps.groupOf(replica).services : [];
   const homes = owner ? [owner] : group
     .filter(({ template }) =>
-      joinedService(template!) === replica!.service && pinnedFolders(template!).length > 0
+      joinedService(template!) === replica!.service && pinnedDirectories(template!).length > 0
     )
     .flatMap(({ name }) =>
       folders.uses().filter((use) => use.owner === replica!.application && use.service === name)

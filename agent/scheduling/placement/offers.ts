@@ -20,11 +20,11 @@ import { LATECOMER_MS } from "./offer_ranking.ts";
 /** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
 export const CALL_WAIT_MS = 5_000;
 /** Maximum size of a spawn request that fits into a gossip query, bytes. */
-const REQUEST_ROOM_BYTES = 700;
+const REQUEST_CAPACITY_BYTES = 700;
 /**
  * Maximum total size of a gossip query's payload and of the names of its receivers, in bytes. Serf limits the whole query to 1 KiB.
  */
-const QUERY_ROOM_BYTES = 800;
+const QUERY_CAPACITY_BYTES = 800;
 /** Size of the encoding of a receiver's name in addition to its characters, bytes. */
 const NAME_OVERHEAD_BYTES = 3;
 
@@ -106,7 +106,7 @@ async function query(
   const { members, timeoutMs, signal, answered } = options;
   const byName = new Map(members.map((member) => [member.name, member]));
   const payload = encodeClusterMessage(ClusterEvent.SPAWN, VmSpawnRequestSchema, question);
-  const receivers = batches([...byName.keys()], QUERY_ROOM_BYTES - payload.length);
+  const receivers = batches([...byName.keys()], QUERY_CAPACITY_BYTES - payload.length);
   await Promise.all(receivers.map((nodes) =>
     membership.ask(GOSSIP.query, {
       payload,
@@ -180,7 +180,7 @@ export function withoutSecrets(request: VmSpawnRequest): VmSpawnRequest {
 /** Shortens a request so that it fits into a gossip query. `isCut` is true if an omitted field could change the response. */
 function questionFor(request: VmSpawnRequest): { question: VmSpawnRequest; isCut: boolean } {
   const bare = create(VmSpawnRequestSchema, { ...withoutCommands(request), env: [], policyJson: "" });
-  if (toBinary(VmSpawnRequestSchema, bare).length <= REQUEST_ROOM_BYTES) {
+  if (toBinary(VmSpawnRequestSchema, bare).length <= REQUEST_CAPACITY_BYTES) {
     return { question: bare, isCut: request.policyJson !== "" };
   }
   return { question: create(VmSpawnRequestSchema, { ...bare, labels: {}, constraints: [] }), isCut: true };

@@ -26,7 +26,7 @@ export const GO_STOP_MS = 30_000;
  * Starts and stops workloads on nodes that run the original Go implementation. Uses gossip queries, each addressed to a single
  * node.
  */
-export class OriginalNodes {
+export class UpstreamNodes {
   readonly #membership: Pick<SerfMember, "ask">;
 
   constructor(membership: Pick<SerfMember, "ask">) {

@@ -26,7 +26,7 @@ import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { requiredRecords } from "../../cluster/secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
-import { pinnedFolders, pinnedHome } from "../../spec/folders.ts";
+import { pinnedDirectories, pinnedHome } from "../../spec/folders.ts";
 import { checkPinnedImage } from "../../spec/host_privileges.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
@@ -34,15 +34,15 @@ import { joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
-import { chooseByFolders } from "./folder_choice.ts";
-import type { FolderRecords } from "./folder_records.ts";
+import { chooseByDirectories } from "./folder_choice.ts";
+import type { DirectoryRecords } from "./folder_records.ts";
 import { creatableSources, nodesWithSources, type SurveyContext } from "./folder_survey.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { chooseByNetwork, withNetworkOwner } from "./network_choice.ts";
 import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
-import { OriginalNodes } from "./original_nodes.ts";
-import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from "./round.ts";
+import { UpstreamNodes } from "./original_nodes.ts";
+import { GroupCapacity, NO_IMAGE, plannedGroupMembers, Round, type RoundOptions } from "./round.ts";
 import type { Spreading } from "./spreading.ts";
 import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import { type VolumeNodes, withoutVolumes } from "./volume_nodes.ts";
@@ -76,7 +76,7 @@ export interface PlacerOptions {
   spreading: Pick<Spreading, "begin">;
   volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "atHome" | "withCopies">;
   apps: ServiceGroups;
-  folders: Pick<FolderRecords, "uses" | "lock" | "add">;
+  folders: Pick<DirectoryRecords, "uses" | "lock" | "add">;
   /** Throws if a new workload mounts a volume that a deployment has not finished filling. */
   checkMounts(request: VmSpawnRequest): void;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
@@ -97,7 +97,7 @@ export interface PlaceOptions extends LocalStart, OnBehalf {
   /** Called with the id of each node before the node receives the request to start the workload. */
   onTry?: (nodeId: string) => void;
   /** In a move: requests of the `companions`. The node must have room for them too. */
-  companionRequests?: readonly VmSpawnRequest[];
+  groupMemberRequests?: readonly VmSpawnRequest[];
 }
 
 /** Result of a placement: the selected node, and the response for the client. */
@@ -209,7 +209,7 @@ export class Placer {
     options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId" | "dataFrom">,
   ): Promise<Eligibility> {
     // A home may have room for each replica, but not for all.
-    const { nodes, reason } = await this.#candidates(request, { ...options, ignoresHome: true });
+    const { nodes, reason } = await this.#candidates(request, { ...options, ignoresHomeNode: true });
     const round = await this.#round(request, { ...options, nodes });
     return {
       request: (options.dataFrom ?? options.lostNodeId) === undefined
@@ -236,28 +236,28 @@ export class Placer {
       const judged = await this.#options.policies.judge(request, { id: options.id });
       return { nodeId: options.to, response: await this.#start(options.to, judged.request, options) };
     }
-    await using folderLock = pinnedFolders(request).length === 0
+    await using directoryLock = pinnedDirectories(request).length === 0
       ? undefined
       : await this.#options.folders.lock(request, options.signal);
     // Pinned folders, global services and joined networks determine the nodes of their replicas.
-    const isFree = folderLock === undefined && !request.replica?.isGlobal &&
+    const isFree = directoryLock === undefined && !request.replica?.isGlobal &&
       joinedWorkload(request) === undefined;
     using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
     using counts = isFree ? this.#counts.begin() : undefined;
-    return await this.#placeOnCandidates(request, { ...options, spread, counts, folderLock });
+    return await this.#placeOnCandidates(request, { ...options, spread, counts, directoryLock });
   }
 
   async #placeOnCandidates(
     request: VmSpawnRequest,
-    options: PlaceOptions & Pick<RoundOptions, "spread" | "counts"> & { folderLock?: AsyncDisposable },
+    options: PlaceOptions & Pick<RoundOptions, "spread" | "counts"> & { directoryLock?: AsyncDisposable },
   ): Promise<Placed> {
     const { nodes, reason, hasOthers } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes, isSure: true });
-    const { companionRequests, to, signal } = options;
+    const { groupMemberRequests, to, signal } = options;
     const hasChoice = nodes.length > 1 && to === undefined;
-    const room = new GroupRoom(round, {
-      companions: companionRequests ?? (hasChoice ? plannedCompanions(request, this.#options.apps) : []),
-      isRequired: companionRequests !== undefined,
+    const room = new GroupCapacity(round, {
+      companions: groupMemberRequests ?? (hasChoice ? plannedGroupMembers(request, this.#options.apps) : []),
+      isRequired: groupMemberRequests !== undefined,
       offer: async (each, to) => (await this.choose(each, { to, isFollowing: true, signal })).response.offer,
       signal,
     });
@@ -265,7 +265,7 @@ export class Placer {
       return await this.#tryNodes(round, { ...options, room });
     } catch (error) {
       options.signal?.throwIfAborted();
-      const isOnce = request.job !== undefined || options.folderLock !== undefined;
+      const isOnce = request.job !== undefined || options.directoryLock !== undefined;
       if (!hasOthers || isOnce || (isFinal(error) && !lacksImage(error))) throw withReason(error, reason);
       // A home that makes offers but starts nothing must not keep a service down.
       const exclude = new Set([...options.exclude ?? [], ...nodes.map(({ id }) => id)]);
@@ -278,17 +278,20 @@ export class Placer {
 
   async #tryNodes(
     round: Round,
-    { room, folderLock, ...options }: PlaceOptions & { room: GroupRoom; folderLock?: AsyncDisposable },
+    { room, directoryLock, ...options }: PlaceOptions & {
+      room: GroupCapacity;
+      directoryLock?: AsyncDisposable;
+    },
   ): Promise<Placed> {
     const { request } = round;
     for (;;) {
       const nodeId = await room.next();
       options.onTry?.(nodeId);
-      const use = folderLock === undefined
+      const use = directoryLock === undefined
         ? undefined
         : await this.#options.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
       // The start can take minutes, and others find the node in the record now.
-      await folderLock?.[Symbol.asyncDispose]();
+      await directoryLock?.[Symbol.asyncDispose]();
       let response: VmSpawnResponse;
       try {
         response = await this.#start(nodeId, request, { ...options, ...round.conditions });
@@ -321,7 +324,7 @@ export class Placer {
    */
   async #candidates(
     request: VmSpawnRequest,
-    options: RoundOptions & { ignoresHome?: boolean },
+    options: RoundOptions & { ignoresHomeNode?: boolean },
   ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string; hasOthers?: boolean }> {
     const { core, apps, volumes, folders } = this.#options;
     const candidates = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
@@ -333,20 +336,20 @@ export class Placer {
       : options.lostNodeId !== undefined
       ? volumes.afterFailure(request, others)
       : volumes.withData(request, others);
-    const choice = pinnedFolders(request).length > 0
-      ? chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to })
+    const choice = pinnedDirectories(request).length > 0
+      ? chooseByDirectories(request, { uses: folders.uses(), candidates: all, to: options.to })
       : undefined;
     const reason = choice?.reason;
     const allowed = await this.#withSources(request, { ...options, nodes: choice?.allowed ?? all });
     const tiers = [
       choice?.preferred ?? [],
-      options.ignoresHome ? [] : volumes.atHome(request, all),
+      options.ignoresHomeNode ? [] : volumes.atHome(request, all),
       ...options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
     ];
     // The first service of a group decides where the others can run.
     const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
-    const homeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
-    const home = allowed.filter(({ name }) => name === homeName);
+    const homeNodeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
+    const home = allowed.filter(({ name }) => name === homeNodeName);
     const preferred = [home, ...tiers].map((tier) => tier.filter((node) => allowed.includes(node))).filter((
       tier,
     ) => tier.length > 0);
@@ -408,7 +411,7 @@ export class Placer {
     if (member === undefined) {
       throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no longer a member`);
     }
-    if (isForeign(member)) return new OriginalNodes(membership).spawn(member, request, options.signal);
+    if (isForeign(member)) return new UpstreamNodes(membership).spawn(member, request, options.signal);
     return this.#startByCall(nodeId, request, options);
   }
 

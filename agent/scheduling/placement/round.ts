@@ -260,11 +260,11 @@ export class Round {
     const known = asked.filter((id) => offers.has(id));
     for (const id of known) this.#offered(id, offers.get(id));
     if (known.length > 0 && this.#ranking.isGoodEnough) return;
-    await this.#ask(new Set(asked.filter((id) => !offers.has(id) && !this.#isGivenUp(id))), OFFER_WAIT_MS);
+    await this.#ask(new Set(asked.filter((id) => !offers.has(id) && !this.#isEvicted(id))), OFFER_WAIT_MS);
   }
 
   /** Reports whether a node has ignored all retries, for this workload or an equal replica. */
-  #isGivenUp(nodeId: string): boolean {
+  #isEvicted(nodeId: string): boolean {
     return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;
   }
 
@@ -279,7 +279,7 @@ export class Round {
   }
 
   #mayAskAgain(silent: readonly string[]): boolean {
-    return silent.some((id) => !this.#isGivenUp(id)) && this.#timesAgain < ASK_AGAIN_MS.length;
+    return silent.some((id) => !this.#isEvicted(id)) && this.#timesAgain < ASK_AGAIN_MS.length;
   }
 
   async #askAgain(silent: readonly string[]): Promise<void> {
@@ -332,7 +332,7 @@ export class Round {
   }
 }
 
-export interface GroupRoomOptions {
+export interface GroupCapacityOptions {
   /** Requests of the other workloads of the group. */
   companions: readonly VmSpawnRequest[];
   /** Whether nodes without room for all are refused. Otherwise they come last. */
@@ -343,12 +343,12 @@ export interface GroupRoomOptions {
 }
 
 /** Chooses the node for the first workload of a group, which the others have to follow. */
-export class GroupRoom {
+export class GroupCapacity {
   readonly #round: Round;
-  readonly #options: GroupRoomOptions;
+  readonly #options: GroupCapacityOptions;
   readonly #postponed: string[] = [];
 
-  constructor(round: Round, options: GroupRoomOptions) {
+  constructor(round: Round, options: GroupCapacityOptions) {
     this.#round = round;
     this.#options = options;
   }
@@ -367,7 +367,7 @@ export class GroupRoom {
         return this.#postponed.shift()!;
       }
       try {
-        await this.#requireRoom(nodeId);
+        await this.#requireSpace(nodeId);
         return nodeId;
       } catch (error) {
         signal?.throwIfAborted();
@@ -379,26 +379,26 @@ export class GroupRoom {
     }
   }
 
-  async #requireRoom(nodeId: string): Promise<void> {
+  async #requireSpace(nodeId: string): Promise<void> {
     const { companions, offer } = this.#options;
     const services = new Map(companions.map((request) => [request.replica?.service, request]));
-    const [room] = await Promise.all(
+    const [capacity] = await Promise.all(
       Array.from(services, ([service, request]) =>
         offer(request, nodeId).catch((cause) => {
           throw refusal(`service "${service}" shares its volumes: ${reasonOf(cause)}`);
         })),
     );
-    if (room === undefined) return;
+    if (capacity === undefined) return;
     const specs = [this.#round.request, ...companions].map((request) =>
       parseSpawn(request, { nodeName: request.node, reservedPorts: new Set() })
     );
     const milliCpus = specs.reduce((sum, spec) => sum + spec.reservedMilliCpus, 0);
     const memoryBytes = specs.reduce((sum, spec) => sum + allocatedBytes(spec), 0);
-    if (milliCpus <= room.freeMilliCpus && memoryBytes <= room.freeMemoryBytes) return;
+    if (milliCpus <= capacity.freeMilliCpus && memoryBytes <= capacity.freeMemoryBytes) return;
     const amounts = (cpu: number, bytes: number) =>
       `${cpu / 1000} vCPUs and ${Math.floor(bytes / 2 ** 20)} MiB`;
-    const left = amounts(room.freeMilliCpus, Number(room.freeMemoryBytes));
-    const remedy = milliCpus > room.freeMilliCpus ? REMEDIES.milliCpus : REMEDIES.memoryBytes;
+    const left = amounts(capacity.freeMilliCpus, Number(capacity.freeMemoryBytes));
+    const remedy = milliCpus > capacity.freeMilliCpus ? REMEDIES.milliCpus : REMEDIES.memoryBytes;
     throw refusal(
       `the services that share volumes need ${amounts(milliCpus, memoryBytes)}, ${left} are left; ${remedy}`,
     );
@@ -406,7 +406,7 @@ export class GroupRoom {
 }
 
 /** Returns requests for the other replicas that a replica's group should have. They include jobs that may have completed. */
-export function plannedCompanions({ replica }: VmSpawnRequest, groups: ServiceGroups): VmSpawnRequest[] {
+export function plannedGroupMembers({ replica }: VmSpawnRequest, groups: ServiceGroups): VmSpawnRequest[] {
   if (replica === undefined) return [];
   return groups.groupOf(replica).services.flatMap(({ name: service, template, replicas, isDisabled }) => {
     const length = isDisabled ? 0 : (replicas || 1) - Number(service === replica.service);

@@ -36,7 +36,7 @@ export class VolumeNodes {
     const wanted = candidates.filter(({ id, name }) => [undefined, id, name].includes(namedNode(request)));
     let left = wanted;
     for (const volume of this.#own(request)) {
-      const holders = this.#holders(volume);
+      const holders = this.#primaries(volume);
       if (holders.length === 0) continue;
       left = having(left, holders);
       if (left.length === 0) throw apartRefusal(request, { volume, holders });
@@ -47,12 +47,12 @@ export class VolumeNodes {
     if (left !== wanted) return left;
     const others = this.#ofGroup(request);
     if (others.length === 0) return candidates;
-    left = having(wanted, others.flatMap((volume) => this.#holders(volume)));
+    left = having(wanted, others.flatMap((volume) => this.#primaries(volume)));
     if (left.length > 0) return left;
     throw refusal(
       `Cannot start on a node without volume "${others[0]}", ` +
         "because services that share volumes run together",
-      this.#holders(others[0]),
+      this.#primaries(others[0]),
     );
   }
 
@@ -61,11 +61,11 @@ export class VolumeNodes {
    * that is the one. Otherwise a candidate needs a copy in sync of each mirrored volume; throws `precondition` if none has them.
    */
   afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
-    const holders = having(
+    const primaries = having(
       candidates,
       this.#own(request).flatMap((name) => this.#options.volumeRecords.holders(name)),
     );
-    if (holders.length > 0) return holders;
+    if (primaries.length > 0) return primaries;
     const mirrored = this.#mirrored(request);
     const inSync = inSyncWith(candidates, mirrored);
     if (inSync.length > 0 || mirrored.length === 0) return inSync;
@@ -125,19 +125,19 @@ export class VolumeNodes {
     const group = replica && apps.groupOf(replica);
     if (group === undefined || group.volumes.length + group.services.length === 0) return [];
     const recorded = volumeRecords.holders().map(({ name }) => name).filter((name) => isOfGroup(name, group));
-    return [...new Set([...group.volumes.filter((name) => this.#holders(name).length > 0), ...recorded])];
+    return [...new Set([...group.volumes.filter((name) => this.#primaries(name).length > 0), ...recorded])];
   }
 
-  #holders(volume: string): { nodeId: string; nodeName: string }[] {
+  #primaries(volume: string): { nodeId: string; nodeName: string }[] {
     const { volumeRecords, view } = this.#options;
     const recorded = volumeRecords.holders(volume);
     // The record of a new volume may arrive later than the state of the workload that uses it.
     const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
     // The workload of a lost node is still listed after its volume was given up.
     const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0 ? undefined : listed;
-    return (user === undefined ? recorded : [user]).map((holder) => ({
-      ...holder,
-      nodeName: nameOf(view, holder),
+    return (user === undefined ? recorded : [user]).map((primary) => ({
+      ...primary,
+      nodeName: nameOf(view, primary),
     }));
   }
 }
@@ -151,8 +151,11 @@ function inSyncWith<N extends { id: string }>(nodes: readonly N[], registers: re
   return nodes.filter(({ id }) => registers.every((register) => isInSyncOn(register, id)));
 }
 
-function having<N extends { id: string }>(nodes: readonly N[], holders: readonly { nodeId: string }[]): N[] {
-  return nodes.filter(({ id }) => holders.some(({ nodeId }) => nodeId === id));
+function having<N extends { id: string }>(
+  nodes: readonly N[],
+  primaries: readonly { nodeId: string }[],
+): N[] {
+  return nodes.filter(({ id }) => primaries.some(({ nodeId }) => nodeId === id));
 }
 
 /** Returns the current name of a volume's node or, if it is unknown, the name recorded at the volume's creation. */
@@ -178,6 +181,6 @@ function apartRefusal(
   );
 }
 
-function refusal(what: string, holders: Parameters<typeof dataIsOn>[0]): RuntimeError {
-  return new RuntimeError("precondition", `${what}: ${dataIsOn(holders)}`);
+function refusal(what: string, primaries: Parameters<typeof dataIsOn>[0]): RuntimeError {
+  return new RuntimeError("precondition", `${what}: ${dataIsOn(primaries)}`);
 }

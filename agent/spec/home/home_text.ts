@@ -3,7 +3,7 @@ import type { AppHome, HomeFolder, HomeFolderState } from "../../../proto/gen/hy
 import { shellWord } from "../../../runtime/lib/text.ts";
 
 /** Returns what `apps` and `check` say about a covered folder: where its files are, and its original. */
-export function homeFolderText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
+export function homeDirectoryText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
   const { path, original, lateChanges } = folder!;
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;
   const advice = absence === "" ? ", which you can delete once you have checked the data" : "";
@@ -42,7 +42,7 @@ function amountText({ files, directories }: { files: number; directories: number
 }
 
 /** Returns the sentence that names the original when its place ends, after which nothing remembers it; none if it is deleted. */
-export function originalText({ path, original }: { path: string; original?: string }): string[] {
+export function oldDirectoryText({ path, original }: { path: string; original?: string }): string[] {
   return original ? [`the old directory of ${path} from before the conversion stays at ${original}`] : [];
 }
 

@@ -11,7 +11,11 @@ import {
   type MountChoice,
   type VolumeOrigin,
 } from "../../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isOfCoveredFolder, isOfSlot, serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
+import {
+  isOfManagedDirectory,
+  isOfSlot,
+  serviceVolumeName,
+} from "../../../runtime/volumes/generated_names.ts";
 
 /** Identifies a mount within an application. */
 export interface MountKey {
@@ -53,16 +57,16 @@ export function sourceKey({ type, source, subpath }: Mount): string {
 }
 
 /** Reports whether a volume stands for a folder or file. Those of anonymous mounts have two dots in their names. */
-export function isFolderVolume(volume: string, application: string): boolean {
+export function isDirectoryVolume(volume: string, application: string): boolean {
   return volume.startsWith(`${application}.`) && !volume.includes("..");
 }
 
 /** Reports whether a volume stands for a path of a project, and is no covered folder. */
-export function isFilledVolume(
+export function isSeededVolume(
   volume: string,
   { application, volumes }: Pick<AppFolders, "volumes"> & { application: string },
 ): boolean {
-  return isFolderVolume(volume, application) && !volumes.some((each) => each.volume === volume);
+  return isDirectoryVolume(volume, application) && !volumes.some((each) => each.volume === volume);
 }
 
 /**
@@ -72,7 +76,9 @@ export function isFilledVolume(
 export function nestedAnonymousTargets(service: Service, application: string): string[] {
   const mounts = mountsOf(service);
   const binds = mounts.filter(({ type, source }) =>
-    type === "volume" ? isFolderVolume(source, application) || isOfCoveredFolder(source) : type !== "tmpfs"
+    type === "volume"
+      ? isDirectoryVolume(source, application) || isOfManagedDirectory(source)
+      : type !== "tmpfs"
   );
   return mounts.filter(({ source, target }) =>
     source === serviceVolumeName({ application, service: service.name }, target) &&
@@ -88,18 +94,18 @@ export function pathBelow(path: string, outer: string): string | undefined {
 }
 
 /** Returns the folders of the project whose current data is in filled volumes, the innermost first. */
-function filledFolders({ origins, mounts }: AppFolders): VolumeOrigin[] {
+function seededDirectories({ origins, mounts }: AppFolders): VolumeOrigin[] {
   return origins.filter(({ kind, volume }) =>
     kind === "project" && mounts.some(({ mount }) => mount!.source === volume && mount!.subpath === "")
   ).sort((a, b) => b.path.length - a.path.length);
 }
 
-/** Returns the stored guards, and one for each other mount in the {@linkcode filledFolders}, such as that of a renamed service. */
-export function guardsOf(folders: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
-  const filled = filledFolders(folders);
+/** Returns the stored guards, and one for each other mount in the {@linkcode seededDirectories}, such as that of a renamed service. */
+export function guardsOf(directories: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
+  const seeded = seededDirectories(directories);
   const implied = localMounts.flatMap(({ service, target, path }) => {
-    const origin = filled.find((each) => pathBelow(path, each.path) !== undefined);
-    if (origin === undefined || guardFor({ service, target }, folders.mounts) !== undefined) return [];
+    const origin = seeded.find((each) => pathBelow(path, each.path) !== undefined);
+    if (origin === undefined || guardFor({ service, target }, directories.mounts) !== undefined) return [];
     const { volume } = origin;
     const mount = {
       type: "volume",
@@ -110,7 +116,7 @@ export function guardsOf(folders: AppFolders, localMounts: readonly LocalMount[]
     };
     return create(GuardedMountSchema, { service, volume, mount });
   });
-  return [...folders.mounts, ...implied];
+  return [...directories.mounts, ...implied];
 }
 
 /** Returns the first guard of a mount; undefined if there is none. */

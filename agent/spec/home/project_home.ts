@@ -37,14 +37,14 @@ function goHome({ folder, node }: ProjectHome): string {
 }
 
 /** Returns why the application's home forbids a request of root, with the way out; undefined if it does not. */
-export function homeProblem(folders: AppFolders, request: HomeRequest): string | undefined {
-  const { home } = folders;
+export function homeProblem(directories: AppFolders, request: HomeRequest): string | undefined {
+  const { home } = directories;
   const { application, from, services, kept, isDeployed } = request;
   if (home === undefined) return undefined;
   const reason = goHome(home);
   const isSameNode = from?.nodeId === home.nodeId;
   if (isSameNode && from.folder === home.folder) return undefined;
-  if (folders.volumes.length > 0) {
+  if (directories.volumes.length > 0) {
     return from === undefined
       ? `${reason} without --no-in-place, or first turn its managed directories back into plain ones with "hypercore down --to-docker"`
       : `${reason}, or change its home node with ${
@@ -53,11 +53,11 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
   }
   if (isSameNode && !isDeployed && !request.exists(home.folder)) return undefined;
   if (request.isJob) return `${reason}, or first run "hypercore up" here`;
-  const left = projectMounts(folders).find(({ service }) => kept.includes(service));
+  const left = projectMounts(directories).find(({ service }) => kept.includes(service));
   if (left !== undefined) return `${reason}, or also deploy or remove its service "${left.service}"`;
   // The folder was renamed, or one around it.
   if (isSameNode && home.fileId !== "" && from.fileId === home.fileId) return undefined;
-  const changed = changedMounts(folders, { services, isDeployed });
+  const changed = changedMounts(directories, { services, isDeployed });
   if (changed.length === 0) {
     return isDeployed ? `${reason}, or give this project another name with -p NAME` : undefined;
   }
@@ -73,17 +73,17 @@ export function homeProblem(folders: AppFolders, request: HomeRequest): string |
 
 /** Returns an application's record with another home. The paths within the project go along, and the others stay as they are. */
 export function withHome(
-  folders: AppFolders,
+  directories: AppFolders,
   to: Pick<ProjectHome, "node" | "nodeId" | "folder">,
 ): AppFolders {
-  const { home } = folders;
+  const { home } = directories;
   const moved = (path: string) =>
     home !== undefined && isWithin(path, home.folder)
       ? posix.join(to.folder, posix.relative(home.folder, path))
       : path;
-  const rootMounts = folders.rootMounts.map((each) => {
+  const rootMounts = directories.rootMounts.map((each) => {
     const mount = each.mount!;
-    const path = realPathOf(mount, folders);
+    const path = hostPathOf(mount, directories);
     if (path === undefined || belongsToNode(path)) return each;
     if (mount.type !== "bind") return { ...each, leftAt: `${to.node}:${moved(path)}` };
     // Without a home, it is a path of whichever node runs the service.
@@ -95,19 +95,19 @@ export function withHome(
     return { ...each, mount: { ...mount, source: moved(path) }, leftAt: each.leftAt || `${node}:${path}` };
   });
   return {
-    ...folders,
+    ...directories,
     home: home && { ...home, ...to, fileId: "" },
-    volumes: folders.volumes.map((each) => ({ ...each, path: moved(each.path), node: to.node })),
-    excluded: folders.excluded.map(moved),
+    volumes: directories.volumes.map((each) => ({ ...each, path: moved(each.path), node: to.node })),
+    excluded: directories.excluded.map(moved),
     rootMounts,
   };
 }
 
 /** Returns the path of the home that a mount shows; undefined unless it is a bind mount or in one of the covered folders. */
-export function realPathOf(mount: Mount, { volumes }: Pick<AppFolders, "volumes">): string | undefined {
+export function hostPathOf(mount: Mount, { volumes }: Pick<AppFolders, "volumes">): string | undefined {
   if (mount.type === "bind") return posix.resolve("/", mount.source);
-  const covered = volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
-  return covered && posix.resolve(covered.path, `./${mount.subpath}`);
+  const managed = volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
+  return managed && posix.resolve(managed.path, `./${mount.subpath}`);
 }
 
 /** Reports whether root has given an application paths of a node, so that tokens get only the mounts of root's latest deployment. */
@@ -116,15 +116,15 @@ export function limitsTokens({ hadRealPaths, hasReservedPaths, rootMounts }: App
 }
 
 /** Returns those of root's mounts that are paths of the project. */
-export function projectMounts(folders: AppFolders): ServiceMount[] {
-  return folders.rootMounts.filter(({ mount }) => isOfProject(mount!, folders));
+export function projectMounts(directories: AppFolders): ServiceMount[] {
+  return directories.rootMounts.filter(({ mount }) => isOfProject(mount!, directories));
 }
 
 /** Reports whether a mount is a path in the project's folder, or can write to that from above. */
-export function isOfProject(mount: Mount, folders: Pick<AppFolders, "home" | "volumes">): boolean {
-  const path = realPathOf(mount, folders);
-  if (path === undefined || folders.home === undefined) return false;
-  return mount.readOnly ? isWithin(path, folders.home.folder) : overlaps(path, folders.home.folder);
+export function isOfProject(mount: Mount, directories: Pick<AppFolders, "home" | "volumes">): boolean {
+  const path = hostPathOf(mount, directories);
+  if (path === undefined || directories.home === undefined) return false;
+  return mount.readOnly ? isWithin(path, directories.home.folder) : overlaps(path, directories.home.folder);
 }
 
 /** Reports whether whoever can write at a path chooses what root runs: by a file that `up` reads, or by the hooks and settings of Git. */
@@ -138,10 +138,10 @@ export function controlsProject(
 
 /** Returns the names of the mounts for which root must choose to leave the home: those with data or, without any, all that are in use. */
 function changedMounts(
-  folders: AppFolders,
+  directories: AppFolders,
   { services, isDeployed }: { services: readonly Service[]; isDeployed: boolean },
 ): string[] {
-  const kept = projectMounts(folders).filter(({ service, mount }) =>
+  const kept = projectMounts(directories).filter(({ service, mount }) =>
     services.filter(({ name }) => name === service).flatMap(mountsOf).some(({ target }) =>
       target === mount!.target
     )

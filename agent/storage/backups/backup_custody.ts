@@ -16,7 +16,7 @@ const CONSIDERED = 4;
 
 export interface BackupCustodyOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "arbiters" | "nodes">;
+  core: Pick<ClusterCore, "lockManagers" | "nodes">;
   backupRecords: Pick<BackupRecords, "key" | "places" | "addPlace">;
   volumeRecords: Pick<VolumeRecords, "get">;
   repositoryNodes: Pick<RepositoryNodes, "mirror">;
@@ -85,7 +85,7 @@ export class BackupCustody implements AsyncDisposable {
     if (places.some((id) => others.has(id))) return true;
     // A cordoned node may be about to leave.
     const isCordoned = (id: string) => Number(others.get(id)!.header?.cordoned ?? false);
-    const candidates = core.arbiters(`backup/${volume}`, CONSIDERED + 1).filter((id) => others.has(id));
+    const candidates = core.lockManagers(`backup/${volume}`, CONSIDERED + 1).filter((id) => others.has(id));
     for (const id of candidates.sort((a, b) => isCordoned(a) - isCordoned(b))) {
       const nodeName = others.get(id)!.name;
       try {

@@ -62,16 +62,16 @@ export function clusterBackups(
   return {
     async create(request, context) {
       const { volume, node } = request;
-      const holders = volumeRecords.holders(volume);
-      if (holders.length > 1 && node === "") {
-        const names = holders.map(({ nodeName }) => nodeName).join(" and ");
+      const primaries = volumeRecords.holders(volume);
+      if (primaries.length > 1 && node === "") {
+        const names = primaries.map(({ nodeName }) => nodeName).join(" and ");
         throw refusal(
           "precondition",
           volume,
           `${names} each have a volume with this name; choose with --node`,
         );
       }
-      const nodeId = node === "" ? holders.at(0)?.nodeId : view.nodeId(node);
+      const nodeId = node === "" ? primaries.at(0)?.nodeId : view.nodeId(node);
       if (nodeId === undefined) throw refusal("not-found", volume, "no node has it");
       if (nodeId === selfId) return await local.create(request, context);
       return await network.client(BackupService, nodeId).create(request, forwarded(context));

@@ -15,7 +15,7 @@ import type { Workload } from "../../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
 import { earlierOverrun, PauseTooLong } from "./folder_backup.ts";
-import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
+import { type Connect, type Participant, type Report, runInLockstep } from "./joint_run.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_BACKUP_WAIT_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
 import { commonTimes } from "./catalog.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
@@ -125,7 +125,7 @@ export class Backups implements AsyncDisposable {
     const { signal } = both;
     try {
       const onRound = (round: number) => round === 1 && onLocked?.();
-      const reports = await runJointly(tasksOf(scope), { connect, onRound, signal });
+      const reports = await runInLockstep(tasksOf(scope), { connect, onRound, signal });
       this.counters.completed++;
       const nodes = [...new Set(reports.flatMap(({ nodes }) => nodes))];
       const warnings = reports.flatMap(({ problems }) => problems);
@@ -511,10 +511,10 @@ function tasksOf({ volumes, isWhole }: BackupScope) {
   const [first = { ...DEFAULT_BACKUPS, keep: MAX_KEPT_BACKUPS }] = plans;
   const keep = Math.max(first.keep, ...plans.map(({ keep }) => keep));
   const retrySeconds = Math.min(first.everySeconds, ...plans.map(({ everySeconds }) => everySeconds));
-  const holders = Map.groupBy(volumes, ({ nodeId }) => nodeId);
-  return new Map(Array.from(holders, ([nodeId, own]) => {
+  const primaries = Map.groupBy(volumes, ({ nodeId }) => nodeId);
+  return new Map(Array.from(primaries, ([nodeId, own]) => {
     const copies = Object.fromEntries(own.map(({ name, plan }) => [name, plan?.stores ?? 0]));
-    const value = { copies, keep, retrySeconds, isWhole, hasOthers: holders.size > 1 };
+    const value = { copies, keep, retrySeconds, isWhole, hasOthers: primaries.size > 1 };
     return [nodeId, { order: { case: "backup" as const, value } }];
   }));
 }

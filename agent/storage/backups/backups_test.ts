@@ -75,7 +75,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
           name: id,
           life: away.has(id) ? "failed" : "live",
         })),
-      arbiters: () => ["n2", "n3", "n4"].filter((id) => !away.has(id)),
+      lockManagers: () => ["n2", "n3", "n4"].filter((id) => !away.has(id)),
     },
     repositoryNodes: {
       catalogs: (nodeId: string) =>

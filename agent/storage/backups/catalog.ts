@@ -183,13 +183,13 @@ export function expiredSnapshots(
   { volumes, isWhole, times, keep }: Retention,
 ): string[] {
   const oldestMs = times.at(-Math.max(1, keep)) ?? 0;
-  return backups.filter((backup) => backup.atMs < oldestMs && isCovered(backup, { volumes, isWhole })).map((
+  return backups.filter((backup) => backup.atMs < oldestMs && isManaged(backup, { volumes, isWhole })).map((
     { snapshot },
   ) => snapshot);
 }
 
 /** Reports whether a backup of `volumes` includes all that remain of an earlier backup's restore point, and may thus change it. */
-export function isCovered(
+export function isManaged(
   backup: Pick<Backup, "volumes">,
   { volumes, isWhole }: Pick<Retention, "volumes" | "isWhole">,
 ): boolean {

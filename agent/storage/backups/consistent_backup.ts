@@ -12,7 +12,7 @@ import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volu
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { backUpFiles, type VolumeSource } from "./backup_pass.ts";
-import { backUpFolders, type Destination } from "./folder_backup.ts";
+import { backUpDirectories, type Destination } from "./folder_backup.ts";
 import type { Participant, Report } from "./joint_run.ts";
 import { MAX_PAUSED_WAIT_MS, MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
@@ -115,7 +115,7 @@ export async function backUpConsistently(
 /** One reading of this node's volumes. All participants pass the same barriers, whichever kinds of volumes they have. */
 class Capture {
   readonly #images: readonly VolumeSource[];
-  readonly #folders: readonly VolumeSource[];
+  readonly #directories: readonly VolumeSource[];
   readonly #options: ConsistentBackupOptions;
   /** Absent without images. */
   #snapshots: VolumeSnapshots | undefined;
@@ -130,7 +130,7 @@ class Capture {
     options: ConsistentBackupOptions,
   ) {
     this.#images = images;
-    this.#folders = folders;
+    this.#directories = folders;
     this.#options = options;
   }
 
@@ -138,20 +138,22 @@ class Capture {
   async run(): Promise<Omit<ConsistentBackup, "backups"> & { written: Map<string, string> }> {
     const { restic, destination, isAlone, nowMs, signal } = this.#options;
     const images = this.#images;
-    const folders = this.#folders;
+    const directories = this.#directories;
     await using stack = new AsyncDisposableStack();
     stack.defer(() => this.#snapshots?.[Symbol.asyncDispose]());
     const onDrafted = () => this.#barrier().then(() => this.#prepareSnapshots());
-    const isUsed = (await this.#usersOf([...images, ...folders])).size > 0 ||
-      (await this.#coveredFolders()).length > 0;
+    const isUsed = (await this.#usersOf([...images, ...directories])).size > 0 ||
+      (await this.#managedDirectories()).length > 0;
     const written = new Map<string, string>();
     if (isAlone && !isUsed && images.length === 0) {
       await this.#agreeOnTime();
-      for (const folder of folders) written.set(folder.volume, await backUpFiles(folder, { restic, signal }));
-      await this.#requireOnly([], folders);
+      for (const directory of directories) {
+        written.set(directory.volume, await backUpFiles(directory, { restic, signal }));
+      }
+      await this.#requireOnly([], directories);
     } else {
-      const whilePaused = (readFolders: PauseWork) => this.#pauseUntilFlushed(readFolders);
-      const ids = await backUpFolders(folders, {
+      const whilePaused = (readDirectories: PauseWork) => this.#pauseUntilFlushed(readDirectories);
+      const ids = await backUpDirectories(directories, {
         restic,
         destination,
         isUsed,
@@ -160,7 +162,7 @@ class Capture {
         nowMs,
         signal,
       });
-      folders.forEach(({ volume }, i) => written.set(volume, ids[i]));
+      directories.forEach(({ volume }, i) => written.set(volume, ids[i]));
       for (const image of images) written.set(image.volume, await this.#readSnapshot(image));
     }
     const warnings = [
@@ -178,19 +180,19 @@ class Capture {
     if (names.length > 0) this.#snapshots = await volumes.copies.mirrors!.prepareSnapshots(names, signal);
   }
 
-  async #pauseUntilFlushed(readFolders: PauseWork): Promise<void> {
+  async #pauseUntilFlushed(readDirectories: PauseWork): Promise<void> {
     for (let attempt = 1;; attempt++) {
       // This barrier also keeps another node's preparations out of the time limit of the pause.
       const mayRetry = await this.#anyRetries(this.#images.length > 0 && attempt < MAX_SNAPSHOT_ATTEMPTS);
-      if (await this.#pause(readFolders, { mayRetry })) return;
+      if (await this.#pause(readDirectories, { mayRetry })) return;
       await this.#prepareSnapshots();
     }
   }
 
   /** Returns whether the pause counts. With `mayRetry` it does not, and reads no folder, if any participant could not flush an image. */
-  async #pause(readFolders: PauseWork, { mayRetry }: { mayRetry: boolean }): Promise<boolean> {
+  async #pause(readDirectories: PauseWork, { mayRetry }: { mayRetry: boolean }): Promise<boolean> {
     const { manager, signal } = this.#options;
-    const users = [...(await this.#usersOf([...this.#images, ...this.#folders])).keys()];
+    const users = [...(await this.#usersOf([...this.#images, ...this.#directories])).keys()];
     let counts = true;
     const paused = async (limit: AbortSignal, resume?: ResumeEarly) => {
       using pause = new AbortScope([limit, signal, this.#snapshots?.broken]);
@@ -200,13 +202,13 @@ class Capture {
       if (mayRetry) {
         await inTime(allPaused, pause.signal);
         // Only the users of folders are still paused, so without them another node may take its time.
-        const wait = this.#folders.length > 0 ? inTime : untilAborted;
+        const wait = this.#directories.length > 0 ? inTime : untilAborted;
         counts = !await wait(this.#anyRetries(Boolean(this.#snapshots?.unflushed.length)), pause.signal);
         if (!counts) return;
       }
-      await this.#watching(() => readFolders(pause.signal));
+      await this.#watching(() => readDirectories(pause.signal));
       await inTime(allPaused, pause.signal);
-      await this.#requireOnly(users, this.#folders);
+      await this.#requireOnly(users, this.#directories);
     };
     // A health check or a restart on one node must not prolong the pause on another.
     const allIdle = (limit: AbortSignal) => untilAborted(this.#barrier(), limit);
@@ -218,7 +220,7 @@ class Capture {
   /** Notes what changes during `read`. No pause stops the programs of the machine that write to a covered folder. */
   async #watching(read: () => Promise<unknown>): Promise<void> {
     using stack = new DisposableStack();
-    const watched = (await this.#coveredFolders()).map(({ volume, dir }) => ({
+    const watched = (await this.#managedDirectories()).map(({ volume, dir }) => ({
       volume,
       watch: stack.use(new ChangeWatch(`${dir}/data`)),
     }));
@@ -231,11 +233,11 @@ class Capture {
     })).then((names) => names.flat()).finally(() => held.dispose());
   }
 
-  async #coveredFolders(): Promise<VolumeSource[]> {
+  async #managedDirectories(): Promise<VolumeSource[]> {
     const paths = await Promise.all(
-      this.#folders.map(({ volume }) => this.#options.volumes.copies.covers?.pathsOf(volume)),
+      this.#directories.map(({ volume }) => this.#options.volumes.copies.covers?.pathsOf(volume)),
     );
-    return this.#folders.filter((_, at) => paths[at]?.length);
+    return this.#directories.filter((_, at) => paths[at]?.length);
   }
 
   /** Takes the snapshots, and resumes those of the paused `users` that have no folder. */
@@ -248,7 +250,7 @@ class Capture {
     await allDone([snapshots.take(signal), sleep(MIN_PAUSE_MS, signal)]);
     await inTime(allPaused, signal);
     await this.#requireOnly(users, this.#images);
-    const staying = await this.#usersOf(this.#folders);
+    const staying = await this.#usersOf(this.#directories);
     await resume?.(users.filter((id) => !staying.has(id)));
   }
 
@@ -266,7 +268,7 @@ class Capture {
   /** Proposes the present time for the restore point, and waits for the proposals of the others. The latest counts. */
   async #agreeOnTime(): Promise<void> {
     const { nowMs, contextsOf, earliestMs = 0 } = this.#options;
-    this.#contexts = contextsOf([...this.#images, ...this.#folders].map(({ volume }) => volume));
+    this.#contexts = contextsOf([...this.#images, ...this.#directories].map(({ volume }) => volume));
     this.#clockMs = nowMs();
     const ownMs = Math.max(this.#clockMs, earliestMs);
     const reports = await this.#barrier({ atMs: BigInt(ownMs) });

@@ -21,7 +21,7 @@ const SHORT_PASS_MS = MAX_PAUSE_MS / 2;
 /** Where a backup goes. The speed of a pass depends on it. */
 export type Destination = "nodes" | "offsite";
 
-export interface FolderBackupOptions {
+export interface DirectoryBackupOptions {
   restic: Pick<Restic, "run" | "forgetSnapshots">;
   destination: Destination;
   /** Runs `work` while the workloads that use the volumes are paused. Throws `timeout` after `MAX_PAUSE_MS`. */
@@ -65,9 +65,9 @@ interface Draft extends VolumeSource {
  *
  * Throws {@linkcode PauseTooLong} if that pass takes too long. From then on it throws that without a pause, until a draft is short.
  */
-export async function backUpFolders(
+export async function backUpDirectories(
   sources: readonly VolumeSource[],
-  options: FolderBackupOptions,
+  options: DirectoryBackupOptions,
 ): Promise<string[]> {
   const { restic, destination, isUsed, signal } = options;
   const drafts = await draftUntilShort(sources, options);
@@ -92,7 +92,7 @@ export async function backUpFolders(
 /** Repeats the drafts until they are short, or no longer halve. What changes during a long one may be too much for a pause. */
 async function draftUntilShort(
   sources: readonly VolumeSource[],
-  options: FolderBackupOptions,
+  options: DirectoryBackupOptions,
 ): Promise<Draft[]> {
   const { isUsed, signal } = options;
   let drafts = await draftAll(sources, options);
@@ -110,7 +110,7 @@ async function draftUntilShort(
 
 async function draftAll(
   sources: readonly VolumeSource[],
-  { restic, nowMs, signal }: FolderBackupOptions,
+  { restic, nowMs, signal }: DirectoryBackupOptions,
 ): Promise<Draft[]> {
   const beganMs = nowMs();
   const drafts: Draft[] = [];
@@ -129,7 +129,7 @@ async function draftAll(
  * Copies the changes since the drafts in a pause. To shorten it, restic starts before the pause. It blocks when it requests the snapshot
  * of the draft, because the response is delayed until the workloads are paused.
  */
-async function lastPass(drafts: readonly Draft[], options: FolderBackupOptions): Promise<string[]> {
+async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOptions): Promise<string[]> {
   const { restic, destination, whilePaused, nowMs } = options;
   const failed = new AbortController();
   using scope = new AbortScope([options.signal, failed.signal]);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { openCLibrary } from "../../../runtime/deno/c_library.ts";
 import { backUpFiles } from "./backup_pass.ts";
-import { backUpFolders } from "./folder_backup.ts";
+import { backUpDirectories } from "./folder_backup.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
@@ -34,7 +34,7 @@ Deno.test("a backup has the content of the moment in which its workload is pause
       }
     })();
     const options = { restic, destination: "nodes", isUsed: true, nowMs: Date.now, signal } as const;
-    const [snapshot] = await backUpFolders([{
+    const [snapshot] = await backUpDirectories([{
       ...common,
       volume: "pg",
       dir: `${dir}/pg`,
@@ -72,7 +72,7 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     };
     const whilePaused = (work: (signal: AbortSignal) => Promise<void>) => (isCut = true, work(signal));
     await assert.rejects(
-      backUpFolders([{ ...source, files: cable }], { ...options, whilePaused }),
+      backUpDirectories([{ ...source, files: cable }], { ...options, whilePaused }),
       /Cannot back up volume "pg": the node for its backups does not respond/,
     );
 

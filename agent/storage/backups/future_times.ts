@@ -11,7 +11,7 @@ import { historyTimes, redateHistory } from "../volumes/core/epochs.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
-import { isCovered, MAX_DATE_MS, type Retention } from "./catalog.ts";
+import { isManaged, MAX_DATE_MS, type Retention } from "./catalog.ts";
 import type { Participant } from "./joint_run.ts";
 import { MAX_AHEAD_MS } from "./limits.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
@@ -118,7 +118,7 @@ export class FutureTimes {
     const backups = stored.flatMap(({ catalog }) => catalog.backups).filter(({ atMs }) =>
       isAhead(Number(atMs))
     );
-    if (!backups.every((backup) => isCovered(backup, run))) return POSTPONED;
+    if (!backups.every((backup) => isManaged(backup, run))) return POSTPONED;
     const history = open.flatMap(({ volume }) => this.#historyOf(volume.id)).filter(isAhead);
     // A node that has died during a restore recognizes its outcome by these times.
     const isAnyAway = core.nodes().some(({ life }) => life === "stale" || life === "failed");

@@ -11,7 +11,7 @@ import { isRegister, plain, type VolumeRecords } from "../volumes/volume_records
 import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
-import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
+import { type Connect, type Participant, type Report, runInLockstep } from "./joint_run.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
 import type { Offer } from "../volumes/core/restore_steps.ts";
 
@@ -24,7 +24,7 @@ const [COPIED_ROUND, STAGED_ROUND, OFFERED_ROUND] = [3, 4, 5];
 
 export interface InPlaceRestoresOptions {
   nodeId: string;
-  manager: Pick<WorkloadManager, "suspendUsers" | "resumeUsers" | "awaitUsers">;
+  manager: Pick<WorkloadManager, "stopVolumeUsers" | "resumeUsers" | "awaitUsers">;
   replacements: Replacements;
   restores: Pick<Restores, "awaitReadable">;
   copies: { readonly mirrors?: Pick<MirroredVolumes, "awaitCopies"> };
@@ -109,7 +109,7 @@ export class InPlaceRestores implements AsyncDisposable {
       signal.throwIfAborted();
       signal.addEventListener("abort", () => round >= STAGED_ROUND || canceled.abort(signal.reason));
       using scope = new AbortScope([canceled.signal, this.#closing.signal]);
-      return await runJointly(tasks, { connect: this.#options.connect, onRound, signal: scope.signal });
+      return await runInLockstep(tasks, { connect: this.#options.connect, onRound, signal: scope.signal });
     };
     const reports = await untilAborted(this.#track(run()), signal).catch(
       (cause) => {
@@ -240,7 +240,7 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   #suspend({ volumes }: Replacement): Promise<void> {
-    return this.#options.manager.suspendUsers(
+    return this.#options.manager.stopVolumeUsers(
       volumes.map(({ name }) => name),
       "its volumes are being restored from a backup",
     );

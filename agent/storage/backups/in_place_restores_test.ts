@@ -48,7 +48,7 @@ async function scene() {
       offsite: { openBackup: () => assert.fail() },
       nodeId,
       manager: {
-        suspendUsers: () => reach("suspend").then(() => void suspended.add(nodeId)),
+        stopVolumeUsers: () => reach("suspend").then(() => void suspended.add(nodeId)),
         resumeUsers: () => reach("resume").then(() => void suspended.delete(nodeId)),
         awaitUsers: () => Promise.resolve([]),
       },
@@ -78,7 +78,7 @@ async function scene() {
     nodes.get("n3")!.registers.records.registers().filter(({ name }) => !name.includes("-"));
   await until("each volume has three voters", () => registers().every(({ voters }) => voters.length === 3));
   const firstCopies = registers().map(({ copyId }) => copyId);
-  const holders = Object.fromEntries(registers().map(({ id, holder }) => [id, holder]));
+  const primaries = Object.fromEntries(registers().map(({ id, holder }) => [id, holder]));
 
   /** Returns the texts that workloads on a node would get, with `-` for a volume that they cannot mount. */
   const textsOn = async (nodeId: string) => {
@@ -98,7 +98,7 @@ async function scene() {
     textsOn,
     registers,
     restore: (signal = new AbortController().signal) =>
-      nodes.get("n3")!.inPlace.lead(holders, { atMs: AT_MS, signal }),
+      nodes.get("n3")!.inPlace.lead(primaries, { atMs: AT_MS, signal }),
     /** Lets the agent of a node die when it reaches a step. */
     killAt(victim: string, wanted: Step): Promise<void> {
       const { promise, resolve } = Promise.withResolvers<void>();

@@ -36,7 +36,7 @@ export type Connect = (
  * one after the other, always in the same order, so they can take locks before it without a deadlock. `onRound` is awaited with the
  * number of each round, from 1, before the participants continue; it can throw to end the run. Throws the first error of a participant.
  */
-export async function runJointly(
+export async function runInLockstep(
   tasks: ReadonlyMap<string, MessageInitShape<typeof JointOrderSchema>>,
   { connect, onRound, ...options }: {
     connect: Connect;

@@ -34,7 +34,7 @@ const NO_OTHER_NODE =
 
 export interface VolumeRepositoriesOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "arbiters" | "nodes">;
+  core: Pick<ClusterCore, "lockManagers" | "nodes">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   repositoryNodes: RepositoryNodes;
   backupRecords: BackupRecords;
@@ -120,7 +120,7 @@ export class VolumeRepositories {
         const newest = stored && newestBackup(stored);
         return { ...place, ...this.#reachability(place.nodeId), newestMs: Number(newest?.atMs ?? 0) };
       }),
-      others: core.arbiters(`backup/${key.repository}`, CONSIDERED).filter((id) =>
+      others: core.lockManagers(`backup/${key.repository}`, CONSIDERED).filter((id) =>
         id !== nodeId && !leaving.includes(id)
       ),
       full: new Set(
@@ -249,7 +249,7 @@ export class VolumeRepositories {
     if (moved.length === 0) return await this.remove(place, repository);
     const isPlace = (id: string) => backupRecords.places(volume).some(({ nodeId }) => nodeId === id);
     // New nodes first, so that as many as before have the backups.
-    const others = core.arbiters(`backup/${repository}`, CONSIDERED).filter((id) =>
+    const others = core.lockManagers(`backup/${repository}`, CONSIDERED).filter((id) =>
       id !== selfId && id !== from
     )
       .sort((a, b) => Number(isPlace(a)) - Number(isPlace(b)));

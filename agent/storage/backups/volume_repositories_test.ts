@@ -28,7 +28,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
     const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
       nodeId: "n1",
       core: {
-        arbiters: () => ["n2", "n3"],
+        lockManagers: () => ["n2", "n3"],
         nodes: () => ["n1", "n2", "n3"].map((id) => ({ id, name: id, life: "live" })),
       },
       repositoryNodes: { files: () => files, catalogs: () => Promise.resolve([]) },
@@ -58,7 +58,10 @@ Deno.test("the next backup waits for an unreachable node, but not for a revoked 
   let isRevoked = false;
   const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
     nodeId: "n1",
-    core: { arbiters: () => ["n3"], nodes: () => ["n1", "n3"].map((id) => ({ id, name: id, life: "live" })) },
+    core: {
+      lockManagers: () => ["n3"],
+      nodes: () => ["n1", "n3"].map((id) => ({ id, name: id, life: "live" })),
+    },
     enrolled: { isDenied: () => isRevoked },
     repositoryNodes: { files: () => ({ list: async function* () {} }) },
     backupRecords: {

@@ -1,5 +1,5 @@
 /**
- * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode Covers} follows that
+ * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode ManagedDirectories} follows that
  * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/covers has the mounts.
  */
 
@@ -15,9 +15,13 @@ import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import { barsContainers, mountsOfCover } from "../../../runtime/covers/layers.ts";
-import { CoverMounts } from "../../../runtime/covers/mod.ts";
-import { type Cover, CoverStore, locationOf } from "../../../runtime/covers/cover_store.ts";
+import { barsContainers, mountsOfManagedDirectory } from "../../../runtime/covers/layers.ts";
+import { ManagedMounts } from "../../../runtime/covers/mod.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  ManagedDirectoryStore,
+} from "../../../runtime/covers/cover_store.ts";
 import { programsIn } from "../../../runtime/covers/programs.ts";
 import { writablePathsOf } from "../../../runtime/writable_paths.ts";
 import { writersOf } from "../../../runtime/write_history.ts";
@@ -25,8 +29,8 @@ import { clientApi } from "../../rpc/access.ts";
 import { all, rules } from "../../rpc/scope.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
-import type { HomeRecords } from "../volumes/home_records.ts";
-import type { CoveringVolumes } from "../volumes/covering_volumes.ts";
+import type { HomeNodeRecords } from "../volumes/home_records.ts";
+import type { ManagedDirectoryVolumes } from "../volumes/covering_volumes.ts";
 import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
 import { PlainCopy } from "../../../runtime/covers/plain_copy.ts";
 import { shutOutShells } from "../../../runtime/covers/stale_shells.ts";
@@ -39,14 +43,14 @@ const CLOSE_MS = 2_000;
 /** How long a restore waits for a managed directory to be mounted again, in milliseconds. */
 const REMOUNT_MS = 30_000;
 
-export interface CoversOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
+export interface ManagedDirectoriesOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
   nodeName: string;
   dataDir: string;
-  homes: HomeRecords;
+  homes: HomeNodeRecords;
 }
 
 /** The covered folders of this node. Their mounts outlast the agent. */
-export class Covers implements Feature, CoveringVolumes {
+export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   readonly clientApis = [clientApi(CoverService, {
     methods: {
       settle: (request, { signal }) => untilAborted(this.#settle(request), signal),
@@ -61,9 +65,9 @@ export class Covers implements Feature, CoveringVolumes {
       rules(IdentifiedPathSchema, all("free", "path fileId")),
     ],
   })];
-  readonly #options: CoversOptions;
-  readonly #store: CoverStore;
-  readonly #mounts: CoverMounts;
+  readonly #options: ManagedDirectoriesOptions;
+  readonly #store: ManagedDirectoryStore;
+  readonly #mounts: ManagedMounts;
   readonly #reconciler: Reconciler;
   /** By volume, so that one that stalls delays no other. Inspections go by the id of their cover. */
   readonly #turns = new KeyedLock();
@@ -72,21 +76,23 @@ export class Covers implements Feature, CoveringVolumes {
   /** Why the latest reconciling has failed, by the id of the cover. */
   readonly #problems = new Map<string, string>();
   /** Result of the latest {@linkcode #read}. */
-  #known: readonly Cover[] = [];
+  #known: readonly ManagedDirectory[] = [];
   #woken = new AbortController();
   #running: Promise<void> | undefined;
 
-  constructor(options: CoversOptions) {
+  constructor(options: ManagedDirectoriesOptions) {
     this.#options = options;
-    const store = this.#store = new CoverStore(options.dataDir);
-    const mounts = this.#mounts = new CoverMounts(options.dataDir);
+    const store = this.#store = new ManagedDirectoryStore(options.dataDir);
+    const mounts = this.#mounts = new ManagedMounts(options.dataDir);
     this.#reconciler = new Reconciler({ ...options, store, mounts, signal: this.#closing.signal });
   }
 
   /** Finds the live mounts of an earlier agent. Call it before the leases are taken over. */
   async load(): Promise<void> {
-    for (const cover of await this.#read()) {
-      if (mountsOfCover(cover).live !== undefined) this.#reconciler.leased.set(cover.id, cover.volume);
+    for (const managed of await this.#read()) {
+      if (mountsOfManagedDirectory(managed).live !== undefined) {
+        this.#reconciler.leased.set(managed.id, managed.volume);
+      }
     }
   }
 
@@ -117,13 +123,13 @@ export class Covers implements Feature, CoveringVolumes {
       const own = (await this.#read()).filter(({ volume, isTaken, application }) =>
         volume === name && isTaken && (homes.of(application)?.nodeId ?? nodeId) === nodeId
       );
-      const reconciled = allDone(own.map((cover) => this.#reconcile(cover)));
+      const reconciled = allDone(own.map((managed) => this.#reconcile(managed)));
       await untilAborted(reconciled, patience.signal).catch(() => signal.throwIfAborted());
-      const waiting = own.filter((cover) => mountsOfCover(cover).live === undefined);
+      const waiting = own.filter((managed) => mountsOfManagedDirectory(managed).live === undefined);
       if (waiting.length === 0 || patience.signal.aborted) {
-        return waiting.map((cover) =>
-          `${locationOf(cover)} cannot be read: ${
-            this.#problems.get(cover.id) ?? "its volume is not mounted there yet"
+        return waiting.map((managed) =>
+          `${locationOf(managed)} cannot be read: ${
+            this.#problems.get(managed.id) ?? "its volume is not mounted there yet"
           }`
         );
       }
@@ -135,8 +141,8 @@ export class Covers implements Feature, CoveringVolumes {
     using stack = new DisposableStack();
     stack.defer(() => this.#woken.abort());
     stack.use(this.#reconciler.ban(names));
-    for (const cover of this.#known.filter(({ volume }) => names.includes(volume))) {
-      await this.#mounts.seal(cover, () => this.#options.volumes.sharers?.refresh());
+    for (const managed of this.#known.filter(({ volume }) => names.includes(volume))) {
+      await this.#mounts.seal(managed, () => this.#options.volumes.sharers?.refresh());
     }
     return stack.move();
   }
@@ -147,17 +153,17 @@ export class Covers implements Feature, CoveringVolumes {
   }
 
   isCutOff(path: string): boolean {
-    const cover = this.#known.find((each) => locationOf(each) === path);
-    return cover === undefined || mountsOfCover(cover).live?.path !== path;
+    const managed = this.#known.find((each) => locationOf(each) === path);
+    return managed === undefined || mountsOfManagedDirectory(managed).live?.path !== path;
   }
 
   async releaseEmpty(name: string): Promise<void> {
     const { signal } = this.#closing;
-    for (const cover of await this.#read()) {
-      if (cover.volume !== name || mountsOfCover(cover).live === undefined) continue;
+    for (const managed of await this.#read()) {
+      if (managed.volume !== name || mountsOfManagedDirectory(managed).live === undefined) continue;
       if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
       // The copy takes along what is written meanwhile, and the folder's owner and mode.
-      using copy = await PlainCopy.open({ ...cover, path: locationOf(cover) }, this.#store);
+      using copy = await PlainCopy.open({ ...managed, path: locationOf(managed) }, this.#store);
       await copy.begin(signal);
       await copy.finish(signal);
       await copy.install();
@@ -178,11 +184,11 @@ export class Covers implements Feature, CoveringVolumes {
 
   uncover(name: string): void {
     using _ban = this.#reconciler.ban([name]);
-    for (const cover of this.#known.filter(({ volume }) => volume === name)) {
+    for (const managed of this.#known.filter(({ volume }) => volume === name)) {
       try {
-        this.#mounts.uncover(cover);
+        this.#mounts.uncover(managed);
       } catch (error) {
-        this.#report(cover, error);
+        this.#report(managed, error);
       }
     }
   }
@@ -200,9 +206,9 @@ export class Covers implements Feature, CoveringVolumes {
       const { signal } = this.#woken = new AbortController();
       try {
         const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
-        for (const cover of due) {
-          void this.#reconcile(cover).then(async () => {
-            if (!cover.lateChanges && !this.#turns.isBusy(cover.id)) await this.#inspect(cover);
+        for (const managed of due) {
+          void this.#reconcile(managed).then(async () => {
+            if (!managed.lateChanges && !this.#turns.isBusy(managed.id)) await this.#inspect(managed);
           });
         }
         await this.#publishing.run();
@@ -222,38 +228,38 @@ export class Covers implements Feature, CoveringVolumes {
     const own = async () => (await this.#read()).filter((each) => each.application === application);
     // A node that takes over from another home covers only after it has published that.
     for (let pass = 0; pass < 2; pass++) {
-      await allDone((await own()).map((cover) => this.#reconcile(cover)));
-      if (awaitsInspection) await allDone((await own()).map((cover) => this.#inspect(cover)));
+      await allDone((await own()).map((managed) => this.#reconcile(managed)));
+      if (awaitsInspection) await allDone((await own()).map((managed) => this.#inspect(managed)));
       await this.#publishing.run();
     }
-    return { covers: await Promise.all((await own()).map((cover) => this.#status(cover))) };
+    return { covers: await Promise.all((await own()).map((managed) => this.#status(managed))) };
   }
 
-  async #status(cover: Cover) {
-    const { live } = mountsOfCover(cover);
-    const state = !cover.isTaken ? "pending" : live ? "live" : "away";
-    const folder = await this.#describe(cover);
+  async #status(managed: ManagedDirectory) {
+    const { live } = mountsOfManagedDirectory(managed);
+    const state = !managed.isTaken ? "pending" : live ? "live" : "away";
+    const directory = await this.#describe(managed);
     const warnings = [
-      folder.original !== "" && await originalWarning(folder),
-      live?.isUnbindable && !await barsContainers(cover) &&
+      directory.original !== "" && await oldDirectoryWarning(directory),
+      live?.isUnbindable && !await barsContainers(managed) &&
       "this kernel cannot keep Docker from mounting managed directories, so do not mount them in Docker's containers",
     ];
-    return { ...folder, state, warning: warnings.filter(Boolean).join("\n") };
+    return { ...directory, state, warning: warnings.filter(Boolean).join("\n") };
   }
 
   /** Never throws. */
-  async #reconcile(cover: Cover): Promise<void> {
+  async #reconcile(managed: ManagedDirectory): Promise<void> {
     const { signal } = this.#closing;
     try {
-      await this.#turns.run(cover.volume, () => this.#reconciler.reconcile(cover.id), { signal });
-      this.#problems.delete(cover.id);
+      await this.#turns.run(managed.volume, () => this.#reconciler.reconcile(managed.id), { signal });
+      this.#problems.delete(managed.id);
     } catch (error) {
-      if (!signal.aborted) this.#report(cover, error);
+      if (!signal.aborted) this.#report(managed, error);
     }
   }
 
   /** Never throws. */
-  async #inspect({ id, path }: Cover): Promise<void> {
+  async #inspect({ id, path }: ManagedDirectory): Promise<void> {
     const { signal } = this.#closing;
     await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
       if (!signal.aborted) {
@@ -270,21 +276,24 @@ export class Covers implements Feature, CoveringVolumes {
     const taken = all.filter(({ isTaken }) => isTaken);
     for (const id of leasedIds.filter((id) => !taken.some((each) => each.id === id))) {
       leased.delete(id);
-      if (!this.#turns.isBusy(id)) this.#reconciler.closeOriginal(id);
+      if (!this.#turns.isBusy(id)) this.#reconciler.closeOldDirectory(id);
     }
     const byApplication = Map.groupBy(taken, ({ application }) => application);
-    for (const [application, covers] of byApplication) {
-      const folders = await Promise.all(covers.map(async (cover) => {
+    for (const [application, managedDirectories] of byApplication) {
+      const folders = await Promise.all(managedDirectories.map(async (managed) => {
         // Screens invite the user to delete the original, which until its inspection would count as an edit.
-        const folder = await this.#describe({ ...cover, original: cover.lateChanges && cover.original });
-        return leased.has(cover.id) && mountsOfCover(cover).live !== undefined
-          ? folder
-          : { ...folder, problem: folder.problem || "its volume is not mounted there yet" };
+        const directory = await this.#describe({
+          ...managed,
+          original: managed.lateChanges && managed.original,
+        });
+        return leased.has(managed.id) && mountsOfManagedDirectory(managed).live !== undefined
+          ? directory
+          : { ...directory, problem: directory.problem || "its volume is not mounted there yet" };
       }));
       await homes.publish(application, {
         node,
         folders,
-        askedAtMs: Math.max(...covers.map(({ askedAtMs }) => askedAtMs)),
+        askedAtMs: Math.max(...managedDirectories.map(({ askedAtMs }) => askedAtMs)),
       });
     }
     for (const application of homes.published()) {
@@ -292,25 +301,27 @@ export class Covers implements Feature, CoveringVolumes {
     }
   }
 
-  async #describe(cover: Cover) {
-    const { id, volume, original = "" } = cover;
-    const hasOriginal = original !== "" && await exists(original);
-    const { lateChanges = [], lateEdits }: Partial<Cover> = hasOriginal || cover.isMountPoint ? cover : {};
+  async #describe(managed: ManagedDirectory) {
+    const { id, volume, original = "" } = managed;
+    const hasOldDirectory = original !== "" && await exists(original);
+    const { lateChanges = [], lateEdits }: Partial<ManagedDirectory> = hasOldDirectory || managed.isMountPoint
+      ? managed
+      : {};
     return {
-      path: locationOf(cover),
+      path: locationOf(managed),
       volume,
-      original: hasOriginal ? original : "",
+      original: hasOldDirectory ? original : "",
       lateChanges,
       lateEdits: lateEdits && { ...lateEdits, list: this.#store.editLists(id).list },
       problem: this.#problems.get(id) ?? "",
     };
   }
 
-  async #read(): Promise<readonly Cover[]> {
+  async #read(): Promise<readonly ManagedDirectory[]> {
     return this.#known = await this.#store.list();
   }
 
-  #report({ id, path }: Cover, error: unknown): void {
+  #report({ id, path }: ManagedDirectory, error: unknown): void {
     const reason = reasonOf(error);
     if (reason !== this.#problems.get(id)) {
       this.#options.log.warn("a managed directory is unavailable", { path, reason });
@@ -320,7 +331,7 @@ export class Covers implements Feature, CoveringVolumes {
 }
 
 /** Returns a warning if programs that were in a folder when it was renamed aside still work there. */
-async function originalWarning(
+async function oldDirectoryWarning(
   { path, original }: { path: string; original: string },
 ): Promise<string | undefined> {
   const programs = await programsIn(original);

@@ -4,31 +4,35 @@ import { type ForeignFile } from "../../../runtime/files/foreign_trees.ts";
 import { helperEnvironment } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { findProgram } from "../../../runtime/lib/programs.ts";
-import { hasDiskAt, mountsOfCover } from "../../../runtime/covers/layers.ts";
-import type { CoverMounts } from "../../../runtime/covers/mod.ts";
-import { type Cover, type CoverStore, locationOf } from "../../../runtime/covers/cover_store.ts";
+import { hasDiskAt, mountsOfManagedDirectory } from "../../../runtime/covers/layers.ts";
+import type { ManagedMounts } from "../../../runtime/covers/mod.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  type ManagedDirectoryStore,
+} from "../../../runtime/covers/cover_store.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import type { HomeRecords } from "../volumes/home_records.ts";
+import type { HomeNodeRecords } from "../volumes/home_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { presentDirectory } from "../../../runtime/lib/processes.ts";
-import { inspectOriginal } from "../../../runtime/covers/inspection.ts";
-import { CoverTransitions } from "../../../runtime/covers/transitions.ts";
+import { inspectOldDirectory } from "../../../runtime/covers/inspection.ts";
+import { ManagedDirectoryTransitions } from "../../../runtime/covers/transitions.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 
 export interface ReconcilerOptions {
   nodeId: string;
-  store: CoverStore;
-  mounts: CoverMounts;
+  store: ManagedDirectoryStore;
+  mounts: ManagedMounts;
   allowlist: Pick<Allowlist, "allowsDockerMounts">;
   volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "sharers">;
-  homes: Pick<HomeRecords, "of">;
+  homes: Pick<HomeNodeRecords, "of">;
   manager: Pick<WorkloadManager, "list">;
   apps: {
     /** Reports whether a deployment has succeeded that mounts this volume. */
-    servesWith(application: string, folder: { volume: string }): boolean;
+    servesWith(application: string, directory: { volume: string }): boolean;
   };
   log: Log;
   signal: AbortSignal;
@@ -40,7 +44,7 @@ export class Reconciler {
   readonly leased = new Map<string, string>();
   readonly #options: ReconcilerOptions;
   /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their covers. */
-  readonly #originals = new Map<string, ForeignFile>();
+  readonly #oldDirectories = new Map<string, ForeignFile>();
   readonly #bans = new Set<{ names: readonly string[] }>();
   /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
   #banCount = 0;
@@ -61,66 +65,68 @@ export class Reconciler {
   async reconcile(id: string): Promise<void> {
     const { store, mounts, apps } = this.#options;
     using lock = await store.tryLock(id);
-    const transitions = new CoverTransitions(mounts);
-    let cover = lock && await transitions.recover(id);
-    if (cover === undefined) return;
+    const transitions = new ManagedDirectoryTransitions(mounts);
+    let managed = lock && await transitions.recover(id);
+    if (managed === undefined) return;
     // An agent that was started by hand could run no program once its working directory has gone.
-    if (isWithin(presentDirectory() ?? "/", locationOf(cover))) Deno.chdir("/");
-    if (!cover.isTaken) {
-      if (!cover.isAsked && !apps.servesWith(cover.application, cover)) return;
-      cover = await transitions.take(cover);
+    if (isWithin(presentDirectory() ?? "/", locationOf(managed))) Deno.chdir("/");
+    if (!managed.isTaken) {
+      if (!managed.isAsked && !apps.servesWith(managed.application, managed)) return;
+      managed = await transitions.take(managed);
     }
     if (
-      cover.isMountPoint && cover.lateChanges === undefined && hasDiskAt(locationOf(cover)) &&
-      !this.#originals.has(id)
+      managed.isMountPoint && managed.lateChanges === undefined && hasDiskAt(locationOf(managed)) &&
+      !this.#oldDirectories.has(id)
     ) {
-      this.#originals.set(id, mounts.openBelow(cover));
-      cover = await mounts.freeze(cover, this.#originals.get(id)!);
+      this.#oldDirectories.set(id, mounts.openBelow(managed));
+      managed = await mounts.freeze(managed, this.#oldDirectories.get(id)!);
     }
-    const volume = await this.#heldVolume(cover);
+    const volume = await this.#heldVolume(managed);
     const source = volume &&
       join(await Deno.realPath(mounts.volumes.path(volume.name)), "data");
     const table = readMountTable();
-    const { failing, live } = mountsOfCover(cover, table);
-    if (failing === undefined) mounts.block(cover);
-    else if (failing.path !== locationOf(cover)) cover = await store.put({ ...cover, movedTo: failing.path });
+    const { failing, live } = mountsOfManagedDirectory(managed, table);
+    if (failing === undefined) mounts.block(managed);
+    else if (failing.path !== locationOf(managed)) {
+      managed = await store.put({ ...managed, movedTo: failing.path });
+    }
     if (live && source && isCurrent(live, { source, table })) {
       return mounts.setUnbindable(live, this.#barsDocker);
     }
-    if (live !== undefined) mounts.uncover(cover);
+    if (live !== undefined) mounts.uncover(managed);
     this.leased.delete(id);
-    if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(cover, volume);
+    if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(managed, volume);
   }
 
-  /** See {@linkcode inspectOriginal}. */
+  /** See {@linkcode inspectOldDirectory}. */
   async inspect(id: string): Promise<void> {
-    await inspectOriginal(id, { ...this.#options, below: this.#originals.get(id) });
-    if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOriginal(id);
+    await inspectOldDirectory(id, { ...this.#options, below: this.#oldDirectories.get(id) });
+    if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOldDirectory(id);
   }
 
   /** Lets the file system below a cover be unmounted. No inspection may be running. */
-  closeOriginal(id: string): void {
-    this.#originals.get(id)?.[Symbol.dispose]();
-    this.#originals.delete(id);
+  closeOldDirectory(id: string): void {
+    this.#oldDirectories.get(id)?.[Symbol.dispose]();
+    this.#oldDirectories.delete(id);
   }
 
-  async #show(cover: Cover, { name, isMirrored }: StoredVolume): Promise<void> {
+  async #show(managed: ManagedDirectory, { name, isMirrored }: StoredVolume): Promise<void> {
     const { mounts, volumes, signal } = this.#options;
     const banCount = this.#banCount;
     const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
     if (problem !== undefined) {
       throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
     }
-    this.leased.set(cover.id, name);
+    this.leased.set(managed.id, name);
     await volumes.requireLease(name, signal);
-    using files = await mounts.openFiles(cover);
+    using files = await mounts.openFiles(managed);
     if (banCount !== this.#banCount || this.#isBusy(name)) return;
-    mounts.cover(cover, files);
-    mounts.setUnbindable(mountsOfCover(cover).live!, this.#barsDocker);
+    mounts.cover(managed, files);
+    mounts.setUnbindable(mountsOfManagedDirectory(managed).live!, this.#barsDocker);
   }
 
   /** Returns the volume of a cover if this node is its home, and has its current copy. */
-  async #heldVolume({ application, volume: name }: Cover): Promise<StoredVolume | undefined> {
+  async #heldVolume({ application, volume: name }: ManagedDirectory): Promise<StoredVolume | undefined> {
     const { nodeId, homes, volumes: { store, copies } } = this.#options;
     const volume = await store.get(name);
     if (volume === undefined || volume.takenFrom !== undefined) return undefined;

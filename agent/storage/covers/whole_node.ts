@@ -1,34 +1,38 @@
 /** What the commands about a whole node need from its covered folders. None of it needs the agent. */
 
 import { exists } from "../../../runtime/lib/files.ts";
-import { CoverTransitions } from "../../../runtime/covers/transitions.ts";
-import { CoverStore, locationOf } from "../../../runtime/covers/cover_store.ts";
-import { adviseEndOfHome, RELEASE_FOLDERS } from "../../spec/advice.ts";
-import { originalText } from "../../spec/home/home_text.ts";
-import { CoverMounts } from "../../../runtime/covers/mod.ts";
+import { ManagedDirectoryTransitions } from "../../../runtime/covers/transitions.ts";
+import { locationOf, ManagedDirectoryStore } from "../../../runtime/covers/cover_store.ts";
+import { adviseEndOfHome, RELEASE_DIRECTORIES } from "../../spec/advice.ts";
+import { oldDirectoryText } from "../../spec/home/home_text.ts";
+import { ManagedMounts } from "../../../runtime/covers/mod.ts";
 
 export { blockAtBoot, endLeftJobs } from "../../../runtime/covers/systemd.ts";
 
 /** Returns why a node must keep its agent and its data directory, with the ways out; undefined if no folder is covered there. */
-export async function coversObstacle(dataDir: string): Promise<string | undefined> {
-  const taken = (await new CoverStore(dataDir).list()).filter(({ isTaken, original }) => isTaken || original);
+export async function managedDirectoriesBlocker(dataDir: string): Promise<string | undefined> {
+  const taken = (await new ManagedDirectoryStore(dataDir).list()).filter(({ isTaken, original }) =>
+    isTaken || original
+  );
   if (taken.length === 0) return undefined;
-  const paths = taken.map((cover) => `${locationOf(cover)} (${cover.application})`).join(", ");
+  const paths = taken.map((managed) => `${locationOf(managed)} (${managed.application})`).join(", ");
   return `this node has managed directories: ${paths}; ${
     adviseEndOfHome("it")
-  }; without the project or an agent, ${RELEASE_FOLDERS}`;
+  }; without the project or an agent, ${RELEASE_DIRECTORIES}`;
 }
 
 /** Ends all covered folders, and leaves their data in the volumes. Yields a sentence for each. */
-export async function* releaseCovers(dataDir: string): AsyncGenerator<string> {
-  const store = new CoverStore(dataDir);
-  const transitions = new CoverTransitions(new CoverMounts(dataDir));
-  for (const cover of await store.list()) {
-    await transitions.end(cover.id, "nothing");
-    const state = cover.isMountPoint
+export async function* releaseManagedDirectories(dataDir: string): AsyncGenerator<string> {
+  const store = new ManagedDirectoryStore(dataDir);
+  const transitions = new ManagedDirectoryTransitions(new ManagedMounts(dataDir));
+  for (const managed of await store.list()) {
+    await transitions.end(managed.id, "nothing");
+    const state = managed.isMountPoint
       ? "shows the outdated files from before its conversion again"
       : "is removed";
-    if (cover.isTaken) yield `${locationOf(cover)} ${state}; its data stays in the volume ${cover.volume}`;
-    if (cover.original && await exists(cover.original)) yield* originalText(cover);
+    if (managed.isTaken) {
+      yield `${locationOf(managed)} ${state}; its data stays in the volume ${managed.volume}`;
+    }
+    if (managed.original && await exists(managed.original)) yield* oldDirectoryText(managed);
   }
 }

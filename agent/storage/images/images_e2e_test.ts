@@ -214,7 +214,7 @@ class TestCluster implements AsyncDisposable {
           routes: (router) => router.service(BlobService, blobService({ blobs, fetchers, network })),
         }),
       );
-      const core = { arbiters: () => ids, lifeOf: () => "live" as const, list: () => [] };
+      const core = { lockManagers: () => ids, lifeOf: () => "live" as const, list: () => [] };
       const imageRecords = { list: () => [] };
       bench.store.joinMembers(
         new MemberImages({

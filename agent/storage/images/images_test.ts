@@ -82,7 +82,7 @@ Deno.test("a node that sends nothing is given up for the next source", async () 
   await using own = await startPeer({ nodeId: "own", directory });
   const images = new MemberImages({
     nodeId: "own",
-    core: { arbiters: () => ["silent", "other", "own", "absent"], lifeOf: () => "live", list: () => [] },
+    core: { lockManagers: () => ["silent", "other", "own", "absent"], lifeOf: () => "live", list: () => [] },
     imageRecords: { list: () => [] },
     network: { streams: own.streams, client: own.peers.client.bind(own.peers) },
     fetchers: new Fetchers(),
@@ -115,7 +115,7 @@ Deno.test("in a large cluster a few nodes are asked for an image, and further on
   const loaded = { name: "app", digest: DIGEST, nodeId: "loader", nodeName: "loader", isSuspended: false };
   const images = new MemberImages({
     nodeId: "own",
-    core: { arbiters: () => ranked, lifeOf: (id) => id === "dead" ? "failed" : "live", list: () => [] },
+    core: { lockManagers: () => ranked, lifeOf: (id) => id === "dead" ? "failed" : "live", list: () => [] },
     imageRecords: { list: () => [loaded] },
     network: { streams: own.streams, client: own.peers.client.bind(own.peers) },
     fetchers: new Fetchers(),

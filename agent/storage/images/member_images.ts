@@ -27,7 +27,7 @@ const MAX_SILENCE_MS = 6_000;
 
 export interface MemberImagesOptions {
   nodeId: string;
-  core: Pick<ClusterCore, "arbiters" | "lifeOf" | "list">;
+  core: Pick<ClusterCore, "lockManagers" | "lifeOf" | "list">;
   imageRecords: Pick<ImageRecords, "list">;
   network: Pick<PeerNetwork, "client" | "streams">;
   fetchers: Fetchers;
@@ -98,7 +98,7 @@ export class MemberImages implements ImageMembers {
   /** Returns the ids of the members to query for an image. `first` begins with the highest-ranked ones, in their order. */
   #candidates(image: string): { first: string[]; further: string[] } {
     const { nodeId, core, imageRecords } = this.#options;
-    const ranked = core.arbiters(`image/${image}`, MAX_ASKED);
+    const ranked = core.lockManagers(`image/${image}`, MAX_ASKED);
     // Each node has an order of its own, but the same for all searches of a pull, which thus share their connections.
     const running = new Rendezvous(new Set(runningOn(core, image))).first(`${nodeId}/${image}`, MAX_ASKED);
     const loaders = imageRecords.list().filter(({ digest }) => digest === image).map(({ nodeId }) => nodeId)

@@ -60,7 +60,7 @@ export class ScopedImages {
     { scope, ...options }: Parameters<Images["load"]>[1] & { scope: ImageScope },
   ): ReturnType<Images["load"]> {
     const name = requireBuiltImage(options.name ?? "", scope);
-    this.#requireRoomForName(name, scope);
+    this.#requireCapacityForName(name, scope);
     await this.#options.reclaim("layers", 0);
     await this.#requireReserve(name);
     const knownLayers = await this.#ownLayers(scope, options.signal);
@@ -88,7 +88,7 @@ export class ScopedImages {
   }
 
   /** A name beyond the cluster's limit would evict that of another application. */
-  #requireRoomForName(name: string, scope: ImageScope): void {
+  #requireCapacityForName(name: string, scope: ImageScope): void {
     const all = this.#options.imageRecords.list();
     const own = ownNames(all, scope);
     if (own.includes(name) || (own.length < MAX_SCOPE_IMAGES && all.length < MAX_LOADED_IMAGES)) return;

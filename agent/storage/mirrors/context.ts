@@ -11,8 +11,8 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
 import type { CopyNodes } from "./copy_nodes.ts";
-import type { CatchUpOrder } from "./core/catch_up_order.ts";
-import type { FitNodes } from "./fit_nodes.ts";
+import type { ResyncOrder } from "./core/catch_up_order.ts";
+import type { EligibleNodes } from "./fit_nodes.ts";
 import type { MirrorSpread } from "./mirror_spread.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 
@@ -27,13 +27,13 @@ export interface MirrorContext {
   files: CopyFiles;
   ballast: Pick<Ballast, "isFull">;
   nodes: CopyNodes;
-  fit: FitNodes;
+  eligible: EligibleNodes;
   spread: MirrorSpread;
   groups: VolumeGroups;
-  catchUps: CatchUpOrder;
+  resyncs: ResyncOrder;
   manager: Pick<
     WorkloadManager,
-    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "awaitUsers"
+    "list" | "usersOf" | "interrupt" | "stopVolumeUsers" | "resumeUsers" | "awaitUsers"
   >;
   apps: ServiceDependencies & VolumeWriters;
   takeoverQueue: TakeoverQueue;
@@ -42,7 +42,7 @@ export interface MirrorContext {
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
   evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
   /** Reports whether a node has given up a workload that passes `isUser`, or has none left and could start none. */
-  hasGivenUp: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
+  hasEvicted: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
   /** Emits a message to `hypercore events`. */
   note: (text: string) => void;
   /** Aborts when the agent stops. */

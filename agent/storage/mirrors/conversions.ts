@@ -5,7 +5,7 @@ import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { imageUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { hasImage, wantsImage } from "../volumes/core/mirroring.ts";
-import { ROOM_CHECK_MS } from "../volumes/folder_copies.ts";
+import { SPACE_CHECK_MS } from "../volumes/folder_copies.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { suffices } from "./core/data_mode.ts";
@@ -233,26 +233,26 @@ export class Conversions {
     if (await holder.fileSystem() === undefined) await holder.mount([]);
     // Nothing else supervises this mount, whose writes would wait for ever.
     const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => holder.flush(signal) };
-    await guarded(pass, { checks: [this.#roomCheck, flush], unblock: () => holder.abort(), signal });
+    await guarded(pass, { checks: [this.#spaceCheck, flush], unblock: () => holder.abort(), signal });
     if (!await holder.unmount()) throw failure("its copy cannot be written");
   }
 
   /** Ends a conversion before it takes the disk's reserve from the workloads. */
-  get #roomCheck() {
+  get #spaceCheck() {
     const check = async () => {
       await this.#context.files.reclaim(0);
       if (await this.#context.files.freeBytes() > 0) return;
       const reason = "the disk of its node has filled up; free space there, and try again";
       throw refusal(this.#mount.name, { action: "convert", reason, code: "exhausted" });
     };
-    return { everyMs: ROOM_CHECK_MS, check };
+    return { everyMs: SPACE_CHECK_MS, check };
   }
 
   async #toDirectory(pause: Pause): Promise<void> {
     const mount = this.#mount;
     const { directory, primary } = mount;
     using scope = mount.whileOpen();
-    const pass = { checks: [this.#roomCheck], signal: scope.signal };
+    const pass = { checks: [this.#spaceCheck], signal: scope.signal };
     const totalBytes = (await imageUsage(directory.data))?.bytes;
     using operation = this.#context.operations.begin(mount.name, { kind: "conversion", totalBytes });
     using copy = mount.copy.holder.copyFiles("out", directory.plain, { onProgress: operation.report });
@@ -294,7 +294,7 @@ export class Conversions {
     if (reserved.has(name)) throw refusal(name, { action: "convert", reason: reserved.get(name)! });
     reserved.set(name, "it is being converted");
     try {
-      await manager.suspendUsers([name], `its volume "${name}" is being converted`);
+      await manager.stopVolumeUsers([name], `its volume "${name}" is being converted`);
       await work();
     } finally {
       reserved.delete(name);

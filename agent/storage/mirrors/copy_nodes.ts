@@ -23,7 +23,7 @@ import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
 /** Share of its disk's reserve that a catch-up may plan to take: half of what a mirror may, so that it does not fail again at once. */
-const CATCH_UP_SHARE = (1 - MIRROR_FLOOR) / 2;
+const RESYNC_SHARE = (1 - MIRROR_FLOOR) / 2;
 
 export interface CopyNodesOptions {
   core: Pick<ClusterCore, "nodes">;
@@ -109,8 +109,8 @@ export class CopyNodes {
       const tags = { ...member?.tags, ...header?.tags };
       const kind = exclusion({ id, name, tags, cordoned: header?.cordoned ?? false })?.kind;
       // A cordon is for maintenance, which is not worth a copy of all data.
-      const fit = { isEligible: kind === undefined, isUnfit: kind === "constraint" };
-      return { id, name, zone: tags.zone, ...fit, hasGroup: groupNodes.includes(id) };
+      const eligible = { isEligible: kind === undefined, isIneligible: kind === "constraint" };
+      return { id, name, zone: tags.zone, ...eligible, hasGroup: groupNodes.includes(id) };
     });
   }
 
@@ -147,14 +147,14 @@ export class CopyNodes {
   }
 
   /** Throws `exhausted` unless a copy's disk has room for a catch-up to this much data. One in sync needs only the room with which it stays so. */
-  async requireRoom(
+  async requireSpace(
     { id, nodeId, isInSync }: MirrorCopy,
     { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
   ): Promise<void> {
     // A mount waits for the answer of a copy in sync.
     const neededBytes = isInSync ? 0 : dataBytes;
     const { roomBytes = Infinity, reserveBytes } = await this.#probe({ id, nodeId }, { neededBytes, signal });
-    if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : CATCH_UP_SHARE) * reserveBytes) return;
+    if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : RESYNC_SHARE) * reserveBytes) return;
     throw new RuntimeError("exhausted", "its disk is too full for its copy; free space there, or add a node");
   }
 

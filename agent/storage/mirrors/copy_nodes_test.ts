@@ -9,7 +9,7 @@ Deno.test("a mirror that may stay in sync has room enough for a failover", async
   const fits = (isInSync: boolean) =>
     Promise.all(
       [20, 40, 60].map((dataBytes) =>
-        nodes.requireRoom({ ...copy, isInSync }, { dataBytes, signal }).then(() => true, () => false)
+        nodes.requireSpace({ ...copy, isInSync }, { dataBytes, signal }).then(() => true, () => false)
       ),
     );
   assert.deepEqual([await fits(true), await fits(false)], [[true, true, false], [true, false, false]]);

@@ -116,7 +116,7 @@ export function copyService(
     open: ({ copy, ...request }, call) =>
       withMirror(copy, call, async (mirror, value) => {
         if (!request.isContinued) await refuseDiverged(mirror, { id: copy!.id, value });
-        return await mirror.open(request, { host: host(), holderHost: callerOf(call).host });
+        return await mirror.open(request, { host: host(), primaryHost: callerOf(call).host });
       }),
     listData: async ({ copy, ...range }, call) => ({
       blocks: await withMirror(copy, call, (mirror) => mirror.listData(range)),

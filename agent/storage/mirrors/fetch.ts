@@ -15,7 +15,7 @@ import { continueFrom, type Primary } from "./core/steps.ts";
 import { setAside } from "./set_aside.ts";
 
 /** The primary's disk has no room for the data of a mirror. */
-export class NoRoomError extends RuntimeError {}
+export class NoSpaceError extends RuntimeError {}
 
 /** What a fetch needs of its `VolumeMount`. */
 interface Mount {
@@ -47,7 +47,7 @@ export class Fetch {
     return `it waits for the latest data from its copy on node "${this.#mirror.nodeName}"`;
   }
 
-  /** See `Holder.fetch`. Also throws {@linkcode NoRoomError}. */
+  /** See `Holder.fetch`. Also throws {@linkcode NoSpaceError}. */
   async run({ isOutdated }: { isOutdated: boolean }): Promise<void> {
     const mount = this.#mount;
     const { id } = this.#mirror;
@@ -59,7 +59,7 @@ export class Fetch {
       if (isEqual) return;
     }
     const isBlank = await this.#isBlank();
-    const dataBytes = isBlank ? await this.#requireRoom(signal) : undefined;
+    const dataBytes = isBlank ? await this.#requireSpace(signal) : undefined;
     await this.#pass({ isOutdated: isOutdated || isBlank, dataBytes, signal });
   }
 
@@ -71,7 +71,7 @@ export class Fetch {
     } catch (error) {
       if (!(error instanceof CopiesDifferError)) throw error;
     }
-    await this.#requireRoom(signal);
+    await this.#requireSpace(signal);
     const { value, primary } = this.#mount;
     const file = this.#context.files.list().find(({ id }) => id === primary.copyId)!;
     await setAside(this.#context, { file, value, hasDiverged: true });
@@ -80,7 +80,7 @@ export class Fetch {
   }
 
   /** Returns the size of the mirror's data, bytes. Throws unless this node's disk has room for it. */
-  async #requireRoom(signal: AbortSignal): Promise<number> {
+  async #requireSpace(signal: AbortSignal): Promise<number> {
     const { files, nodes } = this.#context;
     const { id: copyId, nodeId, nodeName } = this.#mirror;
     const { name, holderName } = this.#mount.value;
@@ -88,7 +88,7 @@ export class Fetch {
     await files.reclaim(takenBytes);
     const missingBytes = takenBytes - (await files.room()).roomBytes;
     if (missingBytes <= 0) return takenBytes;
-    throw new NoRoomError(
+    throw new NoSpaceError(
       "unavailable",
       `Cannot use volume "${name}": its copies differ, and node "${holderName}" has too little free space to keep both versions; ` +
         `free ${formatSize(missingBytes)} there, or move its workload to node "${nodeName}"`,

@@ -10,7 +10,7 @@ import { actionForFile } from "./core/steps.ts";
 import type { RestoredImages } from "./restored_images.ts";
 import { setAside } from "./set_aside.ts";
 
-const UPKEEP_MS = 2_000;
+const MAINTENANCE_MS = 2_000;
 /** Free space of the disk, beyond its reserve, below which a node with copies warns. */
 const LOW_DISK_BYTES = 2 ** 30;
 
@@ -31,7 +31,7 @@ export async function keepFiles(
   };
   const report = (error: unknown) =>
     log.warn("cannot check the mirrored volumes on this node", { reason: reasonOf(error) });
-  while (await nextTick(UPKEEP_MS, signal)) {
+  while (await nextTick(MAINTENANCE_MS, signal)) {
     for (const file of files.list()) {
       const value = registers.records.get(file.volumeId);
       if (value === undefined) continue;

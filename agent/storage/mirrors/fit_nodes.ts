@@ -6,16 +6,16 @@ import type { Capacity } from "../../workloads/admission.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 
 /** Time after which a node is asked again, and for which it must be unfit before its copy is replaced; milliseconds. */
-export const [FIT_MS, UNFIT_MS] = [60_000, 120_000];
-/** Replaces {@linkcode FIT_MS} for a mirror that has begun to refuse, so that two short troubles do not count as a long one. */
+export const [ELIGIBLE_MS, INELIGIBLE_MS] = [60_000, 120_000];
+/** Replaces {@linkcode ELIGIBLE_MS} for a mirror that has begun to refuse, so that two short troubles do not count as a long one. */
 const RECHECK_MS = 10_000;
-/** Replaces {@linkcode UNFIT_MS} if a node lacks room that it had before, as during a job or the drain of another node. */
+/** Replaces {@linkcode INELIGIBLE_MS} if a node lacks room that it had before, as during a job or the drain of another node. */
 export const CROWDED_MS = 3_600_000;
 /** Time after which a group is forgotten that none of its volumes has described, milliseconds. */
 const FORGET_MS = 15_000;
 
 /** A node's answer about the workloads that share some volumes. */
-export interface GroupFit {
+export interface EligibilityAnswer {
   /** Why it could not run them all; absent if it could. */
   refusal?: string;
   /** What they reserve together, and what the node has left. */
@@ -24,23 +24,23 @@ export interface GroupFit {
 }
 
 /** Asks other nodes whether they could run workloads of this one. */
-export interface GroupFitness {
+export interface GroupEligibility {
   /** Answers for one or more `members` of a group, and its services that do not run yet. Throws if the node does not answer. */
   ofGroup(
     members: readonly VmSpawnRequest[],
     options: { nodeId: string; signal: AbortSignal },
-  ): Promise<GroupFit>;
+  ): Promise<EligibilityAnswer>;
 }
 
 /** What is known about a node. The times are monotonic, in milliseconds. */
 interface Answer {
   /** Absent if it has not answered. */
-  fit?: GroupFit;
+  eligible?: EligibilityAnswer;
   askedMs: number;
   /** Time of the first of its consecutive refusals. */
-  unfitMs?: number;
+  ineligibleMs?: number;
   /** Its room when it was last fit. */
-  formerRoom?: Capacity;
+  formerCapacity?: Capacity;
 }
 
 /** The workloads of this node that share some volumes, with the answers about them. */
@@ -57,18 +57,18 @@ export interface MirroredGroup {
   describedMs: number;
 }
 
-export interface FitNodesOptions {
-  fitness: GroupFitness;
+export interface EligibleNodesOptions {
+  eligibility: GroupEligibility;
   signal: AbortSignal;
   log: Log;
 }
 
 /** Remembers on which nodes the workloads of this node's mirrored volumes could run. */
-export class FitNodes {
-  readonly #options: FitNodesOptions;
+export class EligibleNodes {
+  readonly #options: EligibleNodesOptions;
   readonly #groups = new Map<string, MirroredGroup>();
 
-  constructor(options: FitNodesOptions) {
+  constructor(options: EligibleNodesOptions) {
     this.#options = options;
   }
 
@@ -85,11 +85,12 @@ export class FitNodes {
     return group;
   }
 
-  /** Reports whether a node has not been asked about a group within {@linkcode FIT_MS}. */
+  /** Reports whether a node has not been asked about a group within {@linkcode ELIGIBLE_MS}. */
   isDue({ members, answers, nodeIds }: MirroredGroup, nodeId: string): boolean {
-    const { askedMs = -Infinity, unfitMs } = answers.get(nodeId) ?? {};
-    const isInDoubt = unfitMs !== undefined && askedMs - unfitMs < UNFIT_MS && nodeIds.includes(nodeId);
-    return members.length > 0 && performance.now() - askedMs >= (isInDoubt ? RECHECK_MS : FIT_MS);
+    const { askedMs = -Infinity, ineligibleMs } = answers.get(nodeId) ?? {};
+    const isInDoubt = ineligibleMs !== undefined && askedMs - ineligibleMs < INELIGIBLE_MS &&
+      nodeIds.includes(nodeId);
+    return members.length > 0 && performance.now() - askedMs >= (isInDoubt ? RECHECK_MS : ELIGIBLE_MS);
   }
 
   /** Asks those of these nodes that are {@linkcode isDue}. Never throws. */
@@ -108,51 +109,65 @@ export class FitNodes {
     const { id } = candidate;
     const answer = group.answers.get(id);
     if (answer === undefined || (this.isDue(group, id) && !group.nodeIds.includes(id))) return candidate;
-    const { fit, askedMs, unfitMs = Infinity, formerRoom } = answer;
-    if (fit !== undefined && this.#refusal(group, { nodeId: id, fit }) === undefined) return candidate;
-    const hasRoom = (room?: Capacity) =>
-      fit && room && this.#hasRoom(group, { nodeId: id, needs: fit.needs, room });
-    const graceMs = hasRoom(formerRoom) && !hasRoom(fit?.room) ? CROWDED_MS : UNFIT_MS;
-    return { ...candidate, isEligible: false, isUnfit: candidate.isUnfit || askedMs - unfitMs >= graceMs };
+    const { eligible, askedMs, ineligibleMs = Infinity, formerCapacity } = answer;
+    if (eligible !== undefined && this.#refusal(group, { nodeId: id, eligible }) === undefined) {
+      return candidate;
+    }
+    const hasCapacity = (room?: Capacity) =>
+      eligible && room && this.#hasCapacity(group, { nodeId: id, needs: eligible.needs, room });
+    const graceMs = hasCapacity(formerCapacity) && !hasCapacity(eligible?.room) ? CROWDED_MS : INELIGIBLE_MS;
+    return {
+      ...candidate,
+      isEligible: false,
+      isIneligible: candidate.isIneligible || askedMs - ineligibleMs >= graceMs,
+    };
   }
 
   async #ask(group: MirroredGroup, nodeId: string): Promise<void> {
-    const { fitness, signal, log } = this.#options;
+    const { eligibility, signal, log } = this.#options;
     const { key, members, answers } = group;
-    const fit = await fitness.ofGroup(members, { nodeId, signal }).catch((error) =>
+    const eligible = await eligibility.ofGroup(members, { nodeId, signal }).catch((error) =>
       void log.debug("cannot ask a node whether it could take over mirrored volumes", {
         node: nodeId,
         reason: reasonOf(error),
       })
     );
     const askedMs = performance.now();
-    const reason = fit && this.#refusal(group, { nodeId, fit });
-    const unfitMs = reason === undefined ? undefined : answers.get(nodeId)?.unfitMs ?? askedMs;
-    if (unfitMs === askedMs) {
+    const reason = eligible && this.#refusal(group, { nodeId, eligible });
+    const ineligibleMs = reason === undefined ? undefined : answers.get(nodeId)?.ineligibleMs ?? askedMs;
+    if (ineligibleMs === askedMs) {
       log.info("a node would not be able to take over mirrored volumes", { node: nodeId, of: key, reason });
     }
-    const formerRoom = fit && reason === undefined ? fit.room : answers.get(nodeId)?.formerRoom;
-    answers.set(nodeId, { fit, askedMs, unfitMs, formerRoom });
+    const formerCapacity = eligible && reason === undefined
+      ? eligible.room
+      : answers.get(nodeId)?.formerCapacity;
+    answers.set(nodeId, { eligible, askedMs, ineligibleMs, formerCapacity });
   }
 
-  #refusal(group: MirroredGroup, { nodeId, fit }: { fit: GroupFit; nodeId: string }): string | undefined {
-    return fit.refusal ??
-      (this.#hasRoom(group, { ...fit, nodeId })
+  #refusal(
+    group: MirroredGroup,
+    { nodeId, eligible }: { eligible: EligibilityAnswer; nodeId: string },
+  ): string | undefined {
+    return eligible.refusal ??
+      (this.#hasCapacity(group, { ...eligible, nodeId })
         ? undefined
         : "other workloads of this node would use up the capacity there");
   }
 
   /** All groups of this node fail over at once, so those with mirrors on one node share its room, in the order of their keys. */
-  #hasRoom(group: MirroredGroup, { nodeId, ...fit }: GroupFit & { nodeId: string }): boolean {
+  #hasCapacity(
+    group: MirroredGroup,
+    { nodeId, ...eligible }: EligibilityAnswer & { nodeId: string },
+  ): boolean {
     const isNew = !group.nodeIds.includes(nodeId);
     const rivals = [...this.#groups.values()]
       .filter(({ key, nodeIds }) => nodeIds.includes(nodeId) && (isNew || key < group.key))
-      .flatMap(({ answers }) => answers.get(nodeId)?.fit ?? []).filter(({ refusal }) =>
+      .flatMap(({ answers }) => answers.get(nodeId)?.eligible ?? []).filter(({ refusal }) =>
         refusal === undefined
       );
     const isShort = (kind: keyof Capacity) =>
-      fit.needs[kind] > 0 &&
-      [fit, ...rivals].reduce((sum, { needs }) => sum + needs[kind], 0) > fit.room[kind];
+      eligible.needs[kind] > 0 &&
+      [eligible, ...rivals].reduce((sum, { needs }) => sum + needs[kind], 0) > eligible.room[kind];
     return !isShort("milliCpus") && !isShort("memoryBytes");
   }
 }

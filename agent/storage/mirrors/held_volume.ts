@@ -12,7 +12,7 @@ import { Conversions } from "./conversions.ts";
 import { hasRepeatedError, isDisputed } from "./core/disputes.ts";
 import { isNearlyFull } from "./core/growth.ts";
 import { amend, isPrimary } from "./core/steps.ts";
-import { NoRoomError } from "./fetch.ts";
+import { NoSpaceError } from "./fetch.ts";
 import { Repairs } from "./repairs.ts";
 import { Sizing } from "./sizing.ts";
 import { StallWatch } from "./stall_watch.ts";
@@ -22,7 +22,7 @@ import { BEING_SENT } from "../volumes/volume_copies.ts";
 /** Interval of {@linkcode HeldVolume.tick}, and so of the checks of the data path and of the mirrors; milliseconds. */
 export const TICK_MS = 500;
 /** Interval of the checks for due conversions and free space, milliseconds. */
-const UPKEEP_MS = 5_000;
+const MAINTENANCE_MS = 5_000;
 /** Interval of the checks of a healthy data path without requests, milliseconds. A request is noticed within {@linkcode TICK_MS}. */
 const IDLE_WATCH_MS = 2_000;
 /** Shortest interval at which mirrors forget the writes that all copies have, milliseconds. A failover compares the rest. */
@@ -73,9 +73,9 @@ export class HeldVolume {
     watch: { everyMs: TICK_MS, work: () => this.#watch() },
     repair: { everyMs: TICK_MS, work: () => this.#mayRepair ? this.repairs.run() : undefined },
     track: { everyMs: TRACK_MS, work: () => this.mount.trackWrites() },
-    upkeep: { everyMs: UPKEEP_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
+    upkeep: { everyMs: MAINTENANCE_MS, retryMs: RETRY_MS, work: () => this.#keepUp() },
     compare: {
-      everyMs: UPKEEP_MS,
+      everyMs: MAINTENANCE_MS,
       retryMs: RETRY_MS,
       work: () => this.repairs.compareIf(() => this.#isComparisonDue),
     },
@@ -314,7 +314,7 @@ export class HeldVolume {
       await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
     } catch (error) {
       this.#failedMount = { error, retryAtMs: performance.now() + BAD_DISK_REMOUNT_MS };
-      const isUnusable = error instanceof NoRoomError || !await files.has(mount.primary.copyId) ||
+      const isUnusable = error instanceof NoSpaceError || !await files.has(mount.primary.copyId) ||
         await files.refusal(0) !== undefined;
       if (isUnusable && this.#canLeave()) await this.#leave();
       await this.#leaveIfShort(error);
@@ -367,7 +367,7 @@ export class HeldVolume {
   }
 
   /** Reports whether a workload of the volume cannot start because the node's disk is full. The data path sees no write fail then. */
-  async #lacksRoomToStart(): Promise<boolean> {
+  async #lacksSpaceToStart(): Promise<boolean> {
     const { manager, ballast } = this.#context;
     const users = manager.usersOf(this.mount.name);
     // A full volume, or a limit of the kernel, gives the same error.
@@ -419,7 +419,7 @@ export class HeldVolume {
 
   async #keepUp(): Promise<void> {
     const { mount, conversions } = this;
-    if (await this.#lacksRoomToStart() && !this.isLeaving && this.#canLeave()) return await this.#leave();
+    if (await this.#lacksSpaceToStart() && !this.isLeaving && this.#canLeave()) return await this.#leave();
     this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
     const isLow = this.usage?.level && isNearlyFull(this.usage.level, capacityOf(mount.value.mirroring!));
     if (isLow !== undefined && isLow !== mount.value.mirroring!.isNearlyFull) {

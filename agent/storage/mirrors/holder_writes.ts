@@ -23,9 +23,9 @@ export async function askMirrors(
       ? []
       : groups.ofWorkload(requestedVolumes(request), request.replica).filter(isMirrored)
   );
-  const isGivenUp = (value: Register) =>
+  const isEvicted = (value: Register) =>
     value.holder !== holder || value.mirroring!.isClean || nodes.isRevoked(holder);
-  const mirrors = [...new Set(volumes.flat())].filter((value) => !isGivenUp(value)).flatMap(mirrorsInSync);
+  const mirrors = [...new Set(volumes.flat())].filter((value) => !isEvicted(value)).flatMap(mirrorsInSync);
   const times = new Map<string, IdleTime>();
   await Promise.all(Array.from(Map.groupBy(mirrors, ({ nodeId }) => nodeId), async ([nodeId, copies]) => {
     if (!isLive(nodeId)) return;
@@ -34,7 +34,7 @@ export async function askMirrors(
     ids.forEach((id, index) => times.set(id, answers[index]));
   }));
   const idleTimesOf = (value: Register): IdleTime[] => {
-    if (isGivenUp(value)) return [Infinity];
+    if (isEvicted(value)) return [Infinity];
     // Before the first mount there is no heartbeat, so silence proves nothing.
     if (!value.mirroring!.lineage?.mountId) return [];
     return mirrorsInSync(value).flatMap(({ id }) => times.get(id) ?? []);

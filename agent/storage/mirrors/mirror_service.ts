@@ -42,9 +42,9 @@ export function clusterMirrors(
   { nodeId, registers, nodes, network }: MirrorContext & { network: Pick<PeerNetwork, "client"> },
 ): Methods {
   /** Returns the client for a volume's holder; undefined if that is this node. */
-  const holderOf = (name: string, action: string) => {
-    const [holder, other] = registers.records.holders(name);
-    if (holder === undefined) {
+  const primaryOf = (name: string, action: string) => {
+    const [primary, other] = registers.records.holders(name);
+    if (primary === undefined) {
       const reason = `no named volume has this name; see "hypercore volume list"`;
       throw refusal(name, { action, reason, code: "not-found" });
     }
@@ -52,19 +52,19 @@ export function clusterMirrors(
       throw refusal(name, {
         action,
         reason:
-          `${holder.nodeName} and ${other.nodeName} each have a volume with this name; delete the one whose data you do not need`,
+          `${primary.nodeName} and ${other.nodeName} each have a volume with this name; delete the one whose data you do not need`,
       });
     }
-    if (!nodes.isLive(holder.nodeId)) {
-      throw refusal(name, { action, reason: `node "${holder.nodeName}" is unreachable` });
+    if (!nodes.isLive(primary.nodeId)) {
+      throw refusal(name, { action, reason: `node "${primary.nodeName}" is unreachable` });
     }
-    return holder.nodeId === nodeId ? undefined : network.client(MirrorService, holder.nodeId);
+    return primary.nodeId === nodeId ? undefined : network.client(MirrorService, primary.nodeId);
   };
   return {
     ...local,
     set: (request, call) =>
-      holderOf(request.name, "change")?.set(request, forwarded(call)) ?? local.set(request, call),
+      primaryOf(request.name, "change")?.set(request, forwarded(call)) ?? local.set(request, call),
     compare: (request, call) =>
-      holderOf(request.name, "compare")?.compare(request, forwarded(call)) ?? local.compare(request, call),
+      primaryOf(request.name, "compare")?.compare(request, forwarded(call)) ?? local.compare(request, call),
   };
 }

@@ -27,11 +27,11 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { CopyFiles } from "./copy_files.ts";
 import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
 import { copyService } from "./copy_service.ts";
-import { CatchUpOrder } from "./core/catch_up_order.ts";
+import { ResyncOrder } from "./core/catch_up_order.ts";
 import { eventsBetween } from "./core/events.ts";
 import { TakeoverQueue } from "./core/takeover_queue.ts";
 import { keepFiles } from "./file_upkeep.ts";
-import { FitNodes, type GroupFitness } from "./fit_nodes.ts";
+import { EligibleNodes, type GroupEligibility } from "./fit_nodes.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
 import { clusterMirrors, localMirrors } from "./mirror_service.ts";
@@ -70,7 +70,7 @@ export interface MirrorsOptions
   apps: ServiceGroups & ServiceDependencies & VolumeWriters;
   /** Moves a workload with its group to any other node, and yields the steps. */
   move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
-  fitness: GroupFitness;
+  eligibility: GroupEligibility;
   registry: Registry;
 }
 
@@ -98,7 +98,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   const local = localMirrors(settings, held);
   volumes.copies.mirrors = mirroredVolumes(context, { held, settings, images });
   registerMetrics(registry, { held, reach: () => reachOf(options.cluster.core.nodes()) });
-  let upkeep: Promise<void> | undefined;
+  let maintenance: Promise<void> | undefined;
   return {
     takeovers,
     failedVolumes() {
@@ -153,7 +153,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       registers.records.registers().forEach(follow);
       closing.signal.addEventListener("abort", registers.records.listen(follow));
       reportChanges(context);
-      upkeep = keepFiles(context, { follow, images });
+      maintenance = keepFiles(context, { follow, images });
     },
     async shutDown() {
       await held.shutDown();
@@ -163,7 +163,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
     },
     async [Symbol.asyncDispose]() {
       closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
-      await Promise.all([held[Symbol.asyncDispose](), upkeep]);
+      await Promise.all([held[Symbol.asyncDispose](), maintenance]);
     },
   };
 }
@@ -180,13 +180,13 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     files,
     ballast: options.ballast,
     nodes: new CopyNodes({ core, membership, network, enrolled }),
-    fit: new FitNodes({ fitness: options.fitness, signal, log }),
+    eligible: new EligibleNodes({ eligibility: options.eligibility, signal, log }),
     spread: new MirrorSpread({ nodeId, records: registers.records }),
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
     manager,
     apps,
     takeoverQueue: new TakeoverQueue(),
-    catchUps: new CatchUpOrder(),
+    resyncs: new ResyncOrder(),
     moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
     evacuate(from, isWanted) {
       const ids = core.list()
@@ -196,7 +196,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
         .map(({ workload }) => workload.id);
       options.cluster.driver.input((nowMs) => core.evacuate(nowMs, { ids, from }));
     },
-    hasGivenUp(from, isUser) {
+    hasEvicted(from, isUser) {
       const users = core.reads.workloadIds(from).flatMap((id) => core.reads.instances(id))
         .filter(({ nodeId, workload: { sourceRequest } }) =>
           nodeId === from && sourceRequest && isUser(sourceRequest)
@@ -230,7 +230,7 @@ function mirroredVolumes(
   { store, files, registers, note, signal: closing }: MirrorContext,
   { held, settings, images }: { held: HeldVolumes; settings: SettingsManager; images: RestoredImages },
 ): MirroredVolumes {
-  const holderOf = (name: string) => {
+  const primaryOf = (name: string) => {
     const mount = held.find(name)?.mount;
     return mount?.isOpen ? mount.copy.holder : undefined;
   };
@@ -259,9 +259,9 @@ function mirroredVolumes(
       const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));
       return problems.filter((problem) => problem !== undefined);
     },
-    hasSnapshots: async (name) => await holderOf(name)?.hasSnapshots() ?? false,
+    hasSnapshots: async (name) => await primaryOf(name)?.hasSnapshots() ?? false,
     prepareSnapshots: (names, signal) =>
-      prepareSnapshots(names, { holderOf, note, signals: [signal, closing] }),
+      prepareSnapshots(names, { primaryOf, note, signals: [signal, closing] }),
     status: (name) =>
       held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
     async closedMirrors() {

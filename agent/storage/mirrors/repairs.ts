@@ -23,7 +23,7 @@ import type { VolumeMount } from "./volume_mount.ts";
 /** Rate limit of the data that a comparison reads. */
 const BYTES_PER_SECOND = 64 << 20;
 /** Rate limit of the data that a catch-up sends. Below it, the transfer adapts to the link. */
-export const CATCH_UP_BYTES_PER_SECOND = 256 << 20;
+export const RESYNC_BYTES_PER_SECOND = 256 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
 export const REPLACE_MS = 600_000;
 /** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
@@ -77,7 +77,7 @@ export class Repairs {
   /** The least that each copy has lacked when a catch-up failed, by its id; bytes. */
   readonly #leastLeft = new Map<string, number>();
   /** Catch-ups in progress, by the id of their copy. */
-  readonly #catchUps = new Map<string, Promise<void>>();
+  readonly #resyncs = new Map<string, Promise<void>>();
   /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
   readonly #failures = new Map<string, { reason: string; count: number; retryMs: number }>();
   readonly #pace = {
@@ -163,15 +163,15 @@ export class Repairs {
       if (key !== PLACEMENT && !behind.some(({ id }) => id === key)) this.#failures.delete(key);
     }
     for (const id of this.#leastLeft.keys()) if (!this.#failures.has(id)) this.#leastLeft.delete(id);
-    for (const copy of behind.filter(({ id }) => !this.#catchUps.has(id))) {
-      const catchUp = this.#attempt(copy, () => this.#catchUp(copy));
-      this.#catchUps.set(copy.id, catchUp.finally(() => this.#catchUps.delete(copy.id)));
+    for (const copy of behind.filter(({ id }) => !this.#resyncs.has(id))) {
+      const resync = this.#attempt(copy, () => this.#resync(copy));
+      this.#resyncs.set(copy.id, resync.finally(() => this.#resyncs.delete(copy.id)));
     }
   }
 
   /** Resolves once the catch-ups in progress have ended, as they do at an unmount and when the agent stops. */
   async settled(): Promise<void> {
-    await Promise.all(this.#catchUps.values());
+    await Promise.all(this.#resyncs.values());
   }
 
   /** Adds a copy in place of these, without which the volume cannot be mounted. A failure becomes the {@linkcode problem}. */
@@ -280,7 +280,7 @@ export class Repairs {
   #awaitsStop(id: string): boolean {
     const mount = this.#mount;
     const role = this.#movePeer?.role ?? "destination";
-    return role === "destination" && isSingleImage(mount.value) && mount.copy.holder.hasCaughtUp(id);
+    return role === "destination" && isSingleImage(mount.value) && mount.copy.holder.hasResynced(id);
   }
 
   #resetBackoff(): void {
@@ -309,11 +309,11 @@ export class Repairs {
   }
 
   async #changeCopies(known: Partial<PlacementView> = {}): Promise<void> {
-    const { fit, signal } = this.#context;
+    const { eligible, signal } = this.#context;
     const plan = () => this.#plan(this.#mount.value, known);
     const { change, group, isChoice } = plan();
     // A slow mirror must hold up no repair, but the answers decide which copy is one too many.
-    const answers = fit.ask(group, group.nodeIds);
+    const answers = eligible.ask(group, group.nodeIds);
     if (change === undefined) return;
     if (change.kind === "remove") await answers;
     if (isChoice) {
@@ -330,11 +330,11 @@ export class Repairs {
     if (change?.kind === "add") {
       // Any node may keep the data, but a copy is replaced only for a node that has answered.
       const candidates = change.candidates.filter(({ id }) =>
-        !change.replacesUnfit || !this.#context.fit.isDue(group, id)
+        !change.replacesIneligible || !this.#context.eligible.isDue(group, id)
       );
       group.nodeIds = [...group.nodeIds, ...candidates.slice(0, 1).map(({ id }) => id)];
       await this.#add(candidates).catch((cause) => {
-        if (!change.replacesUnfit) throw cause;
+        if (!change.replacesIneligible) throw cause;
         throw new Error(`a mirror is on a node that cannot run its workloads: ${reasonOf(cause)}`, { cause });
       });
     } else if (change?.kind === "remove") {
@@ -345,15 +345,15 @@ export class Repairs {
 
   /** Asks the best candidates for a new copy whether they could run its workloads, until those that lead have answered. */
   async #askCandidates(plan: () => Plan): Promise<void> {
-    const { fit } = this.#context;
+    const { eligible } = this.#context;
     for (let round = 0; round < MAX_ROUNDS; round++) {
       const { change, group, isChoice } = plan();
       if (change?.kind !== "add" || !isChoice) return;
       const due = change.candidates.slice(0, ASKED_AT_ONCE).filter(({ id, isEligible }) =>
-        isEligible && fit.isDue(group, id)
+        isEligible && eligible.isDue(group, id)
       );
       if (due.length === 0) return;
-      await fit.ask(group, due.map(({ id }) => id));
+      await eligible.ask(group, due.map(({ id }) => id));
     }
   }
 
@@ -366,7 +366,7 @@ export class Repairs {
   }
 
   #candidates(): { group: MirroredGroup; candidates: Candidate[] } {
-    const { nodes, fit, spread, groups, nodeId: selfId } = this.#context;
+    const { nodes, eligible, spread, groups, nodeId: selfId } = this.#context;
     const { name, value } = this.#mount;
     const { key, volumes, members } = groups.of(name);
     const nodesOf = (each: Register) =>
@@ -376,20 +376,23 @@ export class Repairs {
     ]
       .filter((id) => nodes.isLive(id));
     const leader = leaderOf(volumes, (id) => nodeIds.includes(id)) ?? value;
-    const homeId = this.#homeId();
-    const group = fit.describe(key, { members, nodeIds: [...new Set(nodeIds.concat(homeId ?? []))] });
+    const homeNodeId = this.#homeNodeId();
+    const group = eligible.describe(key, {
+      members,
+      nodeIds: [...new Set(nodeIds.concat(homeNodeId ?? []))],
+    });
     const candidates = nodes.candidates(leader.name, {
       members,
       groupNodes: leader.id === value.id ? [] : nodesOf(leader),
     });
     // A home that cannot run the workloads must not keep their only mirror.
     const withHome = (each: Candidate) =>
-      each.id === homeId && !each.isUnfit ? { ...each, hasGroup: true } : each;
-    return { group, candidates: candidates.map((each) => withHome(fit.judge(group, each))) };
+      each.id === homeNodeId && !each.isIneligible ? { ...each, hasGroup: true } : each;
+    return { group, candidates: candidates.map((each) => withHome(eligible.judge(group, each))) };
   }
 
   /** Returns the id of the volume's home, if that is another node which can have a mirror now. */
-  #homeId(): string | undefined {
+  #homeNodeId(): string | undefined {
     const { registers, nodes, nodeId } = this.#context;
     const { name, value } = this.#mount;
     if (value.mirroring!.wanted < 2) return undefined;
@@ -440,7 +443,7 @@ export class Repairs {
     await mount.change(addCopy(register, { id, nodeId, nodeName }));
   }
 
-  async #catchUp(copy: MirrorCopy): Promise<void> {
+  async #resync(copy: MirrorCopy): Promise<void> {
     const mount = this.#mount;
     const ended = new AbortController();
     using scope = mount.whileOpen(ended.signal);
@@ -449,7 +452,7 @@ export class Repairs {
       await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
     }
     const { allocatedBytes: dataBytes } = await mount.copy.usage();
-    await this.#context.nodes.requireRoom(copy, { dataBytes, signal: scope.signal });
+    await this.#context.nodes.requireSpace(copy, { dataBytes, signal: scope.signal });
     using operation = this.#context.operations.begin(mount.name, { kind: "catch-up", node: copy.nodeName });
     // The data path may still have the copy, after a change of the register that was interrupted.
     await mount.dropFailedMirrors();
@@ -457,15 +460,15 @@ export class Repairs {
     try {
       const options: PassOptions = {
         ...this.#pace,
-        bytesPerSecond: CATCH_UP_BYTES_PER_SECOND,
+        bytesPerSecond: RESYNC_BYTES_PER_SECOND,
         dataBytes,
         onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
           operation.report({ doneBytes, totalBytes });
           this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes));
           lackingBytes = leftBytes;
           // The next one can use the link during the last flush.
-          if (doneBytes === totalBytes) return this.#context.catchUps.end(copy.id);
-          while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
+          if (doneBytes === totalBytes) return this.#context.resyncs.end(copy.id);
+          while (!this.#context.resyncs.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
             await sleep(POLL_MS, scope.signal);
           }
         },
@@ -473,7 +476,7 @@ export class Repairs {
       };
       do {
         await mount.copy.holder.catchUp(mount.peer(copy), options);
-        this.#context.catchUps.end(copy.id);
+        this.#context.resyncs.end(copy.id);
         const isListed = () => copiesOf(mount.value).some(({ id }) => id === copy.id);
         while (isListed() && this.#awaitsStop(copy.id)) await sleep(POLL_MS, scope.signal);
         if (!isListed()) return;
@@ -492,7 +495,7 @@ export class Repairs {
       this.progress.delete(copy.id);
       // A mirror that has not joined gets no further writes.
       ended.abort();
-      this.#context.catchUps.end(copy.id);
+      this.#context.resyncs.end(copy.id);
     }
   }
 }

@@ -3,7 +3,7 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, writeAtomically } from "../../../runtime/lib/files.ts";
 import { guarded } from "../../../runtime/lib/guard.ts";
-import type { Holder } from "../../../runtime/mirror/contract.ts";
+import type { Primary } from "../../../runtime/mirror/contract.ts";
 import { isSameStamp } from "../../../runtime/mirror/stamp.ts";
 import type { StoredVolume, VolumeCopy } from "../../../runtime/volumes/mod.ts";
 import { copiesOf, growsByItself, minCopiesOf, stagedOf } from "../volumes/core/mirroring.ts";
@@ -19,7 +19,7 @@ import { leastSize } from "./core/mirror_settings.ts";
 import { setStaged } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import { askAge } from "./mirror_ages.ts";
-import { CATCH_UP_BYTES_PER_SECOND } from "./repairs.ts";
+import { RESYNC_BYTES_PER_SECOND } from "./repairs.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Interval of the checks of an image that is being filled, and the time for which each waits for its daemons; milliseconds. */
@@ -118,7 +118,7 @@ export class RestoredImages implements ImageRestores {
       try {
         await nodes.client(mirror.nodeId).create({ id: mirror.id, register }, { signal });
         await draft.copy.holder.catchUp(mount.peer(mirror), {
-          bytesPerSecond: CATCH_UP_BYTES_PER_SECOND,
+          bytesPerSecond: RESYNC_BYTES_PER_SECOND,
           isOutdated: true,
           dataBytes,
           onProgress: operation.report,
@@ -215,14 +215,14 @@ export class RestoredImages implements ImageRestores {
   }
 
   /** Returns why a new image cannot be filled further: its disk fails, or has reached the reserve that the running workloads need. */
-  async #problemOf(holder: Holder): Promise<string | undefined> {
+  async #problemOf(primary: Primary): Promise<string | undefined> {
     await this.#context.files.reclaim(0);
     const { roomBytes, reserveBytes } = await this.#context.files.room();
     const full = `the disk of its node has no free space beyond its reserve of ${
       formatSize(reserveBytes)
     }; free space there`;
     if (roomBytes <= 0) return full;
-    const state = await holder.check(ANSWER_MS);
+    const state = await primary.check(ANSWER_MS);
     if (["unmounted", "changing", "serving"].includes(state.kind)) return undefined;
     if (state.kind === "disk-failed") {
       return state.isFull ? full : `the disk of its node fails: ${state.reason}`;

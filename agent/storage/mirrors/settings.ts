@@ -383,7 +383,7 @@ export class SettingsManager {
       const sized = { ...settings, sizeBytes: await this.#checkedSize(name, { ...settings, isStart }) };
       const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
       if (isRecovered && sized.sizeBytes > 0) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
-      const reason = isRecovered ? undefined : await this.#obstacle(name, { ...sized, neededBytes, group });
+      const reason = isRecovered ? undefined : await this.#blocker(name, { ...sized, neededBytes, group });
       const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);
@@ -426,7 +426,7 @@ export class SettingsManager {
   }
 
   /** Adds what a volume needs to the room that its `group` needs on this node and on each new mirror, and checks the sums. */
-  async #obstacle(
+  async #blocker(
     name: string,
     { wanted, snapshots, sizeBytes, neededBytes, group }: MirrorSettings & {
       neededBytes: number;

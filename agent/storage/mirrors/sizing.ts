@@ -4,7 +4,7 @@ import type { CopyUsage } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, growsByItself, isSingleImage, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
-import { firstSize, isNearlyFull, neededRoom, nextSize } from "./core/growth.ts";
+import { firstSize, isNearlyFull, neededSpace, nextSize } from "./core/growth.ts";
 import { setOwnSize } from "./core/steps.ts";
 import type { Repairs } from "./repairs.ts";
 import type { VolumeMount } from "./volume_mount.ts";
@@ -25,8 +25,8 @@ export class Sizing {
   async firstSize(register: Register, dataBytes: number): Promise<number> {
     if (!growsByItself(register)) return register.mirroring!.sizeBytes;
     const planned = await this.#repairs.plannedNodes(dataBytes);
-    const rooms = await Promise.all(planned.map(({ id }) => this.#room({ nodeId: id })));
-    return firstSize(dataBytes, [await this.#context.files.freeBytes() + dataBytes, ...rooms]);
+    const freeSpaces = await Promise.all(planned.map(({ id }) => this.#freeSpace({ nodeId: id })));
+    return firstSize(dataBytes, [await this.#context.files.freeBytes() + dataBytes, ...freeSpaces]);
   }
 
   /** Stores a larger size if that is due. Throws `unavailable` without a majority. */
@@ -46,21 +46,21 @@ export class Sizing {
     // A growth that restarts the workloads, or ends a backup, waits while there is room.
     const isHarmless = state.growsMounted && !mount.copy.holder.isSnapshotInUse;
     if (!isHarmless && !isNearlyFull(level)) return;
-    const neededBytes = neededRoom({ sizeBytes, level });
+    const neededBytes = neededSpace({ sizeBytes, level });
     if (neededBytes > 0) await files.reclaim(neededBytes, value.copyId);
     const { roomBytes } = await files.room(value.copyId);
     if (nextSize({ sizeBytes, level }, [roomBytes]) === undefined) return;
-    const rooms = await Promise.all(
-      mirrors.map(async (each) => await this.#room({ ...each, neededBytes }) ?? 0),
+    const freeSpaces = await Promise.all(
+      mirrors.map(async (each) => await this.#freeSpace({ ...each, neededBytes }) ?? 0),
     );
-    const next = nextSize({ sizeBytes, level }, [roomBytes, ...rooms]);
+    const next = nextSize({ sizeBytes, level }, [roomBytes, ...freeSpaces]);
     if (next !== undefined && growsByItself(await mount.change(setOwnSize(mount.primary, next)))) {
       note(`volume "${mount.name}" grows to ${formatSize(next)}`);
     }
   }
 
   /** Returns undefined if the node does not tell. */
-  #room(copy: { id?: string; nodeId: string; neededBytes?: number }): Promise<number | undefined> {
+  #freeSpace(copy: { id?: string; nodeId: string; neededBytes?: number }): Promise<number | undefined> {
     const { nodes, signal, log } = this.#context;
     return nodes.room(copy, signal).catch((error) => {
       log.debug("cannot ask a node for its free space", { node: copy.nodeId, reason: reasonOf(error) });

@@ -87,7 +87,7 @@ export class Takeovers {
     const { nodes, nodeId } = this.#context;
     const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
     const kept = lost.find((value) =>
-      nodes.isLive(value.holder) && !this.#isBlamed(value.holder) && !this.#isGivenUp(value)
+      nodes.isLive(value.holder) && !this.#isBlamed(value.holder) && !this.#isEvicted(value)
     );
     if (kept !== undefined) {
       throw refusal(kept.name, {
@@ -122,9 +122,9 @@ export class Takeovers {
   }
 
   /** Like {@linkcode relieve}, for one workload and its group, because the holder's agent keeps restarting. */
-  relieveOf(holder: string, request: VmSpawnRequest): void {
+  relieveOf(primary: string, request: VmSpawnRequest): void {
     const group = this.#context.groups.ofWorkload(requestedVolumes(request), request.replica);
-    this.#relieve(holder, (value) => group.some(({ id }) => id === value.id));
+    this.#relieve(primary, (value) => group.some(({ id }) => id === value.id));
   }
 
   /** See {@linkcode askMirrors}. */
@@ -132,14 +132,14 @@ export class Takeovers {
     return askMirrors(this.#context, { holder, workloads });
   }
 
-  #relieve(holder: string, isWanted: (value: Register) => boolean): void {
+  #relieve(primary: string, isWanted: (value: Register) => boolean): void {
     const { groups, registers, evacuate, nodeId } = this.#context;
     const canTake = (value: Register) =>
-      value.holder === holder && isInSyncOn(value, nodeId) && isWanted(value);
-    if (holder === nodeId || !registers.records.registers().some(canTake)) return;
-    this.#blamedUntilMs.set(holder, performance.now() + EVACUATION_MS);
+      value.holder === primary && isInSyncOn(value, nodeId) && isWanted(value);
+    if (primary === nodeId || !registers.records.registers().some(canTake)) return;
+    this.#blamedUntilMs.set(primary, performance.now() + EVACUATION_MS);
     evacuate(
-      holder,
+      primary,
       (request) => groups.ofWorkload(requestedVolumes(request), request.replica).some(canTake),
     );
   }
@@ -245,17 +245,17 @@ export class Takeovers {
     await allDone(values.map(({ name }) => this.#held.require(name).open({ isPromoted: true })));
   }
 
-  #isGivenUp({ id, holder }: Register): boolean {
-    const { groups, hasGivenUp } = this.#context;
-    return hasGivenUp(
+  #isEvicted({ id, holder }: Register): boolean {
+    const { groups, hasEvicted } = this.#context;
+    return hasEvicted(
       holder,
       (request) =>
         groups.ofWorkload(requestedVolumes(request), request.replica).some((value) => value.id === id),
     );
   }
 
-  #isBlamed(holder: string): boolean {
-    return performance.now() < (this.#blamedUntilMs.get(holder) ?? 0);
+  #isBlamed(primary: string): boolean {
+    return performance.now() < (this.#blamedUntilMs.get(primary) ?? 0);
   }
 
   #read(known: readonly Register[]): Promise<Register[]> {

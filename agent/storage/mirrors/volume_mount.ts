@@ -6,9 +6,9 @@ import {
   type DataMode,
   type DataPath,
   FileSystemError,
-  type HolderState,
   type Peer,
   PeerError,
+  type PrimaryState,
 } from "../../../runtime/mirror/contract.ts";
 import type { MountIdentity } from "../../../runtime/mirror/stamp.ts";
 import { callPeer } from "../../../runtime/mirror/peer_link.ts";
@@ -39,7 +39,7 @@ import {
 } from "./core/protocol.ts";
 import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
 import { Suspicion, witnessesOf } from "./core/verdict.ts";
-import { Fetch, makeBlank, NoRoomError } from "./fetch.ts";
+import { Fetch, makeBlank, NoSpaceError } from "./fetch.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";
@@ -53,7 +53,7 @@ const SLOW_MIRROR_MS = 5_000;
 /** Delay after a mount for which there were too few copies, milliseconds. */
 const REMOUNT_MS = 3_000;
 /** Delay after a mount for which there was no room, milliseconds. */
-const NO_ROOM_MS = 30_000;
+const NO_SPACE_MS = 30_000;
 /** Time after a search for the faulty one among several mirrors in which a further stall counts against all, milliseconds. */
 const REOPEN_MS = 15_000;
 
@@ -237,7 +237,7 @@ export class VolumeMount {
    * Checks the data path, and continues without the mirrors that have failed. Returns the state that it has found; undefined if the
    * volume is not open. Throws if writes still wait, unless a witness has said that they should.
    */
-  async dropFailedMirrors(): Promise<HolderState | undefined> {
+  async dropFailedMirrors(): Promise<PrimaryState | undefined> {
     const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());
     // Without the lock, for which an unmount would wait.
     if (drop !== undefined && await this.#mayDropMirrors({ needsGrace: drop.kept.length === 0 })) {
@@ -283,7 +283,7 @@ export class VolumeMount {
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<boolean> {
     return this.#turn.runExclusive(async () => {
       signal.throwIfAborted();
-      if (!this.copy.holder.hasCaughtUp(mirror.id)) return false;
+      if (!this.copy.holder.hasResynced(mirror.id)) return false;
       if (await this.#run(join(this.primary, mirror))) return true;
       throw this.#unavailable("a mirror has failed");
     });
@@ -333,7 +333,7 @@ export class VolumeMount {
   }
 
   /** Makes the data path agree with the register. Silent mirrors stay; it returns their `drop`, which needs a verdict. */
-  async #checkMirrors(): Promise<{ state?: HolderState; drop?: { epoch: number; kept: string[] } }> {
+  async #checkMirrors(): Promise<{ state?: PrimaryState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
     const state = await this.copy.holder.check(STALL_MS);
     if (state.kind === "read-only") await this.#recordError();
@@ -428,8 +428,8 @@ export class VolumeMount {
       if (error instanceof FileSystemError) await this.#recordError();
       if (error instanceof CopiesMissingError && minCopies > 1) {
         this.#refused = { error, minCopies, untilMs: performance.now() + REMOUNT_MS };
-      } else if (error instanceof NoRoomError) {
-        this.#refused = { error, minCopies, untilMs: performance.now() + NO_ROOM_MS };
+      } else if (error instanceof NoSpaceError) {
+        this.#refused = { error, minCopies, untilMs: performance.now() + NO_SPACE_MS };
       }
       throw error;
     });
@@ -500,7 +500,7 @@ export class VolumeMount {
       const { allocatedBytes: dataBytes } = await this.copy.usage();
       await callPeer(
         this.peer(mirror),
-        (signal) => this.#context.nodes.requireRoom(mirror, { dataBytes, signal }),
+        (signal) => this.#context.nodes.requireSpace(mirror, { dataBytes, signal }),
         scope,
       );
       await this.copy.holder.catchUp(this.peer(mirror), {
@@ -537,7 +537,7 @@ export class VolumeMount {
     if (wasSetAside && !await files.has(this.primary.copyId)) await makeBlank(this.#context, this);
   }
 
-  async #find(): Promise<HolderState["kind"]> {
+  async #find(): Promise<PrimaryState["kind"]> {
     const hasFile = await this.#context.files.has(this.primary.copyId);
     return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
   }

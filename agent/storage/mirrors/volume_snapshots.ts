@@ -1,14 +1,14 @@
 import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { Holder, Snapshot } from "../../../runtime/mirror/contract.ts";
+import type { Primary, Snapshot } from "../../../runtime/mirror/contract.ts";
 import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
 import { refusal } from "./context.ts";
 
-/** Implements `MirroredVolumes.prepareSnapshots`. `holderOf` returns the mount of a volume, if this node has one. */
+/** Implements `MirroredVolumes.prepareSnapshots`. `primaryOf` returns the mount of a volume, if this node has one. */
 export async function prepareSnapshots(
   names: readonly string[],
-  { holderOf, signals, note }: {
-    holderOf: (name: string) => Pick<Holder, "prepareSnapshot"> | undefined;
+  { primaryOf, signals, note }: {
+    primaryOf: (name: string) => Pick<Primary, "prepareSnapshot"> | undefined;
     /** Each of them ends the snapshots. */
     signals: readonly AbortSignal[];
     /** Publishes an event. */
@@ -17,7 +17,7 @@ export async function prepareSnapshots(
 ): Promise<VolumeSnapshots> {
   const group = new SnapshotGroup(signals, note);
   try {
-    await allDone([...new Set(names)].map((name) => group.add(name, holderOf(name))));
+    await allDone([...new Set(names)].map((name) => group.add(name, primaryOf(name))));
     return group;
   } catch (error) {
     await group[Symbol.asyncDispose]();
@@ -42,9 +42,9 @@ class SnapshotGroup implements VolumeSnapshots {
     return this.#scope.signal;
   }
 
-  async add(name: string, holder: Pick<Holder, "prepareSnapshot"> | undefined): Promise<void> {
-    if (holder === undefined) throw this.#fail(name, "it is not mounted on this node");
-    const snapshot = await holder.prepareSnapshot(this.broken).catch((error) => {
+  async add(name: string, primary: Pick<Primary, "prepareSnapshot"> | undefined): Promise<void> {
+    if (primary === undefined) throw this.#fail(name, "it is not mounted on this node");
+    const snapshot = await primary.prepareSnapshot(this.broken).catch((error) => {
       throw this.#fail(name, error);
     });
     this.#snapshots.set(name, snapshot);

@@ -1,6 +1,6 @@
 /** Who may handle the volume of a covered folder as a whole. It has the files that root runs; see docs/trust.md. */
 
-import { isOfCoveredFolder } from "../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { isAdmin, isRoot, type Principal } from "../../rpc/principal.ts";
 import { denied } from "../../rpc/scope.ts";
 
@@ -9,7 +9,7 @@ export function checkVolumeRole(
   name: string,
   { verb, client }: { verb: string; client: Principal | undefined },
 ): void {
-  if (isAdmin(client) || !isOfCoveredFolder(name)) return;
+  if (isAdmin(client) || !isOfManagedDirectory(name)) return;
   throw denied(
     `${verb} volume`,
     name,
@@ -19,7 +19,7 @@ export function checkVolumeRole(
 
 /** Throws `denied` if a token chooses the files of a new volume that could become a covered folder. */
 export function checkNewVolumeName(name: string, client: Principal | undefined): void {
-  if (isRoot(client) || !isOfCoveredFolder(name)) return;
+  if (isRoot(client) || !isOfManagedDirectory(name)) return;
   throw denied(
     "create volume",
     name,

@@ -2,7 +2,7 @@ import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
 /** What the volumes of a node need from its covered folders, by their names. Implemented in agent/storage/covers/mod.ts. */
-export interface CoveringVolumes {
+export interface ManagedDirectoryVolumes {
   /** Returns the covers that need a lease, as if each were a workload. */
   users(): VolumeUser[];
   /** Returns the paths of this machine that belong to a volume, whether or not they are live. */

@@ -12,23 +12,23 @@ import { checkCopies } from "../../spec/mounts.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 
 /** Interval at which a copy checks that it leaves the disk's reserve to the workloads, milliseconds. */
-export const ROOM_CHECK_MS = 500;
+export const SPACE_CHECK_MS = 500;
 
-export interface FolderCopiesOptions {
+export interface DirectoryCopiesOptions {
   sources: Pick<NodeSources, "copy">;
-  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "store" | "copies" | "operations">;
+  volumes: Pick<NodeVolumes, "create" | "requireSpace" | "store" | "copies" | "operations">;
 }
 
 /** A step that follows the first pass. */
 type Step = "catchUp" | "finish";
 
 /** Copies folders of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
-export class FolderCopies {
-  readonly #options: FolderCopiesOptions;
+export class DirectoryCopies {
+  readonly #options: DirectoryCopiesOptions;
   /** The further steps of the prepared copies, by the name of the volume. */
   readonly #prepared = new Map<string, (step: Step, signal: AbortSignal) => Promise<void>>();
 
-  constructor(options: FolderCopiesOptions) {
+  constructor(options: DirectoryCopiesOptions) {
     this.#options = options;
   }
 
@@ -52,7 +52,7 @@ export class FolderCopies {
           throw new RuntimeError("precondition", "a workload has used the volume meanwhile; deploy again");
         }
         if (step === "finish") await noteLastPass({ store: volumes.store, volume: name });
-        await this.#whileRoom(copy[step], scope.signal);
+        await this.#whileSpaceLasts(copy[step], scope.signal);
       }));
     });
     onPrepared();
@@ -82,7 +82,7 @@ export class FolderCopies {
       await sources.copy(request, { target: volumes.store.dataPath(volume), onProgress }),
     );
     await this.#create(request, signal);
-    await this.#whileRoom(copy.begin, signal);
+    await this.#whileSpaceLasts(copy.begin, signal);
     return copy;
   }
 
@@ -110,8 +110,11 @@ export class FolderCopies {
     if (!(await volumes.store.get(name))?.isMirrored) await makeDirectory(volumes.store.dataPath(name));
   }
 
-  async #whileRoom(work: (signal: AbortSignal) => Promise<unknown>, signal: AbortSignal): Promise<void> {
-    const checks = [{ everyMs: ROOM_CHECK_MS, check: () => this.#options.volumes.requireRoom([]) }];
+  async #whileSpaceLasts(
+    work: (signal: AbortSignal) => Promise<unknown>,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const checks = [{ everyMs: SPACE_CHECK_MS, check: () => this.#options.volumes.requireSpace([]) }];
     await guarded(work, { checks, signal });
   }
 }

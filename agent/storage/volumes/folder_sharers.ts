@@ -4,18 +4,18 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { everyTick } from "../../../runtime/lib/ticks.ts";
 import { isSystemPath } from "../../../runtime/volumes/names.ts";
 import { realPaths } from "../../../runtime/volumes/node_paths.ts";
-import { mountedCovers, needsCover } from "../../../runtime/volumes/mount_table.ts";
+import { managedMounts, needsManagedMount } from "../../../runtime/volumes/mount_table.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
-import type { HomeRecords } from "./home_records.ts";
+import type { HomeNodeRecords } from "./home_records.ts";
 
 /** Interval at which the folders are looked at, and the longest grace period of a workload that has lost one; milliseconds. */
 const [POLL_MS, GRACE_MS] = [1_000, 2_000];
 const AWAY = "away";
 
-export interface FolderSharersOptions {
+export interface DirectorySharersOptions {
   manager: Pick<WorkloadManager, "list" | "interrupt" | "stop">;
-  homes: Pick<HomeRecords, "published">;
+  homes: Pick<HomeNodeRecords, "published">;
   log: Log;
 }
 
@@ -23,15 +23,15 @@ export interface FolderSharersOptions {
  * Interrupts the workloads that mount a path at, in or around a covered folder when its files leave or are replaced, because a
  * container keeps the mounts with which it has started. They start again once the path has the live files.
  */
-export class FolderSharers implements Disposable {
-  readonly #options: FolderSharersOptions;
+export class DirectorySharers implements Disposable {
+  readonly #options: DirectorySharersOptions;
   readonly #polling: Disposable;
   /** What each covered folder has last shown, by its path: the identity of a directory, or {@linkcode AWAY}. */
   #shown = new Map<string, string>();
   readonly #interruptions = new Map<Workload, Promise<void>>();
 
   /** Must precede the first mount of this agent, because the watchdog may have taken a folder away since the last one. */
-  constructor(options: FolderSharersOptions) {
+  constructor(options: DirectorySharersOptions) {
     this.#options = options;
     if (this.#hasPlaces && this.#candidates().length > 0) this.#shown = shownNow();
     this.#polling = everyTick(POLL_MS, () => {
@@ -71,7 +71,7 @@ export class FolderSharers implements Disposable {
   async #interruptIfIn({ id, spec }: Workload, paths: readonly string[]): Promise<void> {
     const { manager, log } = this.#options;
     const sources = await realPaths(boundPaths(spec.mounts));
-    const path = paths.find((path) => sources.some((source) => needsCover(source, { path })));
+    const path = paths.find((path) => sources.some((source) => needsManagedMount(source, { path })));
     if (path === undefined) return;
     const reason = `the files at ${path} have moved`;
     const graceMs = Math.min(GRACE_MS, spec.stopGraceMs);
@@ -96,7 +96,7 @@ export function boundPaths(mounts: readonly ContainerMount[]): string[] {
 /** Mount ids are reused at once, but a directory keeps its numbers to itself while a container has it mounted. */
 function shownNow(): Map<string, string> {
   return new Map(
-    mountedCovers().map(({ path }) => {
+    managedMounts().map(({ path }) => {
       try {
         const { dev, ino } = Deno.statSync(path);
         return [path, `${dev}:${ino}`];

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
 import { abandon, firstValue, nextCopy } from "./core/epochs.ts";
-import { changeJointly, decidedValue } from "./core/joint_steps.ts";
+import { changeInTransaction, decidedValue } from "./core/joint_steps.ts";
 import type { Register } from "./core/register.ts";
-import { MAX_JOINT_ATTEMPTS } from "./registers.ts";
+import { MAX_TRANSACTION_ATTEMPTS } from "./registers.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";
 import { randomId } from "./vote_store.ts";
 
@@ -34,7 +34,7 @@ function registersOn({ registers }: VolumeNode) {
 }
 
 /** Returns the holders of the volumes, as a node finds them when it asks the voters. */
-async function holders(node: VolumeNode): Promise<string> {
+async function primaries(node: VolumeNode): Promise<string> {
   const found = [];
   for (const known of registersOn(node)) found.push((await node.registers.read(known)).value);
   assert(found.every(({ joint }) => joint === undefined));
@@ -64,7 +64,7 @@ Deno.test("a joint step takes as many rounds for twelve volumes as for two", () 
     const ids = Array.from({ length }, randomId),
       first = { createdAtMs: 0, holder: "n1", holderName: "", copyId: "" };
     const values = new Map(ids.map((id) => [id, firstValue({ id, name: id, ...first }, [])]));
-    const changes = changeJointly(
+    const changes = changeInTransaction(
       ids.map((id) => ({ id, update: (value) => ({ ...value, holder: "n2" }) })),
       "step",
     );
@@ -109,7 +109,7 @@ Deno.test("a restore that is cut off at any moment takes all volumes of a group 
     isCut = at.away.size > 0;
     await at.stop("n2");
     await restoring;
-    outcomes.add(await holders(await at.start("n1", { users: at.users })));
+    outcomes.add(await primaries(await at.start("n1", { users: at.users })));
   }
   assert.deepEqual([...outcomes], ["n1,n1", "n2,n2"]);
 });
@@ -120,7 +120,7 @@ Deno.test("a move takes no volume of a group after its node has taken one back",
   const n1 = await at.start("n1");
   await n1.volumes.requireCurrent([{ ...MOUNTS[0], name: "files" } as ContainerMount]);
   assert.deepEqual(await at.n2.volumes.handover.accept(NAMES, "n1"), []);
-  assert.equal(await holders(at.n3), "n1,n1");
+  assert.equal(await primaries(at.n3), "n1,n1");
 });
 
 Deno.test("a group that stays takes back the volumes that no workload mounts", async () => {
@@ -153,7 +153,7 @@ Deno.test("a step that is cut off ends alike for all volumes, also without most 
     isCut = await at.n2.volumes.handover.accept(NAMES, "n1").then(() => false, () => true);
     await at.stop("n2");
     for (const known of registersOn(at.n3)) await at.n3.registers.force(known, (current) => current);
-    outcomes.add(await holders(at.n3));
+    outcomes.add(await primaries(at.n3));
   }
   assert.deepEqual([...outcomes], ["n1,n1", "n2,n2"]);
 });
@@ -176,7 +176,7 @@ Deno.test("a holder ends a joint step most of whose voters were revoked", async 
   for (const nodeId of ["n2", "n3"]) await at.stop(nodeId);
   at.n1.cluster.isRevoked = () => true;
   await until("n1 is the only voter", () => registersOn(at.n1).every(({ voters }) => voters.length === 1));
-  assert.equal(await holders(at.n1), "n1,n1");
+  assert.equal(await primaries(at.n1), "n1,n1");
 });
 
 Deno.test("rule 8: a joint step that other nodes keep undoing gives up", async () => {
@@ -195,5 +195,5 @@ Deno.test("rule 8: a joint step that other nodes keep undoing gives up", async (
   // No delays between the attempts.
   Math.random = () => 0;
   await assert.rejects(at.n2.volumes.handover.accept(NAMES, "n1"), /other nodes keep changing the volumes/);
-  assert.deepEqual([steps.size, await holders(at.n3)], [MAX_JOINT_ATTEMPTS, "n1,n1"]);
+  assert.deepEqual([steps.size, await primaries(at.n3)], [MAX_TRANSACTION_ATTEMPTS, "n1,n1"]);
 });

@@ -39,7 +39,7 @@ export interface Home extends Pick<HomeNode, "node" | "nodeId" | "askedAtMs" | "
 }
 
 /** A node's record of the folders of an application that root has covered on it. */
-export type CoveringNode = HomeRecord & Pick<Home, "application" | "nodeId" | "isLost">;
+export type ManagingNode = HomeRecord & Pick<Home, "application" | "nodeId" | "isLost">;
 
 /** A group, and where it returns to. */
 export interface GroupOfHome {
@@ -48,24 +48,24 @@ export interface GroupOfHome {
 }
 
 /** What root has agreed to on this node. A new `askedAtMs` makes it the home, unless root has asked later on another node. */
-export interface HomeClaim {
+export interface HomeNodeClaim {
   node: string;
   askedAtMs: number;
   folders: MessageInitShape<typeof HomeFolderSchema>[];
 }
 
-export interface HomeRecordsOptions {
+export interface HomeNodeRecordsOptions {
   nodeId: string;
   records: Pick<Records, "get" | "list" | "read" | "put" | "remove">;
 }
 
 /** The homes of applications. Each node writes only its own records of folders and groups, so a former home that returns overwrites nothing. */
-export class HomeRecords {
-  readonly #options: HomeRecordsOptions;
+export class HomeNodeRecords {
+  readonly #options: HomeNodeRecordsOptions;
   readonly #decoded = new WeakMap<StoredRecord, unknown>();
   readonly #writing = new Semaphore(1);
 
-  constructor(options: HomeRecordsOptions) {
+  constructor(options: HomeNodeRecordsOptions) {
     this.#options = options;
   }
 
@@ -76,11 +76,11 @@ export class HomeRecords {
 
   /** Returns the homes of all applications, also lost ones. */
   nodes(): Home[] {
-    const covering = new Map(this.all().map((each) => [each.application, each]));
+    const managing = new Map(this.all().map((each) => [each.application, each]));
     const assigned = this.#options.records.list(ASSIGNED_PREFIX)
       .map(({ key }) => key.slice(ASSIGNED_PREFIX.length));
-    return [...new Set([...covering.keys(), ...assigned])]
-      .flatMap((application) => this.#homeOf(application, covering.get(application)) ?? []);
+    return [...new Set([...managing.keys(), ...assigned])]
+      .flatMap((application) => this.#homeOf(application, managing.get(application)) ?? []);
   }
 
   /** Returns the ids of the nodes that are the home of some application, without lost ones. */
@@ -103,13 +103,13 @@ export class HomeRecords {
   }
 
   /** Returns the node with the covered folders of an application, also a lost one; undefined if it has none. */
-  of(application: string): CoveringNode | undefined {
+  of(application: string): ManagingNode | undefined {
     const [best] = this.#ranked(`${application}@`);
     return best?.folders.length > 0 ? best : undefined;
   }
 
   /** Like {@linkcode of}, for all applications. */
-  all(): CoveringNode[] {
+  all(): ManagingNode[] {
     return Array.from(
       Map.groupBy(this.#ranked(), ({ application }) => application).values(),
       ([best]) => best,
@@ -118,14 +118,14 @@ export class HomeRecords {
   }
 
   /** Returns the members that still have failing mounts of an application whose home they no longer are. */
-  former(): CoveringNode[] {
+  former(): ManagingNode[] {
     return this.#ranked().filter(({ application, nodeId, folders, isLost }) =>
       !isLost && folders.length > 0 && this.of(application)?.nodeId !== nodeId
     );
   }
 
   /** Returns the member on which a folder of one of these volumes is covered; undefined if there is none. */
-  ofVolumes(names: readonly string[]): CoveringNode | undefined {
+  ofVolumes(names: readonly string[]): ManagingNode | undefined {
     return this.all().find((home) =>
       !home.isLost && home.folders.some(({ volume }) => names.includes(volume))
     );
@@ -150,7 +150,7 @@ export class HomeRecords {
   }
 
   /** Publishes the folders that are covered on this node. Writes only if something has changed. */
-  publish(application: string, claim: HomeClaim): Promise<void> {
+  publish(application: string, claim: HomeNodeClaim): Promise<void> {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
       if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank };
@@ -210,9 +210,9 @@ export class HomeRecords {
     await (isMoved ? records.put(markKey(moved), markOf(moved.home)) : records.remove(markKey(moved)));
   }
 
-  #homeOf(application: string, covering: CoveringNode | undefined): Home | undefined {
+  #homeOf(application: string, managing: ManagingNode | undefined): Home | undefined {
     const assigned = this.assigned(application);
-    const found = covering ?? assigned;
+    const found = managing ?? assigned;
     return found && {
       application,
       node: found.node,
@@ -220,7 +220,7 @@ export class HomeRecords {
       askedAtMs: found.askedAtMs,
       isLost: this.#options.records.get(DENIED_PREFIX + found.nodeId) !== undefined,
       replicas: assigned?.replicas ?? {},
-      folders: covering?.folders ?? [],
+      folders: managing?.folders ?? [],
       groups: this.#groupsOf(application, found),
     };
   }
@@ -249,7 +249,7 @@ export class HomeRecords {
 
   async #change(
     application: string,
-    next: (own: HomeRecord | undefined, others: CoveringNode[]) => HomeRecord | undefined,
+    next: (own: HomeRecord | undefined, others: ManagingNode[]) => HomeRecord | undefined,
   ): Promise<void> {
     using _turn = await this.#writing.acquire();
     const { nodeId, records } = this.#options;
@@ -263,7 +263,7 @@ export class HomeRecords {
   }
 
   /** Returns the records whose names begin with `prefix`, the highest rank first. */
-  #ranked(prefix = ""): CoveringNode[] {
+  #ranked(prefix = ""): ManagingNode[] {
     const { records } = this.#options;
     return records.list(PREFIX + prefix).flatMap((record) => {
       const value = this.#decode(record, HomeRecordSchema);

@@ -3,14 +3,14 @@ import { create } from "@bufbuild/protobuf";
 import { HomeGroupSchema } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { DENIED_PREFIX } from "../../cluster/records/core/record.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
-import { HomeRecords } from "./home_records.ts";
+import { HomeNodeRecords } from "./home_records.ts";
 
 const VOLUME = "blog.data";
 
 async function twoNodes() {
   const records = await memoryStore();
-  const [a, b] = ["a", "b"].map((nodeId) => new HomeRecords({ nodeId, records }));
-  const ask = (homes: HomeRecords, askedAtMs: number) =>
+  const [a, b] = ["a", "b"].map((nodeId) => new HomeNodeRecords({ nodeId, records }));
+  const ask = (homes: HomeNodeRecords, askedAtMs: number) =>
     homes.publish("blog", { node: "", askedAtMs, folders: [{ path: "/srv/data", volume: VOLUME }] });
   return {
     records,

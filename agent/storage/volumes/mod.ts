@@ -17,8 +17,8 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
-import type { FolderCopiesOptions } from "./folder_copies.ts";
-import { nodeFolders } from "./node_folder_service.ts";
+import type { DirectoryCopiesOptions } from "./folder_copies.ts";
+import { nodeDirectories } from "./node_folder_service.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
@@ -69,7 +69,7 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
   network: PeerNetwork;
   hasBackups: (volumeId: string) => boolean;
   /** Called before a vote is written to a full disk. */
-  makeRoom: () => Promise<void>;
+  makeSpace: () => Promise<void>;
   log: Log;
 }
 
@@ -77,9 +77,9 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
 export async function openRegisters(
   options: VolumeRegistersOptions,
 ): Promise<Feature & { registers: Registers }> {
-  const { nodeId, dir, records, network, isAlive, hasBackups, makeRoom, log } = options;
+  const { nodeId, dir, records, network, isAlive, hasBackups, makeSpace, log } = options;
   const votes = await VoteStore.open({
-    disk: new RecordFile(`${dir}/${VOTES_FILE}`, makeRoom),
+    disk: new RecordFile(`${dir}/${VOTES_FILE}`, makeSpace),
     nowMs: Date.now,
     log,
   });
@@ -102,7 +102,7 @@ export async function openRegisters(
 
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
 export function serveVolumes(
-  options: LocalVolumesOptions & ClusterVolumesOptions & FolderCopiesOptions,
+  options: LocalVolumesOptions & ClusterVolumesOptions & DirectoryCopiesOptions,
 ): Feature {
   const { nodeId, nodeName, manager, volumes, volumeRecords, core } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
@@ -126,7 +126,7 @@ export function serveVolumes(
         fields: VOLUME_FIELDS,
       }),
       clientApi(NodeFolderService, {
-        methods: nodeFolders(options),
+        methods: nodeDirectories(options),
         access: {
           catchUp: { role: "admin" },
           precopy: { role: "admin", recorded: { fields: ["volume", "path"], isSession: true } },

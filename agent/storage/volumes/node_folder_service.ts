@@ -3,13 +3,13 @@ import type { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_fol
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { isRoot, principalOf, slotHolder } from "../../rpc/principal.ts";
-import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
-import { FolderCopies, type FolderCopiesOptions } from "./folder_copies.ts";
+import { MAX_DIRECTORIES } from "../../spec/folder_volumes.ts";
+import { DirectoryCopies, type DirectoryCopiesOptions } from "./folder_copies.ts";
 
 /** Returns the service that copies this node's folders into volumes. */
-export function nodeFolders(options: FolderCopiesOptions): ServiceImpl<typeof NodeFolderService> {
-  const precopies = new Slots("watched folders", MAX_FOLDERS);
-  const copies = new FolderCopies(options);
+export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<typeof NodeFolderService> {
+  const precopies = new Slots("watched folders", MAX_DIRECTORIES);
+  const copies = new DirectoryCopies(options);
   return {
     async *precopy(request, context) {
       requireRoot(context);

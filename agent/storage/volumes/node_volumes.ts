@@ -20,23 +20,23 @@ import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
-import { boundPaths, type FolderSharers } from "./folder_sharers.ts";
+import { boundPaths, type DirectorySharers } from "./folder_sharers.ts";
 import { requirePaths } from "./missing_paths.ts";
-import type { ReadFolders } from "./read_folders.ts";
+import type { ReadDirectories } from "./read_folders.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
 import { createCopy, restoreNotice, Restores } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
-import type { VolumeHolder } from "./volume_records.ts";
+import type { VolumePrimary } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
 import { VolumeOperations } from "./operations.ts";
 import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { hasImage, overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { Mirroring } from "./core/register.ts";
 import type { VolumeContent } from "./volume_content.ts";
-import { COVER_PREFIX } from "../../../runtime/covers/cover_store.ts";
+import { MANAGED_DIRECTORY_PREFIX } from "../../../runtime/covers/cover_store.ts";
 import { adviseEndOfHome } from "../../spec/advice.ts";
 
 /** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
@@ -64,8 +64,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   readonly copies: VolumeCopies;
   readonly operations: VolumeOperations;
   /** These are set once the node has its records. */
-  sharers: FolderSharers | undefined;
-  readFolders: ReadFolders | undefined;
+  sharers: DirectorySharers | undefined;
+  readDirectories: ReadDirectories | undefined;
   readonly #leases: Leases;
   readonly #options: NodeVolumesOptions;
 
@@ -82,7 +82,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       leaseMs,
       users: () => [...users(), ...copies.covers?.users() ?? []],
       // A covered folder needs no time to stop, and is left to the fence.
-      interrupt: (id, how) => id.startsWith(COVER_PREFIX) ? Promise.resolve() : interrupt(id, how),
+      interrupt: (id, how) =>
+        id.startsWith(MANAGED_DIRECTORY_PREFIX) ? Promise.resolve() : interrupt(id, how),
       log,
     }, copies);
     this.store = store;
@@ -335,13 +336,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async list(): Promise<ListedVolume[]> {
     const { store, nodeId } = this.#options;
     const copies = this.copies;
-    const holders = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
+    const primaries = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
     const stored = await store.list();
     const own = stored.filter((volume) =>
       volume.takenFrom === undefined && !["pending", "outdated"].includes(copies.stateOf(volume) ?? "")
     );
     const names = new Set(stored.map(({ name }) => name));
-    const lost = holders.filter((holder) => holder.nodeId === nodeId && !names.has(holder.name));
+    const lost = primaries.filter((primary) => primary.nodeId === nodeId && !names.has(primary.name));
     return [
       ...own.map((volume) => this.#listed(volume)),
       ...lost.map(({ id, name, createdAtMs }) => {
@@ -415,7 +416,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async #renamedCopy(name: string): Promise<string | undefined> {
     const { store, nodeId } = this.#options;
     const { records } = this.copies.cluster.registers;
-    const own = records.holders(name).find((holder) => holder.nodeId === nodeId);
+    const own = records.holders(name).find((primary) => primary.nodeId === nodeId);
     if (own === undefined) return undefined;
     const { createdAtMs } = records.get(own.id)!;
     return (await store.list())
@@ -423,7 +424,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /** Releases the covered folder of a volume of this node if it is empty, and the volume can be removed next. Throws like {@linkcode remove}. */
-  async releaseEmpty({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
+  async releaseEmpty({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { covers, cluster: { registers } } = this.copies;
     if (covers === undefined || (await covers.pathsOf(name)).length === 0) return;
     const { value, isCurrent } = await registers.read(registers.records.get(id)!);
@@ -432,17 +433,17 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /** Throws `precondition` if a volume is a covered folder of any node, even of a lost one. Only the user's `rm` deletes those files. */
-  async #requireUncovered(name: string): Promise<void> {
+  async #requireUnmanaged(name: string): Promise<void> {
     const { covers, cluster: { registers } } = this.copies;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
     for (const { application, node, folders, isLost } of registers.records.homes.all()) {
-      const folder = folders.find(({ volume }) => volume === name);
-      if (folder === undefined) continue;
+      const directory = folders.find(({ volume }) => volume === name);
+      if (directory === undefined) continue;
       const wayOut = isLost
         ? `bring it to another node with "hypercore checkout ${application} DIR", and delete its files there first`
         : `delete its files there first, or keep them: ${adviseEndOfHome(node)}`;
-      throw refuse(`it is the managed directory ${folder.path} on ${node}; ${wayOut}`);
+      throw refuse(`it is the managed directory ${directory.path} on ${node}; ${wayOut}`);
     }
     const [path] = await covers?.pathsOf(name) ?? [];
     if (path === undefined) return;
@@ -456,9 +457,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { store, nodeId } = this.#options;
     const copies = this.copies;
     const { registers } = copies.cluster;
-    await this.#requireUncovered(name);
+    await this.#requireUnmanaged(name);
     return await copies.lock.run(name, async () => {
-      const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
+      const own = registers.records.holders(name).find((primary) => primary.nodeId === nodeId);
       if (own === undefined) return undefined;
       const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
       if (!isCurrent) throw noMajority(value);
@@ -480,7 +481,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * Gives up a volume of this node whose data is missing, so that its name is free. If the data reappears, it is set aside. Throws
    * `unavailable` without a majority of the voters, and `precondition` if the volume has another holder by now.
    */
-  async giveUp({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
+  async giveUp({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { cluster, cluster: { registers } } = this.copies;
     const { nodeId } = this.#options;
     const after = await registers.change(
@@ -513,7 +514,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * Checks that volumes of another node can be copied here. Throws `precondition` if this node has a different volume with one of
    * the names, and `exhausted` if there is not enough free space.
    */
-  async requireRoom(volumes: readonly { name: string; sizeBytes: number }[]): Promise<void> {
+  async requireSpace(volumes: readonly { name: string; sizeBytes: number }[]): Promise<void> {
     const { store } = this.#options;
     let neededBytes = 0;
     for (const { name, sizeBytes } of volumes) {
@@ -574,8 +575,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.includes(name)))
       : undefined;
     if (member === undefined) return [];
-    const others = this.copies.cluster.registers.records.holders().filter(({ name, ...holder }) =>
-      holder.nodeId === nodeId && !own.includes(name) && member.isOfGroup!(name)
+    const others = this.copies.cluster.registers.records.holders().filter(({ name, ...primary }) =>
+      primary.nodeId === nodeId && !own.includes(name) && member.isOfGroup!(name)
     );
     const stored = await Promise.all(others.map(({ name }) => store.get(name)));
     return stored.flatMap((volume) =>
@@ -596,9 +597,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async #requireUnused(name: string): Promise<void> {
     const { cluster } = this.copies;
     await cluster.catchUp();
-    const holders = cluster.registers.records.holders(name);
-    if (holders.length > 0) {
-      const nodes = holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+    const primaries = cluster.registers.records.holders(name);
+    if (primaries.length > 0) {
+      const nodes = primaries.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
       const reason = `it exists already, on ${nodes}; choose another name`;
       throw new RuntimeError("precondition", `Cannot create volume "${name}": ${reason}`);
     }
@@ -621,22 +622,22 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     if (!this.copies.hasJoined) throw refusal(name, "this node is joining the cluster");
     const { cluster } = this.copies;
     await cluster.catchUp();
-    const holders = cluster.registers.records.holders(name);
-    if (holders.some((holder) => holder.nodeId === nodeId)) {
+    const primaries = cluster.registers.records.holders(name);
+    if (primaries.some((primary) => primary.nodeId === nodeId)) {
       throw refusal(
         name,
         "its data is missing on this node; `volume remove --lost` discards that data, and allows an empty volume",
       );
     }
-    if (holders.length > 0) throw refusal(name, dataIsOn(holders));
+    if (primaries.length > 0) throw refusal(name, dataIsOn(primaries));
     const reason = cluster.uncertainty();
     if (reason !== undefined) throw refusal(name, `it may exist on another node: ${reason}`);
   }
 }
 
 /** Returns an error reason with the names of the nodes that have the data of a volume. */
-export function dataIsOn(holders: readonly Pick<VolumeHolder, "nodeName">[]): string {
-  return `its data is on ${holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ")}`;
+export function dataIsOn(primaries: readonly Pick<VolumePrimary, "nodeName">[]): string {
+  return `its data is on ${primaries.map(({ nodeName }) => `"${nodeName}"`).join(" and ")}`;
 }
 
 function refusal(name: string, reason: string): RuntimeError {

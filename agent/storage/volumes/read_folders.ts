@@ -16,7 +16,7 @@ const PREFIX = "read-folder/";
 /** Interval at which the folders are looked at again, milliseconds. */
 const POLL_MS = 30_000;
 
-export interface ReadFoldersOptions {
+export interface ReadDirectoriesOptions {
   nodeId: string;
   nodeName: string;
   records: Pick<Records, "get" | "list" | "put" | "remove">;
@@ -30,12 +30,12 @@ export interface ReadFoldersOptions {
  * Keeps workloads from nodes on which a folder that they only read is missing or empty. The node with the files may be down by then, so the
  * record `read-folder/OWNER/HASH` has its name. A folder that is empty everywhere has no record, and keeps nothing from failing over.
  */
-export class ReadFolders implements AsyncDisposable {
-  readonly #options: ReadFoldersOptions;
+export class ReadDirectories implements AsyncDisposable {
+  readonly #options: ReadDirectoriesOptions;
   readonly #closing = new AbortController();
   #running: Promise<void> | undefined;
 
-  constructor(options: ReadFoldersOptions) {
+  constructor(options: ReadDirectoriesOptions) {
     this.#options = options;
   }
 
@@ -51,7 +51,7 @@ export class ReadFolders implements AsyncDisposable {
   /** Throws `precondition` if this node lacks files that the workload has read on another one, unless the user has chosen its node. */
   async require(request: VmSpawnRequest): Promise<void> {
     if (hasChosenNode(request)) return;
-    for (const { path, hasFiles, seenOn } of await this.#foldersOf(request)) {
+    for (const { path, hasFiles, seenOn } of await this.#directoriesOf(request)) {
       if (hasFiles || seenOn === undefined || seenOn === this.#options.nodeName) continue;
       const remedy = `copy them here, or accept an empty directory by naming this node with ${
         nodeSetting(request)
@@ -64,7 +64,7 @@ export class ReadFolders implements AsyncDisposable {
   async note(request: VmSpawnRequest): Promise<void> {
     const { records, nodeName, log } = this.#options;
     try {
-      for (const { key, hasFiles, seenOn } of await this.#foldersOf(request)) {
+      for (const { key, hasFiles, seenOn } of await this.#directoriesOf(request)) {
         if (hasFiles && seenOn === undefined) await records.put(key, new TextEncoder().encode(nodeName));
         if (!hasFiles && seenOn === nodeName) await records.remove(key);
       }
@@ -97,7 +97,7 @@ export class ReadFolders implements AsyncDisposable {
     for (const { key } of own) if (!owners.has(key.split("/")[1])) await records.remove(key);
   }
 
-  async #foldersOf(request: VmSpawnRequest) {
+  async #directoriesOf(request: VmSpawnRequest) {
     const { records, manager } = this.#options;
     const paths = request.mounts.filter(({ type, readOnly, home }) =>
       type === "bind" && readOnly && home === ""

@@ -3,14 +3,14 @@ import { create } from "@bufbuild/protobuf";
 import { HomeTieSchema, VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
-import { ReadFolders, type ReadFoldersOptions } from "./read_folders.ts";
+import { ReadDirectories, type ReadDirectoriesOptions } from "./read_folders.ts";
 
 Deno.test("a node refuses an empty folder only if the workload has read files there", async () => {
   const records = await memoryStore(),
     filled: Record<string, string[]> = { n1: [], n2: [], n3: ["/srv/media"] };
   const [n1, n2, n3] = Object.keys(filled).map((nodeName) =>
-    new ReadFolders(
-      fake<ReadFoldersOptions>({
+    new ReadDirectories(
+      fake<ReadDirectoriesOptions>({
         nodeName,
         records,
         manager: { findSources: () => Promise.resolve(filled[nodeName]) },

@@ -36,7 +36,7 @@ Deno.test("a recovery creates no volume unless it has the data of all", async ()
 Deno.test("a recovery goes on without a copy that was set aside and does not fit", async () => {
   await using scene = await volumeScene();
   const { volumes, registers } = await scene.start("n1");
-  const calls: unknown[] = [], huge = { ...volume("b"), onNoRoom: (reason: string) => calls.push(reason) };
+  const calls: unknown[] = [], huge = { ...volume("b"), onNoSpace: (reason: string) => calls.push(reason) };
   huge.content!.sizeBytes = Number.MAX_SAFE_INTEGER;
   await volumes.restores.recover([volume("a"), huge], () => Promise.resolve(void calls.push("copied")));
   assert.match(calls.join(), /"b": .* MiB are free,copied$/);

@@ -6,7 +6,13 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
-import { type Change, changeAlone, changeJointly, type Changes, decidedValue } from "./core/joint_steps.ts";
+import {
+  type Change,
+  changeAlone,
+  changeInTransaction,
+  type Changes,
+  decidedValue,
+} from "./core/joint_steps.ts";
 import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,
@@ -36,7 +42,7 @@ const CONFLICT_MS = 50;
 /** Time for which a round waits for further voters if a majority has answered but disagrees, milliseconds. A dead one must not delay the next round. */
 const STRAGGLER_MS = 100;
 /** Maximum number of attempts of a joint step that other nodes undo. The step then gets `unavailable`. */
-export const MAX_JOINT_ATTEMPTS = 8;
+export const MAX_TRANSACTION_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 
 export interface RegistersOptions {
@@ -167,9 +173,9 @@ export class Registers {
       a.id < b.id ? -1 : 1
     );
     const known = changes.map((each) => each.known);
-    for (let attempt = 1; attempt <= MAX_JOINT_ATTEMPTS; attempt++) {
+    for (let attempt = 1; attempt <= MAX_TRANSACTION_ATTEMPTS; attempt++) {
       if (attempt > 1) await sleep(Math.random() * backoffMs(attempt - 1, { firstMs: CONFLICT_MS }));
-      if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
+      if (await this.#drive(changeInTransaction(ordered, randomId()), known) !== "undone") return;
     }
     const reason = "other nodes keep changing the volumes that are used with it; try again";
     throw new RuntimeError(
@@ -211,12 +217,12 @@ export class Registers {
   }
 
   /** Returns this voter's answer to a holder's renewal. */
-  async #stampsFor(holder: string): Promise<string[]> {
+  async #stampsFor(primary: string): Promise<string[]> {
     const leased = this.votes.list().map(({ chosen }) => chosen).filter((value) =>
-      value.holder === holder && value.leaseMs > 0
+      value.holder === primary && value.leaseMs > 0
     );
     await Promise.all(leased.map((value) => this.recovery.recover(value)));
-    return confirmedStamps(leased.map((value) => this.votes.peek(value)), holder);
+    return confirmedStamps(leased.map((value) => this.votes.peek(value)), primary);
   }
 
   /** Returns the value from which to force a new generation of a locked register; undefined if this register still has a majority. */

@@ -30,7 +30,7 @@ export interface RecoveredVolume extends Epoch {
   /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
   content?: VolumeContent;
   /** If set, the recovery goes on without a volume that does not fit, and calls this with the reason. */
-  onNoRoom?: (reason: string) => void;
+  onNoSpace?: (reason: string) => void;
   /** Its mirror settings, which apply even if this cluster has too few nodes for them. */
   mirroring?: Pick<
     Mirroring,
@@ -101,8 +101,8 @@ export class Restores {
         try {
           await requireFree(sizeBytes, `recover volume "${name}"`);
         } catch (error) {
-          if (first.onNoRoom === undefined) throw error;
-          first.onNoRoom(reasonOf(error));
+          if (first.onNoSpace === undefined) throw error;
+          first.onNoSpace(reasonOf(error));
           return await this.recover(others, whenCopied);
         }
         // Nested, so that each directory stays a draft until all are complete.

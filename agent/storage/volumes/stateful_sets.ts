@@ -4,7 +4,7 @@
  */
 
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { writtenFolders } from "../../spec/folders.ts";
+import { writtenDirectories } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 
@@ -79,7 +79,7 @@ export function imageKeys({ template }: Service): string[] {
 }
 
 function dataOf({ template }: Service): string[] {
-  return [...requestedVolumes(template!), ...writtenFolders(template!)];
+  return [...requestedVolumes(template!), ...writtenDirectories(template!)];
 }
 
 function replicasOf(release: ServiceRelease): SetReplica[] {

@@ -20,13 +20,13 @@ import { isMirrored } from "./core/mirroring.ts";
 import { compareValues, majorityOf, type Register, type Voter } from "./core/register.ts";
 import { type Electorate, nextVoters, wantedVoters } from "./core/voter_choice.ts";
 import type { MirroredVolumes } from "./mirrored_volumes.ts";
-import type { CoveringVolumes } from "./covering_volumes.ts";
+import type { ManagedDirectoryVolumes } from "./covering_volumes.ts";
 import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
 import { withImage } from "./core/restore_steps.ts";
 
 /** Interval of register maintenance, and of retries for copies that could not be reconciled, milliseconds. */
-const UPKEEP_MS = 2_000;
+const MAINTENANCE_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
 const MAX_FIRST_READS = 32;
 /** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
@@ -87,7 +87,7 @@ export class VolumeCopies implements AsyncDisposable {
   /** Set by agent/storage/mirrors before this node joins. */
   mirrors: MirroredVolumes | undefined;
   /** Set by agent/storage/mod.ts before this node joins. */
-  covers: CoveringVolumes | undefined;
+  covers: ManagedDirectoryVolumes | undefined;
   readonly #options: VolumeCopiesOptions;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
@@ -103,7 +103,7 @@ export class VolumeCopies implements AsyncDisposable {
   #restored: ReadonlyMap<string, number> | undefined;
   /** Names for which {@linkcode isMirrored} holds; absent after a change of a register. */
   #mirrored: ReadonlySet<string> | undefined;
-  #member: { cluster: VolumeCluster; upkeep: RegisterUpkeep } | undefined;
+  #member: { cluster: VolumeCluster; maintenance: RegisterMaintenance } | undefined;
   #running: Promise<void> = Promise.resolve();
 
   constructor(options: VolumeCopiesOptions) {
@@ -135,9 +135,9 @@ export class VolumeCopies implements AsyncDisposable {
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nodeId, nowMs, log } = this.#options;
     const { records, votes } = cluster.registers;
-    const upkeep = new RegisterUpkeep({ nodeId, cluster, nowMs, log });
+    const maintenance = new RegisterMaintenance({ nodeId, cluster, nowMs, log });
     const volumes = await store.list();
-    this.#member = { cluster, upkeep };
+    this.#member = { cluster, maintenance };
     this.#mirrored = undefined;
     // The store of votes may be new.
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
@@ -154,7 +154,7 @@ export class VolumeCopies implements AsyncDisposable {
     for (const { name } of volumes) this.settleSoon(name);
     cluster.registers.recovery.join();
     this.#joined.resolve();
-    this.#running = this.#keepUp(upkeep);
+    this.#running = this.#keepUp(maintenance);
   }
 
   /** Returns the state of a copy by the latest known value of its register; undefined if it has none. */
@@ -168,7 +168,7 @@ export class VolumeCopies implements AsyncDisposable {
     if (this.#member === undefined) return 0;
     this.#restored ??= new Map(
       this.cluster.registers.records.holders().filter(({ nodeId }) => nodeId === this.#options.nodeId)
-        .map((holder) => [holder.name, holder.restoredAtMs]),
+        .map((primary) => [primary.name, primary.restoredAtMs]),
     );
     return this.#restored.get(name) ?? 0;
   }
@@ -231,7 +231,7 @@ export class VolumeCopies implements AsyncDisposable {
     const { registers } = this.cluster;
     const copy = { id: randomId(), volumeId: randomId(), generation: 0, epoch: 1 };
     await write(copy);
-    const voters = wantedVoters([], this.#member!.upkeep.electorate());
+    const voters = wantedVoters([], this.#member!.maintenance.electorate());
     this.#asked.set(copy.volumeId, Promise.resolve());
     const value = {
       ...firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters),
@@ -326,12 +326,12 @@ export class VolumeCopies implements AsyncDisposable {
     await Promise.all(this.#settling);
   }
 
-  async #keepUp(upkeep: RegisterUpkeep): Promise<void> {
+  async #keepUp(maintenance: RegisterMaintenance): Promise<void> {
     const { signal } = this.#closing;
     while (!signal.aborted) {
-      await Promise.all([upkeep.run(signal), upkeep.recoverVotes(signal)]);
+      await Promise.all([maintenance.run(signal), maintenance.recoverVotes(signal)]);
       for (const name of [...this.#unsettled]) this.settleSoon(name);
-      await nextTick(UPKEEP_MS, signal);
+      await nextTick(MAINTENANCE_MS, signal);
     }
   }
 
@@ -414,8 +414,8 @@ export class VolumeCopies implements AsyncDisposable {
     const { store, nodeId } = this.#options;
     const { name } = volume;
     const { registers: { records }, isBehind } = this.cluster;
-    const holders = records.holders(name);
-    const own = holders.find((holder) => holder.nodeId === nodeId);
+    const primaries = records.holders(name);
+    const own = primaries.find((primary) => primary.nodeId === nodeId);
     if (own !== undefined && volume.copy === undefined) {
       const { copyId: id, generation, epoch } = records.get(own.id)!;
       // It may have been released for a move.
@@ -428,7 +428,7 @@ export class VolumeCopies implements AsyncDisposable {
         `Cannot use volume "${name}": this node has not synchronized with the cluster yet`,
       );
     }
-    if (holders.length > 0) return { volume, reason: `is on node "${holders[0].nodeName}"` };
+    if (primaries.length > 0) return { volume, reason: `is on node "${primaries[0].nodeName}"` };
     if (volume.copy !== undefined && records.get(volume.copy.volumeId) === undefined) {
       // A machine that joins with its old volumes may not have heard of any record yet.
       const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
@@ -448,7 +448,7 @@ export class VolumeCopies implements AsyncDisposable {
   }
 }
 
-interface RegisterUpkeepOptions {
+interface RegisterMaintenanceOptions {
   nodeId: string;
   cluster: VolumeCluster;
   nowMs: () => number;
@@ -456,12 +456,12 @@ interface RegisterUpkeepOptions {
 }
 
 /** Replaces the failed voters of this node's volumes, and republishes stale records. Sends nothing while all is well. */
-class RegisterUpkeep {
-  readonly #options: RegisterUpkeepOptions;
+class RegisterMaintenance {
+  readonly #options: RegisterMaintenanceOptions;
   /** Times since which voters are unreachable, by their id, on a monotonic clock in milliseconds. */
   readonly #awayMs = new Map<string, number>();
 
-  constructor(options: RegisterUpkeepOptions) {
+  constructor(options: RegisterMaintenanceOptions) {
     this.#options = options;
   }
 

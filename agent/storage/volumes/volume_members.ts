@@ -23,7 +23,7 @@ const ANSWER_MS = 2_000;
 export interface VolumeMembersOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
-  core: Pick<ClusterCore, "arbiters" | "hasMajority" | "headcount" | "nodes">;
+  core: Pick<ClusterCore, "lockManagers" | "hasMajority" | "headcount" | "nodes">;
   network: Pick<PeerNetwork, "client">;
   recordSync: Pick<RecordSync, "isBehind" | "catchUpIfBehind">;
   nodeName: string;
@@ -107,7 +107,7 @@ export class VolumeMembers implements VolumeCluster {
    */
   async objection(name: string): Promise<string | undefined> {
     const { nodeId, config, core, network } = this.#options;
-    const asked = core.arbiters(`volume/${name}`, MAX_ASKED);
+    const asked = core.lockManagers(`volume/${name}`, MAX_ASKED);
     const answers = await Promise.all(asked.map(async (id) => {
       if (id === nodeId) return [];
       try {
@@ -117,8 +117,8 @@ export class VolumeMembers implements VolumeCluster {
         return undefined; // counted below
       }
     }));
-    const holder = answers.flatMap((volumes) => volumes ?? []).at(0);
-    if (holder !== undefined) return `its data is on "${holder.node}"`;
+    const primary = answers.flatMap((volumes) => volumes ?? []).at(0);
+    if (primary !== undefined) return `its data is on "${primary.node}"`;
     const answered = answers.filter((volumes) => volumes !== undefined).length;
     if (config.quorum === "any" || answered * 2 > asked.length) return undefined;
     return `it may exist on another node: only ${answered} of ${asked.length} members respond`;

@@ -5,15 +5,15 @@ import { isVolumeName } from "../../../runtime/volumes/names.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { copiesOf, stagedOf } from "./core/mirroring.ts";
-import { compareValues, type JointStep, type Register } from "./core/register.ts";
-import { HomeRecords } from "./home_records.ts";
+import { compareValues, type Register, type Transaction } from "./core/register.ts";
+import { HomeNodeRecords } from "./home_records.ts";
 import type { VoteStore } from "./vote_store.ts";
 
 const PREFIX = "volume/";
 const ID = /^[0-9a-f]{16}$/;
 
 /** A volume, and the node that has its data. */
-export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
+export interface VolumePrimary extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
   nodeId: string;
   nodeName: string;
 }
@@ -30,13 +30,13 @@ export interface VolumeRecordsOptions {
  */
 export class VolumeRecords {
   /** The nodes on which folders of volumes are in place. */
-  readonly homes: HomeRecords;
+  readonly homes: HomeNodeRecords;
   readonly #options: VolumeRecordsOptions;
   readonly #decoded = new WeakMap<StoredRecord, Register | undefined>();
 
   constructor(options: VolumeRecordsOptions) {
     this.#options = options;
-    this.homes = new HomeRecords(options);
+    this.homes = new HomeNodeRecords(options);
   }
 
   /** Returns the latest known value of a volume's register; undefined for an unknown id. */
@@ -62,7 +62,7 @@ export class VolumeRecords {
   }
 
   /** Returns the existing volumes with this name, or all. Volumes that were created on both sides of a partition can share a name. */
-  holders(name?: string): VolumeHolder[] {
+  holders(name?: string): VolumePrimary[] {
     return this.registers(name).filter(({ holder }) => holder !== "").map((register) => {
       const { id, name, createdAtMs, restoredAtMs, holder: nodeId, holderName: nodeName } = register;
       return { id, name, createdAtMs, restoredAtMs, nodeId, nodeName };
@@ -115,10 +115,10 @@ export function isRegister(value: Register | undefined): value is Register {
     value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
     [value.mirroring?.sizeBytes ?? 0, value.mirroring?.limitBytes ?? 0].every(Number.isSafeInteger) &&
     [...copiesOf(value), ...stagedOf(value)].every(({ id }) => ID.test(id)) &&
-    (value.joint === undefined || isJointStep(value.joint, value.id));
+    (value.joint === undefined || isTransaction(value.joint, value.id));
 }
 
-function isJointStep({ volumes, next }: JointStep, id: string): boolean {
+function isTransaction({ volumes, next }: Transaction, id: string): boolean {
   return volumes.includes(id) && next?.id === id && next.joint === undefined && isRegister(next);
 }
 

@@ -66,7 +66,7 @@ export interface LocalVolumesOptions {
     NodeVolumes,
     | "create"
     | "checkRoom"
-    | "requireRoom"
+    | "requireSpace"
     | "giveUp"
     | "releaseEmpty"
     | "setAside"
@@ -167,7 +167,7 @@ export interface ClusterVolumesOptions {
   locks: {
     take(
       key: string,
-      holder: string,
+      primary: string,
     ): Promise<{ kind: "held"; holder: string } | { kind: "granted"; release(): Promise<void> }>;
   };
   /** Returns those of all applications. */
@@ -192,8 +192,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     const response = create(ListVolumesResponseSchema);
     const answered = new Set<string>();
     const closedOn = new Map<string, string[] | undefined>();
-    const holders = () => volumeRecords.holders(request.name || undefined);
-    const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
+    const primaries = () => volumeRecords.holders(request.name || undefined);
+    const formerNodes = new Map(primaries().map(({ id, nodeId }) => [id, nodeId]));
     response.missing = await askNodes(core, {
       async ask({ id, name, isSelf }) {
         const { volumes, closedMirrors, operations = [] } = isSelf
@@ -216,14 +216,14 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       }
     }
     const answering = core.nodes().filter(({ id }) => answered.has(id));
-    for (const holder of holders()) {
+    for (const primary of primaries()) {
       // A node can take over after its answer, while this call waits for the one that has failed.
-      const hasMoved = (formerNodes.get(holder.id) ?? holder.nodeId) !== holder.nodeId;
-      if (answered.has(holder.nodeId) && !hasMoved) continue;
+      const hasMoved = (formerNodes.get(primary.id) ?? primary.nodeId) !== primary.nodeId;
+      if (answered.has(primary.nodeId) && !hasMoved) continue;
       // During a move, another node can hold the volume already.
-      if (response.volumes.some(({ id }) => id === holder.id)) continue;
-      const { id, name, nodeId, nodeName: node } = holder;
-      const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
+      if (response.volumes.some(({ id }) => id === primary.id)) continue;
+      const { id, name, nodeId, nodeName: node } = primary;
+      const times = { createdAtMs: BigInt(primary.createdAtMs), restoredAtMs: BigInt(primary.restoredAtMs) };
       const problem = answered.has(nodeId)
         ? "it has just moved to another node; list it again"
         : "its node is unreachable";
@@ -239,8 +239,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
         create(VolumeSchema, { id, name, backups: messagesOf(left), problem: "only backups exist" }),
       );
     }
-    const folders = new Map(options.coveredFolders().map(({ volume, path }) => [volume, path]));
-    for (const volume of response.volumes) volume.folder = folders.get(volume.name) ?? "";
+    const directories = new Map(options.coveredFolders().map(({ volume, path }) => [volume, path]));
+    for (const volume of response.volumes) volume.folder = directories.get(volume.name) ?? "";
     response.volumes.sort((a, b) => a.name < b.name || (a.name === b.name && a.node < b.node) ? -1 : 1);
     return response;
   };
@@ -296,13 +296,14 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     },
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
-      const folder = options.coveredFolders().find(({ volume }) => volume === request.name);
+      const directory = options.coveredFolders().find(({ volume }) => volume === request.name);
       // As after a recovery. With a home, the holder decides.
       if (
-        folder !== undefined && !request.lost && volumeRecords.homes.ofVolumes([request.name]) === undefined
+        directory !== undefined && !request.lost &&
+        volumeRecords.homes.ofVolumes([request.name]) === undefined
       ) {
         const wayOut = 'mount it with "hypercore checkout APP DIR", and delete its files there first';
-        throw refusal("remove", request.name, `it is the managed directory ${folder.path}; ${wayOut}`);
+        throw refusal("remove", request.name, `it is the managed directory ${directory.path}; ${wayOut}`);
       }
       if (live?.isSelf) return await local.remove(request, context);
       // Without a timeout: the removal waits for other work on the volume.
@@ -386,7 +387,7 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
         const path = `${dir}/data`;
         await Deno.mkdir(path, { mode: 0o755 });
         using operation = volumes.operations.begin(name, { kind: "import" });
-        const data = withRoom(counted(dataOf(rest), operation.report), () => volumes.requireRoom([]));
+        const data = withFreeSpace(counted(dataOf(rest), operation.report), () => volumes.requireSpace([]));
         await unpackFiles(path, data, signal).catch((cause) => {
           throw refusal("import", name, reasonOf(cause));
         });
@@ -476,7 +477,7 @@ async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {
  * Yields the data of an import. Calls `check` before the first chunk and then about every {@linkcode CHECK_BYTES}. `check` throws
  * if too little disk space is left for the workloads.
  */
-async function* withRoom(
+async function* withFreeSpace(
   data: AsyncIterable<Uint8Array>,
   check: () => Promise<void>,
 ): AsyncGenerator<Uint8Array> {

@@ -174,8 +174,8 @@ Deno.test("the number of reported problems is bounded", () => {
 });
 
 Deno.test("the example policies are valid and match their names", async () => {
-  const folder = new URL("../../../examples/policies/", import.meta.url);
-  const names = (await Array.fromAsync(Deno.readDir(folder))).map(({ name }) => name).sort();
+  const directory = new URL("../../../examples/policies/", import.meta.url);
+  const names = (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name).sort();
   assert.deepEqual(names, [
     "balanced.json",
     "cost-optimized.json",
@@ -185,7 +185,7 @@ Deno.test("the example policies are valid and match their names", async () => {
     "untrusted-images.json",
   ]);
   for (const name of names) {
-    const { policy, notes } = parser.parse(await Deno.readFile(new URL(name, folder)), name);
+    const { policy, notes } = parser.parse(await Deno.readFile(new URL(name, directory)), name);
     assert.equal(`${policy.name}.json`, name);
     assert.deepEqual(notes, []);
     assert.equal(policy.mode, policy.name === "permissive" ? "permissive" : "enforce");

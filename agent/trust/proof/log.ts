@@ -164,7 +164,7 @@ export class ProofLog {
     if (line.length > MAX_LINE_BYTES) {
       throw new Error(`Cannot append to "${this.path}": the proof is too long`);
     }
-    if (this.#size + line.length > this.#limit) await this.#makeRoom(line.length, options);
+    if (this.#size + line.length > this.#limit) await this.#makeSpace(line.length, options);
     const openOptions = { write: true, create: true, mode: 0o600 };
     // Opening an existing file does not wait for the disk, and is cheaper without a change of threads.
     using file = this.#size > 0
@@ -193,7 +193,7 @@ export class ProofLog {
    * Compacts the log to make room for `bytes` more bytes. If the log is too damaged to be compacted, renames the file and starts a
    * new log. The new log fails verification, because the earlier proofs are missing.
    */
-  async #makeRoom(bytes: number, options: { identity: NodeIdentity; nowMs: number }): Promise<void> {
+  async #makeSpace(bytes: number, options: { identity: NodeIdentity; nowMs: number }): Promise<void> {
     await this.#compact(options);
     if (this.#size + bytes <= this.#limit) return;
     await Deno.rename(this.path, `${this.path}${DAMAGED_SUFFIX}`);

@@ -35,7 +35,7 @@ const MAX_CONCURRENT_WAKES = 8;
 /** Delay after a failed preparation of an adopted workload, milliseconds. */
 export const PREPARE_AGAIN_MS = 5_000;
 /** Interval at which a workload that could not wake looks for room, milliseconds. */
-const ROOM_POLL_MS = 2_000;
+const CAPACITY_POLL_MS = 2_000;
 
 /** A workload that is awake and may fall asleep. */
 interface Watch {
@@ -269,9 +269,9 @@ export class Sleeper implements WorkloadSleeper {
     const { closing, options: { engine, log } } = this.#context;
     const { id, spec } = workload;
     if (isVm(spec)) {
-      const obstacle = await suspendVm(this.#context, workload);
-      if (obstacle === undefined) return onIdle();
-      await noteSleep(this.#context, workload, lastSleep.stopped(obstacle));
+      const blocker = await suspendVm(this.#context, workload);
+      if (blocker === undefined) return onIdle();
+      await noteSleep(this.#context, workload, lastSleep.stopped(blocker));
     }
     try {
       await engine.end(id, { graceMs: spec.stopGraceMs, signal: closing.signal });
@@ -500,13 +500,13 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   /** Ends the report that a workload cannot wake once it could, because its next request may be far away. */
-  #awaitRoom(workload: Workload): void {
+  #awaitCapacity(workload: Workload): void {
     const { ledger, options: { setTimer } } = this.#context;
     workload.setTimer(setTimer(() => {
       if (workload.phase !== "sleeping") return;
-      if (ledger.changeRefusal(workload.id, workload.spec)) this.#awaitRoom(workload);
+      if (ledger.changeRefusal(workload.id, workload.spec)) this.#awaitCapacity(workload);
       else workload.enter("sleeping", idleReason(workload));
-    }, ROOM_POLL_MS));
+    }, CAPACITY_POLL_MS));
   }
 
   async #refuse(workload: Workload, reason: string): Promise<void> {
@@ -515,7 +515,7 @@ export class Sleeper implements WorkloadSleeper {
     if (workload.reason !== text) {
       workload.enter("sleeping", text, "cannot-wake");
       this.#context.emit("wake-failed", id, text);
-      this.#awaitRoom(workload);
+      this.#awaitCapacity(workload);
     }
     this.#gates.get(id)?.refuse();
     await this.#context.options.proxy.sleeping.refuse(

@@ -14,9 +14,9 @@ export async function suspendVm(context: WorkloadContext, workload: Workload): P
   const { id } = workload;
   // A guest learns of the end of a check's shell only while it runs.
   await health.ended(id);
-  const obstacle = await engine.suspend(id, { signal }).catch(reasonOf);
+  const blocker = await engine.suspend(id, { signal }).catch(reasonOf);
   signal.throwIfAborted();
-  if (obstacle !== undefined) return obstacle;
+  if (blocker !== undefined) return blocker;
   workload.setContainer({ ...workload.container!, status: "suspended" });
   await noteSleep(context, workload, lastSleep.suspended);
 }

@@ -30,10 +30,10 @@ export async function holdWorkload(
   { leaseMs, nodeId, generation, companionIds = [], volumes = [], incarnation }: HoldOptions,
 ): Promise<number> {
   const { id: leaderId, record } = workload;
-  const companions = companionIds.flatMap((id) => context.workloads.get(id) ?? []).filter(({ record }) =>
+  const groupMembers = companionIds.flatMap((id) => context.workloads.get(id) ?? []).filter(({ record }) =>
     record.outcome === undefined
   );
-  const members = [...companions, workload];
+  const members = [...groupMembers, workload];
   for (const { id, spec, hold, record } of members) {
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
     // The restart after an earlier hold is still pending. It would get the same generation as the successor.
@@ -52,12 +52,12 @@ export async function holdWorkload(
       if (hold === undefined || member.hold !== hold || !isServing) {
         throw refusal(member.id, `it is ${member.phase}`);
       }
-      await context.options.ballast?.makeRoom("removal");
+      await context.options.ballast?.makeSpace("removal");
       await endRun(context, member, { reason: "the rest of its data is being moved" });
     });
   try {
     // The companions may depend on the workload.
-    await allDone(companions.map((each) => end(each)));
+    await allDone(groupMembers.map((each) => end(each)));
     await end(workload);
     renewHold(context, workload, { ...successor, leaseMs });
   } catch (error) {
@@ -120,7 +120,7 @@ export function giveWorkload(
     for (const hold of holds) hold.isEnding = true;
     try {
       const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];
-      await context.options.ballast?.makeRoom("removal");
+      await context.options.ballast?.makeSpace("removal");
       await context.options.volumes.handover.release(groupVolumes);
       const labels = givenLabels(successor.nodeId, groupVolumes);
       await storeSurely(context, () => context.options.engine.setLabels(id, labels));

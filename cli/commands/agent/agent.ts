@@ -1,5 +1,5 @@
 import type { AgentConfig } from "../../../agent/config.ts";
-import { awaitDisk, coversHome, missingDisk } from "../../../agent/node/data_disk.ts";
+import { awaitDisk, managedDirectoriesRoot, missingDisk } from "../../../agent/node/data_disk.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { libc } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
@@ -8,7 +8,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { JOURNALS, openJournals, startGuard } from "../apps/journal/files.ts";
+import { JOURNALS, openJournals, startCleanupProcess } from "../apps/journal/files.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
@@ -84,7 +84,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
         // Restart the cleanup processes of unfinished deployments. A reboot kills both a deploying command
         // and its cleanup process.
         for (const path of openJournals(`${config.dataDir}/${JOURNALS}`)) {
-          await startGuard(path, io).catch((error) =>
+          await startCleanupProcess(path, io).catch((error) =>
             log.warn("cannot undo an interrupted deployment", { path, error: reasonOf(error) })
           );
         }
@@ -133,15 +133,15 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
  * Runs `hypercore agent --guard-folders`, which systemd calls at boot and at shutdown. At boot, blocks access
  * to the managed directories until their volumes are mounted.
  */
-export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
+export async function guardDirectories({ dataDir }: AgentOptions, io: Io): Promise<number> {
   const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/covers/whole_node.ts");
   if (await isSystemStopping()) {
-    await endLeftJobs(coversHome(dataDir));
+    await endLeftJobs(managedDirectoriesRoot(dataDir));
     return exitCode.ok;
   }
   const command = `${io.env("HYPERCORE_EXECUTABLE") ?? Deno.execPath()} agent --guard-folders`;
   const problems = await blockAtBoot(
-    coversHome(dataDir),
+    managedDirectoriesRoot(dataDir),
     `EnvironmentFile=-${SETTINGS_PATH}\nExecStart=${command}`,
   );
   for (const problem of problems) {
@@ -154,11 +154,13 @@ export async function guardFolders({ dataDir }: AgentOptions, io: Io): Promise<n
  * Runs `hypercore agent --release-folders`, which releases all managed directories on this node. Throws
  * {@linkcode CommandError}.
  */
-export async function releaseFolders({ dataDir }: AgentOptions, io: Io): Promise<number> {
-  const { releaseCovers } = await import("../../../agent/storage/covers/whole_node.ts");
+export async function releaseDirectories({ dataDir }: AgentOptions, io: Io): Promise<number> {
+  const { releaseManagedDirectories } = await import("../../../agent/storage/covers/whole_node.ts");
   try {
     await checkDataFormat(dataDir);
-    for await (const line of releaseCovers(coversHome(dataDir))) await io.out(`${line}\n`);
+    for await (const line of releaseManagedDirectories(managedDirectoriesRoot(dataDir))) {
+      await io.out(`${line}\n`);
+    }
   } catch (cause) {
     throw new CommandError(`Cannot release the managed directories: ${reasonOf(cause)}`, exitCode.failed, {
       cause,

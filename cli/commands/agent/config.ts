@@ -8,7 +8,7 @@ import {
 import { SETTINGS } from "../../../agent/settings/definitions.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
-import { entryConfig } from "./entry_options.ts";
+import { ingressConfig } from "./entry_options.ts";
 import { type AgentOptions, DEFAULT_CNI_PATH } from "./options.ts";
 
 /**
@@ -30,7 +30,7 @@ export function agentConfig(
   if (!/^[a-zA-Z0-9]([a-zA-Z0-9_.-]{0,74}[a-zA-Z0-9])?$/.test(options.containerdNs)) {
     throw new UsageError(`--containerd-ns: "${options.containerdNs}" is not a containerd namespace`);
   }
-  const entry = entryConfig(options);
+  const entry = ingressConfig(options);
   const apiTls = tlsFiles("--api-tls", options.apiTlsCert, options.apiTlsKey);
   if (options.token !== undefined && !/^[\x21-\x7e]{16,512}$/.test(options.token)) {
     throw new UsageError("--token: must be 16 to 512 printable characters without spaces");

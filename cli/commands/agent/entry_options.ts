@@ -1,5 +1,5 @@
 import ipaddr from "ipaddr.js";
-import type { EntryConfig } from "../../../agent/config.ts";
+import type { IngressConfig } from "../../../agent/config.ts";
 import { MAX_FLOATING_ADDRESSES } from "../../../agent/network/entry/core/limits.ts";
 import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts";
 import { UsageError } from "../../exit.ts";
@@ -8,8 +8,8 @@ import { collected, parsed } from "../../options/mod.ts";
 /** Ranges of ipaddr.js whose addresses lead no client of a LAN to one machine. */
 const UNUSABLE = ["unspecified", "broadcast", "multicast", "linkLocal", "loopback"];
 
-/** The values of {@linkcode floatingAddressOption} and {@linkcode entryCommandOption}. */
-export interface EntryFlags {
+/** The values of {@linkcode floatingAddressOption} and {@linkcode ingressCommandOption}. */
+export interface IngressFlags {
   floatingAddress?: readonly string[];
   entryCommand?: string;
 }
@@ -24,7 +24,7 @@ export function floatingAddressOption() {
 }
 
 /** Returns the option `--entry-command`. */
-export function entryCommandOption() {
+export function ingressCommandOption() {
   return parsed(
     "--entry-command <file>",
     "program that Hypercore runs to point DNS records or a cloud's floating IP address at live nodes",
@@ -37,7 +37,9 @@ export function entryCommandOption() {
 }
 
 /** Returns the configuration for the flags; undefined without any. Throws {@linkcode UsageError}. */
-export function entryConfig({ floatingAddress = [], entryCommand }: EntryFlags): EntryConfig | undefined {
+export function ingressConfig(
+  { floatingAddress = [], entryCommand }: IngressFlags,
+): IngressConfig | undefined {
   const addresses = [...new Set(floatingAddress)];
   if (addresses.length > MAX_FLOATING_ADDRESSES) {
     throw new UsageError(`--floating-address: at most ${MAX_FLOATING_ADDRESSES} addresses`);

@@ -44,11 +44,13 @@ export function addAgentCommand(program: Command, io: Io, finish: Finish): Comma
     .enablePositionalOptions()
     .passThroughOptions(false)
     .action(async (address, flags) => {
-      const { agent, guardFolders, releaseFolders, selfTest, stopWorkloads } = await import("./agent.ts");
+      const { agent, guardDirectories, releaseDirectories, selfTest, stopWorkloads } = await import(
+        "./agent.ts"
+      );
       if (flags.selfTest) return finish(await selfTest(io));
       const options = readAgentOptions();
-      if (flags.guardFolders) return finish(await guardFolders(options, io));
-      if (flags.releaseFolders) return finish(await releaseFolders(options, io));
+      if (flags.guardFolders) return finish(await guardDirectories(options, io));
+      if (flags.releaseFolders) return finish(await releaseDirectories(options, io));
       finish(await (flags.stopWorkloads ? stopWorkloads(options, io) : agent(address, options, io)));
     });
   return agent;

@@ -29,7 +29,7 @@ import {
   parsePair,
   parseSubnet,
 } from "../../parse/values.ts";
-import { entryCommandOption, floatingAddressOption } from "./entry_options.ts";
+import { floatingAddressOption, ingressCommandOption } from "./entry_options.ts";
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";
@@ -372,7 +372,7 @@ function addProxyOptions(command: Command) {
       ),
     )
     .addOption(floatingAddressOption())
-    .addOption(entryCommandOption())
+    .addOption(ingressCommandOption())
     .addOption(
       collected(
         "--trusted-proxy <cidr>",

@@ -4,7 +4,7 @@ import {
   type RevisionState,
   type ServiceState,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { homeFolderText } from "../../../agent/spec/home/home_text.ts";
+import { homeDirectoryText } from "../../../agent/spec/home/home_text.ts";
 import { likeGroups, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { readSituation } from "../../client/answers.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -133,7 +133,7 @@ function details(
     ...mergeSentences(troubles),
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
-    ...home?.folders.map((state) => homeFolderText(state, home)) ?? [],
+    ...home?.folders.map((state) => homeDirectoryText(state, home)) ?? [],
     ...volumeLines([application]),
     ...operations,
     ...imageLines(application),

@@ -137,9 +137,9 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
     options,
     io,
   });
-  const moment = moments[indexAsOf(moments, options.at || Infinity)];
-  const folders = moment?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
-  if (moment === undefined || (folders.length === 0 && moment.hasImages)) {
+  const restorePoint = moments[indexAsOf(moments, options.at || Infinity)];
+  const folders = restorePoint?.volumes.flatMap((name) => coveredFolders[name] ?? []) ?? [];
+  if (restorePoint === undefined || (folders.length === 0 && restorePoint.hasImages)) {
     return {
       application,
       atMs: BigInt(options.at ?? 0),
@@ -148,14 +148,14 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
       acceptsUnknownImages: options.yes,
     };
   }
-  const at = formatTime(moment.atMs);
+  const at = formatTime(restorePoint.atMs);
   if (folders.length > 0) {
     await io.err(formatLines([
       `All files in ${folders.join(", ")} go back to ${at}, also Compose files, .env and .git.`,
       'The current files are kept in a new volume. To restore only single files, use "hypercore cp --at" instead.',
     ]));
   }
-  if (!moment.hasImages) {
+  if (!restorePoint.hasImages) {
     await io.err(formatLines([
       `The restore point of ${at} does not record which images the services had.`,
       "Running services start again with their current images, and a newer version may migrate the restored data.",
@@ -170,10 +170,10 @@ async function confirmRestore(application: string, options: Options & { yes?: tr
   }
   return {
     application,
-    atMs: moment.atMs,
+    atMs: restorePoint.atMs,
     offsite,
     folders,
-    acceptsUnknownImages: options.yes || !moment.hasImages,
+    acceptsUnknownImages: options.yes || !restorePoint.hasImages,
   };
 }
 

@@ -22,12 +22,12 @@ Deno.test("config prints a project without an agent", async (t) => {
   await using stack = new AsyncDisposableStack();
   const root = await Deno.realPath(await Deno.makeTempDir());
   stack.defer(() => Deno.remove(root, { recursive: true }));
-  const folder = `${root}/shop`;
+  const directory = `${root}/shop`;
   for (const [path, text] of Object.entries(FILES)) {
-    await Deno.mkdir(dirname(`${folder}/${path}`), { recursive: true });
-    await Deno.writeTextFile(`${folder}/${path}`, text);
+    await Deno.mkdir(dirname(`${directory}/${path}`), { recursive: true });
+    await Deno.writeTextFile(`${directory}/${path}`, text);
   }
-  const ok = async (line: string, cwd = folder) => {
+  const ok = async (line: string, cwd = directory) => {
     const { code, out, err } = await runCli(line.split(" "), { cwd });
     assert.equal(code, 0, err);
     return out;
@@ -37,11 +37,14 @@ Deno.test("config prints a project without an agent", async (t) => {
     const json = await ok("config --format json");
     const { services: { web, my_db }, volumes, secrets } = JSON.parse(json);
     assert.deepEqual(web, {
-      build: { context: folder },
+      build: { context: directory },
       depends_on: { my_db: { condition: "service_started" } },
     });
     assert.deepEqual(my_db.environment, { PASSWORD: "pa$$word", MODE: "0440" });
-    assert.deepEqual([my_db.volumes[1].source, secrets.key.file], [`${folder}/db/key`, `${folder}/db/key`]);
+    assert.deepEqual([my_db.volumes[1].source, secrets.key.file], [
+      `${directory}/db/key`,
+      `${directory}/db/key`,
+    ]);
     assert.deepEqual(volumes, { data: { name: "shop_data" } });
     await ok("config -o ../whole.yaml");
     assert.deepEqual(JSON.parse(await ok("-f whole.yaml config --format json", root)), JSON.parse(json));
@@ -57,15 +60,15 @@ Deno.test("config prints a project without an agent", async (t) => {
     const { name, services } = JSON.parse(
       await ok("--project-directory shop -f other.yaml config --format json", root),
     );
-    assert.deepEqual([name, services.a], ["shop", { image: "a:2", build: { context: `${folder}/db` } }]);
+    assert.deepEqual([name, services.a], ["shop", { image: "a:2", build: { context: `${directory}/db` } }]);
     assert.match(
-      (await runCli(["--project-directory", "none", "down"], { cwd: folder })).err,
+      (await runCli(["--project-directory", "none", "down"], { cwd: directory })).err,
       /there is no directory/,
     );
   });
   await t.step("or only its mistakes", async () => {
     assert.equal(await ok("config -q"), "");
-    await Deno.remove(`${folder}/db/db.env`);
-    assert.equal((await runCli(["config", "-q"], { cwd: folder })).code, 2);
+    await Deno.remove(`${directory}/db/db.env`);
+    assert.equal((await runCli(["config", "-q"], { cwd: directory })).code, 2);
   });
 });

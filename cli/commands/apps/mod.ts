@@ -109,9 +109,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       "[dir]",
       "where to write it; for root on a node, this becomes the application's project directory (default: a copy in ./APP)",
     )
-    .action(async (app, folder, options) => {
+    .action(async (app, directory, options) => {
       const { checkout } = await import("./checkout/mod.ts");
-      finish(await checkout(app, folder, options, io));
+      finish(await checkout(app, directory, options, io));
     });
   clientCommand(program, "rollback").description("roll an application back to an earlier revision")
     .addArgument(argument("[app]", "application name (default: the current project)", parseName))

@@ -29,12 +29,12 @@ export async function printRequest(
   const action = `Cannot print "${project.application.name}" as a request`;
   const plan = await planMountsOffline(project, action);
   const json = requestJson(project.application, options);
-  const obstacles = obstaclesOf(project, { ...options, plan });
+  const blockers = blockersOf(project, { ...options, plan });
   if (Buffer.byteLength(json) > MAX_MESSAGE_BYTES) {
-    obstacles.push(`it has more than ${MAX_MESSAGE_BYTES} bytes as JSON (put its files into an image)`);
+    blockers.push(`it has more than ${MAX_MESSAGE_BYTES} bytes as JSON (put its files into an image)`);
   }
-  if (obstacles.length > 0) {
-    const reasons = printable(obstacles.join("; "), Infinity);
+  if (blockers.length > 0) {
+    const reasons = printable(blockers.join("; "), Infinity);
     throw new UsageError(`${action}: ${reasons}. "hypercore up" can deploy it without these changes`);
   }
   const notes = new NotePrinter({ io, isVerbose: options.verbose });
@@ -70,7 +70,7 @@ function requestJson(
  * Returns the reasons why the project needs the CLI and cannot be deployed with a single request, each with a
  * remedy.
  */
-function obstaclesOf(
+function blockersOf(
   { application, builds }: ComposeApplication,
   { build, plan }: DeployOptions & { plan: CopyPlan },
 ): string[] {

@@ -26,7 +26,7 @@ import { isRootOnNode } from "./deployment/root.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
-import { knownFolders } from "./mounts/known_folders.ts";
+import { knownDirectories } from "./mounts/known_folders.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
@@ -37,7 +37,7 @@ import { NotePrinter } from "./deployment/notes.ts";
 import { build, validate } from "./images/prepare.ts";
 import { followRollout } from "./rollout/rollout.ts";
 import { withExistingBuilds } from "./project/up_flags.ts";
-import { fillPaths, originOf, planFilling } from "./mounts/filled.ts";
+import { originOf, planSeeding, seedPaths } from "./mounts/filled.ts";
 import { sendImage } from "./mounts/sent_image.ts";
 
 /**
@@ -70,7 +70,7 @@ export async function startServiceJob(
   // volumes.
   listed.isDisabled = true;
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
-  const known = await knownFolders(read, { api, action });
+  const known = await knownDirectories(read, { api, action });
   const command = { project: read, known, services: [name], options, action, api, io };
   const kind = chooseKind(command);
   const project = withJob(read, { name, flags, isAtHome: kind.isAtHome });
@@ -119,13 +119,16 @@ async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interr
   const { project, project: { application }, services, options, io } = job;
   const builds = buildsOf(services, project);
   if (builds.length + mounts.images.length + mounts.unfilled.length === 0) return;
-  const unfilled = await planFilling(mounts.unfilled, { ...job, known: await knownFolders(project, job) });
+  const unfilled = await planSeeding(mounts.unfilled, {
+    ...job,
+    known: await knownDirectories(project, job),
+  });
   application.sources!.copies = unfilled.map(originOf);
   const preparation = { ...job, application, notes: new NotePrinter({ io, isVerbose: options.verbose }) };
   const volumeNodes = await validate(preparation);
   if (builds.length > 0) await build(builds, preparation);
   for (const image of mounts.images) await sendImage(image, job);
-  await fillPaths(unfilled, { ...preparation, volumeNodes });
+  await seedPaths(unfilled, { ...preparation, volumeNodes });
   await preparation.notes.summarize();
 }
 

@@ -4,7 +4,7 @@ import type { ListedInstance } from "../../../agent/cluster/state/core/reads.ts"
 import { ClusterCheck, type ClusterCheckOptions } from "../../../agent/operations/loss/cluster_check.ts";
 import type { VolumeInfo, WorkloadInfo } from "../../../agent/operations/loss/core/snapshot.ts";
 import { NOW_MS, Scene } from "../../../agent/operations/loss/core/testing.ts";
-import { observe, troublesOf, unavailableIds } from "../../../agent/scheduling/apps/core/troubles.ts";
+import { observe, problemsOf, unavailableIds } from "../../../agent/scheduling/apps/core/troubles.ts";
 import { PLAIN } from "../../../agent/storage/volumes/core/mirroring.ts";
 import {
   type AppState,
@@ -76,7 +76,7 @@ class Site extends Scene {
       schedules: { list: () => [] },
       unconfirmed: { list: () => [] },
       settings: { differing: () => new Map() },
-      fitness: { ofEach: () => Promise.resolve({ verdicts: [] }) },
+      eligibility: { ofEach: () => Promise.resolve({ verdicts: [] }) },
       policies: { judges: () => () => Promise.resolve(undefined) },
       survey: { probe: () => Promise.resolve(new Map()), blocks: () => Promise.resolve([]) },
       network: { client: fakeClients(LossPeerService, (id) => ({ probe: probe(id) })) },
@@ -120,11 +120,11 @@ class Site extends Scene {
             replicaIds: [state.id],
           })
         );
-        const troubles = troublesOf(releases, observed);
+        const problems = problemsOf(releases, observed);
         return create(AppStateSchema, {
           name,
-          status: troubles.at(0)?.status ?? "running",
-          troubles: troubles.map(({ text }) => text),
+          status: problems.at(0)?.status ?? "running",
+          troubles: problems.map(({ text }) => text),
           services: releases.map((release) => ({
             name: release.service!.name,
             replicas: 1,

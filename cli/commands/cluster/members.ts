@@ -31,13 +31,13 @@ export async function members(
     await io.out(`${JSON.stringify(wanted.map(memberJson), null, 2)}\n`);
     return exitCode.ok;
   }
-  const hasEntry = answer.members.some(({ entry }) => entry.length > 0);
+  const hasIngress = answer.members.some(({ entry }) => entry.length > 0);
   const header = [
     "NAME",
     "ID",
     "ADDRESS",
     "STATUS",
-    ...hasEntry ? ["ENTRY"] : [],
+    ...hasIngress ? ["ENTRY"] : [],
     "KIND",
     "VERSION",
     "VERIFIED",
@@ -56,7 +56,7 @@ export async function members(
         ...member.conditions.map((each) => `bad-${each}`),
         ...member.cordoned ? ["cordoned"] : [],
       ].join(),
-      ...hasEntry ? [entryText(member)] : [],
+      ...hasIngress ? [ingressText(member)] : [],
       member.kind,
       member.agentVersion,
       member.verified ? "yes" : "no",
@@ -76,7 +76,7 @@ export async function members(
 }
 
 /** Returns what a member holds of the way in, or else whether it could. */
-function entryText({ entry, status }: Member): string {
+function ingressText({ entry, status }: Member): string {
   const held = entry.filter(({ isHolder }) => isHolder).map(({ subject }) => subject).join(",");
   if (held !== "" || entry.length === 0 || status !== "alive") return held;
   return entry.some(({ problem }) => problem !== "") ? "failing" : "standby";

@@ -16,7 +16,7 @@ import {
   jsonOption,
   parsed,
 } from "../../options/mod.ts";
-import { parseDuration, parseMoment } from "../../parse/duration.ts";
+import { parseDuration, parsePointInTime } from "../../parse/duration.ts";
 import { advertiseOption } from "../agent/options.ts";
 import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
@@ -156,10 +156,12 @@ function addOverviewCommands(program: Command, io: Io, finish: Finish): void {
       parsed(
         "--since <time>",
         "start with past events since this time, or since a duration ago such as 7d",
-        parseMoment,
+        parsePointInTime,
       ),
     )
-    .addOption(parsed("--until <time>", "stop at this time, or at a duration ago; 0s means now", parseMoment))
+    .addOption(
+      parsed("--until <time>", "stop at this time, or at a duration ago; 0s means now", parsePointInTime),
+    )
     .addOption(jsonOption())
     .action(async (ids, options) => {
       const { events } = await import("./events.ts");
@@ -427,9 +429,9 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
   )
     .argument("<journal>", "path of the deploy's journal file")
     .action(async (path) => {
-      const { guard } = await import("../apps/journal/guard.ts");
+      const { runCleanupProcess } = await import("../apps/journal/guard.ts");
       const { loadRecovery } = await import("../apps/docker.ts");
-      finish(await guard(path, { loadRecovery, io }));
+      finish(await runCleanupProcess(path, { loadRecovery, io }));
     });
 }
 

@@ -16,9 +16,9 @@ import { ownExecutable, readCandidate } from "../install/executable.ts";
 import { dataDirProblem } from "../install/layout.ts";
 import { assignments } from "../install/proxy.ts";
 import { joinText } from "./join.ts";
-import { entryFlagsForNode } from "./node_entry.ts";
+import { ingressFlagsForNode } from "./node_entry.ts";
 import { proxyForNode } from "./node_proxy.ts";
-import { makeUploadFolder, SshLogin } from "./ssh_login.ts";
+import { makeUploadDirectory, SshLogin } from "./ssh_login.ts";
 
 /** Life of the join token, which includes the installation of packages, milliseconds. */
 const TOKEN_TTL_MS = 3_600_000n;
@@ -109,12 +109,12 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
       `other machines cannot reach the cluster at ${address}; change --cluster-bind-addr of its agent`,
     );
   }
-  const dir = cleanup.use(await makeUploadFolder(login, { io, signal, machine: "that machine" })).path;
+  const dir = cleanup.use(await makeUploadDirectory(login, { io, signal, machine: "that machine" })).path;
   const send = (script: string, input: Uint8Array | string) => login.run(script, { input, signal });
   await send(`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
   // As a file, because all users of both machines can read the arguments of ssh and sudo.
   await send(`cat >${dir}/join`, joinText(created));
-  const entry = await entryFlagsForNode(await cluster.members({}), addition);
+  const entry = await ingressFlagsForNode(await cluster.members({}), addition);
   const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}${entry}`;
   const proxy = await proxyForNode(login, { io, signal });
   if (proxy !== undefined) await send(`cat >${dir}/proxy`, assignments(proxy));

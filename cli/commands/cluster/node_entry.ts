@@ -11,7 +11,7 @@ import type { SshLogin } from "./ssh_login.ts";
  * Returns the flags of `install`, for a shell, that give a new node its part in the cluster's way in: the floating addresses of the
  * live members that are in a network of the machine, and the entry command if the machine has that file. Says what it leaves out.
  */
-export async function entryFlagsForNode(
+export async function ingressFlagsForNode(
   { members, entryCommand }: Pick<MembersResponse, "members" | "entryCommand">,
   { login, io, signal }: { login: Pick<SshLogin, "run">; io: Io; signal?: AbortSignal },
 ): Promise<string> {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { MembersResponse } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import type { Io } from "../../io.ts";
-import { entryFlagsForNode } from "./node_entry.ts";
+import { ingressFlagsForNode } from "./node_entry.ts";
 
 const LISTING =
   "1: lo    inet 127.0.0.1/8 scope host lo\\ valid_lft forever 2: eth0    inet 10.0.0.2/24 brd 10.0.0.255";
@@ -13,7 +13,7 @@ Deno.test("node add passes on what the machine can use, and names the rest", asy
   const cluster = fake<MembersResponse>({ members, entryCommand: "/etc/entry" });
   for (const hasFile of [true, false]) {
     let warnings = "";
-    const flags = await entryFlagsForNode(cluster, {
+    const flags = await ingressFlagsForNode(cluster, {
       login: {
         run: (script) => Promise.resolve(script.startsWith("test") ? hasFile ? "present" : "" : LISTING),
       },

@@ -13,7 +13,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTime } from "../../output/mod.ts";
 import { readCluster } from "../upgrade/all_nodes.ts";
-import { type ClusterView, nodeObstacles, STABLE_MS } from "../upgrade/health.ts";
+import { type ClusterView, nodeBlockers, STABLE_MS } from "../upgrade/health.ts";
 import { directoryPaths } from "../volumes/paths.ts";
 
 const ACTION = "Cannot tell whether a node may reboot";
@@ -80,7 +80,7 @@ export async function waitUntilSafeToReboot(
 /** Returns the reasons why no node should reboot now. */
 function rebootBlockers(view: RebootView): string[] {
   const { liveMemberCount, memberCount, volumes, failbacks } = view;
-  const ofNodes = nodeObstacles(view).map(({ text }) => `node ${text}`);
+  const ofNodes = nodeBlockers(view).map(({ text }) => `node ${text}`);
   // A missing node explains the state of its copies.
   if (ofNodes.length > 0) return ofNodes;
   if (liveMemberCount < memberCount) return [`only ${liveMemberCount} of ${memberCount} nodes are reachable`];

@@ -125,7 +125,7 @@ export function localLogin(io: Io): Login {
 }
 
 /** Creates a private folder for uploads, whose relative path needs no quotes. Disposal removes it, or warns that it remains. */
-export async function makeUploadFolder(
+export async function makeUploadDirectory(
   login: Login,
   { io, signal, machine }: { io: Io; signal: AbortSignal; machine: string },
 ): Promise<{ path: string } & AsyncDisposable> {

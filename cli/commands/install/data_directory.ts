@@ -5,9 +5,9 @@ import { dirname, resolve } from "node:path";
 import { ALLOWLIST_FILE } from "../../../agent/node/allowances.ts";
 import { BOOT_DATA_DIR, type DataDisk } from "../../../agent/node/data_disk.ts";
 import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
-import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
+import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
-import { coversObstacle } from "../../../agent/storage/covers/whole_node.ts";
+import { managedDirectoriesBlocker } from "../../../agent/storage/covers/whole_node.ts";
 import { mountsAt } from "../../../runtime/volumes/mount_table.ts";
 import { statOf } from "../../compose/local_files.ts";
 import { realPath } from "../../compose/reaches.ts";
@@ -42,9 +42,9 @@ export async function planDataDirectory(
   { root }: Machine,
 ): Promise<Step[]> {
   const isNew = !existsSync(`${root}${dataDir}/${FORMAT_FILE}`);
-  const obstacle = isNew ? await coversObstacle(root + BOOT_DATA_DIR) : undefined;
-  if (obstacle !== undefined) {
-    throw new CommandError(`Cannot use the data directory "${dataDir}": ${obstacle}`);
+  const blocker = isNew ? await managedDirectoriesBlocker(root + BOOT_DATA_DIR) : undefined;
+  if (blocker !== undefined) {
+    throw new CommandError(`Cannot use the data directory "${dataDir}": ${blocker}`);
   }
   const steps: Step[] = [];
   if (isNew && ((statOf(root + dataDir)?.mode ?? 0) & 0o777) !== 0o700) {
@@ -68,7 +68,7 @@ function unmountedDisk(dataDir: string, machine: Machine): string | undefined {
 function changeProblem(path: string, present: string): string | undefined {
   if (existsSync(`${present}/${FORMAT_FILE}`)) {
     return `this node has its keys and volumes in ${present}, and would start without them. Move its data off this node with ` +
-      `"hypercore node remove" or "down --to-docker"; then stop its agent, ${RELEASE_FOLDERS}, and delete that directory`;
+      `"hypercore node remove" or "down --to-docker"; then stop its agent, ${RELEASE_DIRECTORIES}, and delete that directory`;
   }
   if (!statOf(dirname(path))?.isDirectory) {
     return `there is no directory ${dirname(path)}; mount its disk, or create it`;

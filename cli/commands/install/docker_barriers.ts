@@ -8,7 +8,7 @@ import { LABEL, unblockCommands } from "../migration/docker/network_barrier.ts";
  * Throws {@linkcode CommandError} if `uninstall` would leave projects blocked in Docker, unless it is forced. Prints how Docker alone
  * frees them. It lifts no barrier: the data of the cluster is newer, and its workloads may go on.
  */
-export async function checkDockerBarriers({ force }: { force?: true }, io: Io): Promise<void> {
+export async function checkDockerBlocks({ force }: { force?: true }, io: Io): Promise<void> {
   const advise = (state: string, application: string) =>
     io.err(formatLines([
       `warning: ${state}. Once it no longer runs in the cluster, these commands in its project directory start it in Docker, with the volumes and images as they were when it was migrated from Docker:`,

@@ -1,5 +1,5 @@
-import type { EntryConfig } from "../../../agent/config.ts";
-import { checkEntry, newEntry } from "../../../agent/network/entry/first_use.ts";
+import type { IngressConfig } from "../../../agent/config.ts";
+import { checkIngress, newIngress } from "../../../agent/network/entry/first_use.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { connectApi } from "../../client/mod.ts";
@@ -12,14 +12,14 @@ import { envName, installedSettings } from "../../options/settings.ts";
  * Throws {@linkcode CommandError} if the agent would refuse a floating address or the entry command. Changes nothing. `isNode` says
  * that the machine has a cluster already, and `isJoining` that it is about to join one.
  */
-export async function checkGivenEntry(
-  entry: EntryConfig,
+export async function checkGivenIngress(
+  entry: IngressConfig,
   { dataDir, isNode, isJoining, io }: { dataDir: string; isNode: boolean; isJoining: boolean; io: Io },
 ): Promise<void> {
   const known = isNode ? await addressesOfMembers(dataDir, io) : isJoining ? undefined : [];
   // If the members are unknown, the agent tells them from strangers when it has joined.
   const mayBeHeld = (address: string) => known?.includes(address) ?? true;
-  await checkEntry(await newEntry(entry, dataDir), { mayBeHeld }).catch((cause) => {
+  await checkIngress(await newIngress(entry, dataDir), { mayBeHeld }).catch((cause) => {
     throw new CommandError(reasonOf(cause), exitCode.failed, { cause });
   });
 }

@@ -126,9 +126,9 @@ export async function stage(
 ): Promise<{ path: string } & AsyncDisposable> {
   await using undo = new AsyncDisposableStack();
   try {
-    const folder = await Deno.makeTempDir({ dir: parent, prefix: ".hypercore-" });
-    undo.defer(() => Deno.remove(folder, { recursive: true }));
-    const path = join(folder, name);
+    const directory = await Deno.makeTempDir({ dir: parent, prefix: ".hypercore-" });
+    undo.defer(() => Deno.remove(directory, { recursive: true }));
+    const path = join(directory, name);
     await Deno.writeFile(path, bytes, { mode: 0o700 });
     return Object.assign(undo.move(), { path });
   } catch (cause) {

@@ -29,11 +29,11 @@ import {
   systemctl,
 } from "./machine.ts";
 import { checkReadsData, isSameFile, ownExecutable, readCandidate } from "./executable.ts";
-import { entryConfig, type EntryFlags } from "../agent/entry_options.ts";
+import { ingressConfig, type IngressFlags } from "../agent/entry_options.ts";
 import { WARNING } from "../agent/options.ts";
 import { chooseDataDisk, planDataDirectory } from "./data_directory.ts";
-import { checkDockerBarriers } from "./docker_barriers.ts";
-import { checkGivenEntry } from "./entry.ts";
+import { checkDockerBlocks } from "./docker_barriers.ts";
+import { checkGivenIngress } from "./entry.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
   DEFAULT_LAYOUT,
@@ -53,8 +53,8 @@ import { type ClientOptions, DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
-import { coversObstacle } from "../../../agent/storage/covers/whole_node.ts";
-import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
+import { managedDirectoriesBlocker } from "../../../agent/storage/covers/whole_node.ts";
+import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 
 const NO_CHANGE = "nothing to change\n";
 const NEXT_STEP =
@@ -71,7 +71,7 @@ export interface InstallOptions extends Layout {
  * is missing or outdated.
  */
 export async function install(
-  given: InstallOptions & EntryFlags & {
+  given: InstallOptions & IngressFlags & {
     advertiseAddr?: AdvertiseAddress;
     binary?: string;
     dataDir?: string;
@@ -99,7 +99,7 @@ export async function install(
   const dataSteps = isUsual ? [] : await planDataDirectory(agent, machine);
   const { join, advertiseAddr: address } = options;
   const advertiseAddr = address && formatHostPort({ port: agent.clusterPort, ...address });
-  const entry = entryConfig(options);
+  const entry = ingressConfig(options);
   const { dataDir } = agent;
   const flags = {
     dataDir: dataDir === present.dataDir ? undefined : dataDir,
@@ -112,7 +112,7 @@ export async function install(
   const newSettings = changedSettings(flags, { machine, dataDir });
   if (entry !== undefined && machine.root === "" && Deno.uid() === 0) {
     const isNode = existsSync(`${dataDir}/${SECRETS_FILE}`);
-    await checkGivenEntry(entry, { dataDir, isNode, isJoining: join !== undefined, io });
+    await checkGivenIngress(entry, { dataDir, isNode, isJoining: join !== undefined, io });
   }
   const binary = options.binary === undefined
     ? ownExecutable(io, versionInfo().build)
@@ -186,8 +186,8 @@ export async function uninstall(
     );
   }
   const mayRead = machine.root !== "" || Deno.uid() === 0;
-  const obstacle = mayRead ? await coversObstacle(await dataDirOf(machine)) : undefined;
-  if (obstacle !== undefined) throw new CommandError(`Cannot uninstall: ${obstacle}`);
+  const blocker = mayRead ? await managedDirectoriesBlocker(await dataDirOf(machine)) : undefined;
+  if (blocker !== undefined) throw new CommandError(`Cannot uninstall: ${blocker}`);
   const service = await serviceState(machine);
   if (service?.isActive && !options.force) {
     const api = connectApi(options, io);
@@ -200,7 +200,7 @@ export async function uninstall(
       );
     }
   }
-  if (machine.root === "" && Deno.uid() === 0) await checkDockerBarriers(options, io);
+  if (machine.root === "" && Deno.uid() === 0) await checkDockerBlocks(options, io);
   // The path of the file for a data disk does not depend on its mount point.
   const files = installedFiles(options, { dataMount: "/mnt" });
   const steps = planUninstall([...files, ...await networkManagerFiles(machine)], options, {
@@ -264,7 +264,7 @@ function changedSettings(
   }
   throw new CommandError(
     `Cannot join: "${Deno.hostname()}" is a node already; "hypercore node list" there shows its cluster. If that is the wrong cluster, ` +
-      `stop its workloads and its agent, ${RELEASE_FOLDERS}, and delete its ${dataDir}, which has its keys and volumes`,
+      `stop its workloads and its agent, ${RELEASE_DIRECTORIES}, and delete its ${dataDir}, which has its keys and volumes`,
   );
 }
 

@@ -204,16 +204,16 @@ Deno.test("uninstall removes everything but settings, and can be repeated", asyn
 Deno.test("uninstall refuses while a folder is covered, also with --force", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
-  const covers = `${machine.root}/var/lib/hypercore/covers`,
+  const managedDirectories = `${machine.root}/var/lib/hypercore/covers`,
     place = { application: "blog", path: "/srv/uploads" };
-  Deno.mkdirSync(covers);
-  Deno.writeTextFileSync(`${covers}/cover_1.json`, JSON.stringify({ ...place, isTaken: true }));
+  Deno.mkdirSync(managedDirectories);
+  Deno.writeTextFileSync(`${managedDirectories}/cover_1.json`, JSON.stringify({ ...place, isTaken: true }));
   await assert.rejects(
     machine.run(uninstall, { force: true as const }),
     /managed directories: \/srv\/uploads \(blog\); .*--to-docker.*--release-folders/,
   );
   assert.deepEqual([machine.out, machine.isActive], [[], true]);
-  Deno.writeTextFileSync(`${covers}/cover_1.json`, JSON.stringify(place));
+  Deno.writeTextFileSync(`${managedDirectories}/cover_1.json`, JSON.stringify(place));
   await machine.run(uninstall, { force: true as const });
 });
 

@@ -10,7 +10,7 @@ export const SERVICE = "hypercore.service";
 export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
 
 /** Name of the systemd service that keeps jobs from seeing an empty covered folder. */
-export const FOLDERS_SERVICE = "hypercore-folders.service";
+export const DIRECTORIES_SERVICE = "hypercore-folders.service";
 
 /** Time in which all workloads must stop at a shutdown, seconds. systemd forces a shutdown that takes longer. */
 export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
@@ -87,16 +87,16 @@ export function executablePath({ prefix }: Layout): string {
 export function installedFiles(layout: Layout, given: GivenSettings = {}): InstalledFile[] {
   const share = `${layout.prefix}/share`;
   // Debian's zsh has the usual folder only below /usr/local.
-  const zshFolder = layout.prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
+  const zshDirectory = layout.prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
   return [
     { path: SETTINGS_PATH, text: settings(given), isSettings: true },
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
     { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
-    ...foldersUnitFiles(layout),
+    ...directoriesUnitFiles(layout),
     ...given.dataMount ? [dataDiskFile(given.dataMount)] : [],
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
-      path: `${share}/zsh/${zshFolder}/_hypercore`,
+      path: `${share}/zsh/${zshDirectory}/_hypercore`,
       // zsh runs this file at the first TAB, which its last line answers.
       text: "#compdef hypercore\nsource <(hypercore completion zsh)\n_bash_complete -F _hypercore\n",
     },
@@ -107,11 +107,14 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
   ];
 }
 
-/** Returns the files of {@linkcode FOLDERS_SERVICE}. It needs no enabling: the start of any service starts it, also without the agent. */
-function foldersUnitFiles(layout: Layout): InstalledFile[] {
+/** Returns the files of {@linkcode DIRECTORIES_SERVICE}. It needs no enabling: the start of any service starts it, also without the agent. */
+function directoriesUnitFiles(layout: Layout): InstalledFile[] {
   return [
-    { path: `${layout.unitDir}/${FOLDERS_SERVICE}`, text: foldersUnit(executablePath(layout)) },
-    { path: `${layout.unitDir}/sysinit.target.d/hypercore.conf`, text: `[Unit]\nWants=${FOLDERS_SERVICE}\n` },
+    { path: `${layout.unitDir}/${DIRECTORIES_SERVICE}`, text: directoriesUnit(executablePath(layout)) },
+    {
+      path: `${layout.unitDir}/sysinit.target.d/hypercore.conf`,
+      text: `[Unit]\nWants=${DIRECTORIES_SERVICE}\n`,
+    },
   ];
 }
 
@@ -157,7 +160,7 @@ export function withSetting(settings: string, { flag, value }: { flag: string; v
 function unit(executable: string): string {
   return `[Unit]
 Description=Hypercore node agent
-Wants=network-online.target ${SHUTDOWN_SERVICE} ${FOLDERS_SERVICE}
+Wants=network-online.target ${SHUTDOWN_SERVICE} ${DIRECTORIES_SERVICE}
 After=network-online.target ${SHUTDOWN_SERVICE}
 # Otherwise systemd gives up after five failed starts within ten seconds, for example while the node's address is missing.
 StartLimitIntervalSec=0
@@ -200,7 +203,7 @@ WantedBy=multi-user.target
 `;
 }
 
-function foldersUnit(executable: string): string {
+function directoriesUnit(executable: string): string {
   const hasNone = `[ -z "$$HYPERCORE_CONFIG" ] && cd "$\${HYPERCORE_DATA_DIR:-${DEFAULT_DATA_DIR}}" && ` +
     `[ -e ${FORMAT_FILE} ] && set -- covers/*.json && [ ! -e "$$1" ]`;
   const guard = `/bin/sh -c '${hasNone} || exec ${executable} agent --guard-folders'`;

@@ -5,7 +5,7 @@ import { runningAgent } from "../../../agent/node/agent_lock.ts";
 import { type DataDisk, missingDisk } from "../../../agent/node/data_disk.ts";
 import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { ProxyChild } from "../../../agent/proxy/process/child.ts";
-import { RELEASE_FOLDERS } from "../../../agent/spec/advice.ts";
+import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
@@ -292,7 +292,7 @@ export async function dataDirOf(machine: Machine): Promise<string> {
   const absence = missingDisk({ dataDir: root + dataDir, dataMount: dataMount && root + dataMount });
   if (absence === undefined) return root + dataDir;
   throw new CommandError(
-    `Cannot use "${dataDir}": ${absence}; mount it. If it is lost, stop the agent, ${RELEASE_FOLDERS}, ` +
+    `Cannot use "${dataDir}": ${absence}; mount it. If it is lost, stop the agent, ${RELEASE_DIRECTORIES}, ` +
       `and delete ${envName("data-dir")} and ${envName("data-mount")} from ${SETTINGS_PATH}`,
   );
 }

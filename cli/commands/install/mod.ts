@@ -10,7 +10,7 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addLocalOptions, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { entryCommandOption, floatingAddressOption } from "../agent/entry_options.ts";
+import { floatingAddressOption, ingressCommandOption } from "../agent/entry_options.ts";
 import { advertiseOption } from "../agent/options.ts";
 import { DEFAULT_LAYOUT } from "./layout.ts";
 
@@ -51,7 +51,7 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     )
     .addOption(onlyFlag(advertiseOption()))
     .addOption(onlyFlag(floatingAddressOption()))
-    .addOption(onlyFlag(entryCommandOption()))
+    .addOption(onlyFlag(ingressCommandOption()))
     .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
     .addOption(onlyFlag(new Option("--vm", "also install or update the software that microVMs need")))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))

@@ -1,8 +1,8 @@
 import type { ProxySettings } from "../../../runtime/lib/proxy_settings.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import {
+  DIRECTORIES_SERVICE,
   executablePath,
-  FOLDERS_SERVICE,
   type InstalledFile,
   type Layout,
   SERVICE,
@@ -96,7 +96,7 @@ export function planUninstall(
   if (service !== undefined && hasUnit) {
     steps.push({ kind: "systemctl", args: ["disable", "--now", SERVICE] });
   }
-  const others = [SHUTDOWN_SERVICE, FOLDERS_SERVICE].filter((name) =>
+  const others = [SHUTDOWN_SERVICE, DIRECTORIES_SERVICE].filter((name) =>
     present.some(({ path }) => path.endsWith(`/${name}`))
   );
   if (service !== undefined && others.length > 0) {

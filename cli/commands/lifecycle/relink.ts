@@ -9,7 +9,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { create } from "@bufbuild/protobuf";
 import { type DeclaredPath, RootAccess, subjectOf } from "../../../agent/node/root_access.ts";
 import { overlaps } from "../../../agent/spec/folders.ts";
-import { realPathOf } from "../../../agent/spec/home/project_home.ts";
+import { hostPathOf } from "../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
@@ -21,7 +21,7 @@ import {
 import type { InspectResponse } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import { Contents } from "../../compose/contents.ts";
-import { coveredFolders, enteredFolder } from "../../compose/covered_folders.ts";
+import { enteredDirectory, managedDirectories } from "../../compose/covered_folders.ts";
 import { fileProblem } from "../../compose/local_files.ts";
 import { type ResolvedPath, resolvePath } from "../../compose/project_path.ts";
 import type { Reach } from "../../compose/types.ts";
@@ -112,9 +112,11 @@ async function relinksOf(
     for (const mount of mounts) {
       const declared = declaredPathOf({ service, mount }, context);
       // The files of a managed directory are with its services, so no path in it can be resolved while they are away.
-      if (declared === undefined || (!isHere && enteredFolder(declared.path, coveredFolders()))) continue;
+      if (declared === undefined || (!isHere && enteredDirectory(declared.path, managedDirectories()))) {
+        continue;
+      }
       const resolved = resolve(declared, context);
-      if (resolved.realPath === realPathOf(mount, folders)) continue;
+      if (resolved.realPath === hostPathOf(mount, folders)) continue;
       const hasCopy = files.some(({ target }) => target === mount.target);
       if (isHere) relinks.set(`${mount.target}:${declared.realPath}`, { declared, resolved, mount, hasCopy });
       else outdated.add(declared);
@@ -138,7 +140,7 @@ function declaredPathOf(
   { application, folders, node, stored, io }: Context & { stored: readonly DeclaredPath[] },
 ): DeclaredPath | undefined {
   const { target } = mount;
-  const realPath = realPathOf(mount, folders);
+  const realPath = hostPathOf(mount, folders);
   const home = managedDirectoryOf(mount, folders)?.node ?? mount.home;
   if (home !== "" && home !== node) return undefined;
   // A token cannot choose the mounts of such an application.
@@ -183,7 +185,7 @@ function requireUsable({ declared, resolved: { realPath } }: Relink, { action }:
     return new CommandError(printable(`${action}: ${mount}. ${reason}`, Infinity));
   };
   const paths = [declared.realPath, realPath];
-  const crossed = coveredFolders().find(({ path }) =>
+  const crossed = managedDirectories().find(({ path }) =>
     paths.some((each) => overlaps(each, path)) && !paths.every((each) => isWithin(each, path))
   );
   if (crossed) {
@@ -208,7 +210,7 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
     declared.ownsFolder && isWithin(resolved.realPath, declared.folder);
   const isMountedAlready = ({ resolved, mount }: Relink) =>
     folders.rootMounts.some((each) =>
-      isWithin(resolved.realPath, realPathOf(each.mount!, folders)!) &&
+      isWithin(resolved.realPath, hostPathOf(each.mount!, folders)!) &&
       (mount.readOnly || !each.mount!.readOnly)
     );
   const consents = [];
@@ -273,7 +275,7 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
     const { declared: { service }, resolved: { realPath }, mount, hasCopy } = relink;
     const managed = managedDirectoryOf(mount, folders);
     const content = hasCopy ? await smallContent(realPath) : undefined;
-    const copy = content && contents.hasRoomFor(content.data)
+    const copy = content && contents.hasSpaceFor(content.data)
       ? contents.add(content.data, { ...content, path: mount.target })
       : undefined;
     const path = managed ? relative(managed.path, realPath) : realPath;

@@ -7,7 +7,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
-import { liftUnneededBarrier } from "../migration/docker/barrier.ts";
+import { removeUnneededDockerBlock } from "../migration/docker/barrier.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
 import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
@@ -55,7 +55,7 @@ export async function down(
     return await removePart(application, { ...part, api, options, io });
   }
   if (options.volumes) await deleteProjectVolumes(name, { api, options, io });
-  await liftUnneededBarrier(name, { options, api, io });
+  await removeUnneededDockerBlock(name, { options, api, io });
   await io.err(`note: there is no application "${name}"\n`);
   return exitCode.ok;
 }
@@ -159,7 +159,7 @@ export async function removeTargets(
     onWorkload: (id) => removeWorkload(id, targets),
   });
   if (code === exitCode.ok) await renewVolumes(renewed, targets);
-  for (const { application } of targets.selections) await liftUnneededBarrier(application, targets);
+  for (const { application } of targets.selections) await removeUnneededDockerBlock(application, targets);
   return code;
 }
 

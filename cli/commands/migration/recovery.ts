@@ -5,16 +5,16 @@ import { findApplication } from "../../client/names.ts";
 import type { Changes } from "../apps/deployment/changes.ts";
 import type { MigrationRecovery } from "../apps/journal/guard.ts";
 import { type Undo, undoChanges } from "../apps/journal/undo.ts";
-import { restoreBarrier } from "./docker/barrier.ts";
+import { restoreDockerBlock } from "./docker/barrier.ts";
 import { DockerEngine } from "./docker/engine.ts";
 import { returnToDocker } from "./from_docker/undo.ts";
-import { completeDepartures, removeRemaining } from "./to_docker/completion.ts";
+import { completeMigrationsToDocker, removeRemaining } from "./to_docker/completion.ts";
 
 /** Reverses the changes in Docker, and then restarts the services that were stopped in the cluster. */
 export const undoMigration: Undo = async (journal, undoing) => {
   if (!await returnToDocker(journal, undoing)) return "serving";
   for (const lifted of journal.changes.liftedBarriers) {
-    await restoreBarrier(lifted, DockerEngine.find(undoing.io)!);
+    await restoreDockerBlock(lifted, DockerEngine.find(undoing.io)!);
   }
   return await undoChanges(journal, undoing);
 };
@@ -26,7 +26,8 @@ export const recovery: MigrationRecovery = {
     await removeRemaining(journal.changes.departures, undoing);
     return await undoMigration(journal, undoing);
   },
-  complete: ({ changes, save }, undoing) => completeDepartures(changes.departures, { ...undoing, save }),
+  complete: ({ changes, save }, undoing) =>
+    completeMigrationsToDocker(changes.departures, { ...undoing, save }),
 };
 
 /**

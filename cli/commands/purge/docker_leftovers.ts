@@ -8,7 +8,7 @@ import { volumeSize } from "../../../agent/node/root_access.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { DockerRemains } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
-import { isBlocked, liftBarrier } from "../migration/docker/barrier.ts";
+import { isBlocked, removeDockerBlock } from "../migration/docker/barrier.ts";
 import { isAnonymous } from "../migration/from_docker/choices.ts";
 import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../migration/docker/engine.ts";
 import { isOfApplication, labelOf, nameOf } from "../migration/docker/project.ts";
@@ -31,11 +31,15 @@ const USED_SINCE = "Docker may have run the project since the migration";
 /** Sorts Docker's containers and volumes. `migration` is absent unless it took place on this node. */
 export async function findDockerLeftovers(
   application: string,
-  { state, hasBarrier, migration }: { state: DockerState; hasBarrier: boolean; migration?: DockerRemains },
+  { state, hasDockerBlock, migration }: {
+    state: DockerState;
+    hasDockerBlock: boolean;
+    migration?: DockerRemains;
+  },
 ): Promise<DockerLeftovers> {
   const containers = state.containers.filter((each) => isOfApplication(each, application));
   const leftovers: DockerLeftovers = {
-    isBlocked: hasBarrier,
+    isBlocked: hasDockerBlock,
     containers: [],
     volumes: [],
     kept: [],
@@ -44,7 +48,7 @@ export async function findDockerLeftovers(
     State.Running || Date.parse(State.StartedAt) > migration!.migratedAtMs;
   const projectReason = migration === undefined
     ? NOT_MIGRATED
-    : migration.isMigratedBack || !hasBarrier || containers.some(hasRun)
+    : migration.isMigratedBack || !hasDockerBlock || containers.some(hasRun)
     ? USED_SINCE
     : undefined;
   const deleted = containers.filter((each) => projectReason === undefined && isBlocked(each));
@@ -84,7 +88,7 @@ export async function deleteDockerLeftovers(
 ): Promise<void> {
   if (containers.length > 0) await engine.change(["rm", "--", ...containers.map(({ id }) => id)]);
   if (volumes.length > 0) await engine.change(["volume", "rm", "--", ...volumes.map(({ name }) => name)]);
-  await liftBarrier(application, engine);
+  await removeDockerBlock(application, engine);
 }
 
 /** Returns why a volume of a blocked project stays; undefined if it can be deleted. `deleted` are the containers that will be gone. */

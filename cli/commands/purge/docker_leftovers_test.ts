@@ -15,7 +15,7 @@ class Migrated {
     State: { Running: false, Paused: false, StartedAt: "2020-01-01T00:00:00Z" },
     NetworkSettings: { Networks: { "moved-to-hypercore": {} } },
   }];
-  hasBarrier = true;
+  hasDockerBlock = true;
   migration: DockerRemains | undefined = create(DockerRemainsSchema, {
     migratedAtMs: Date.now() + 1_000,
     copiedVolumes: ["shop_data"],
@@ -46,7 +46,7 @@ const CASES: [name: string, change: (docker: Migrated) => unknown, deleted: stri
   ],
   ["keeps a project that was never migrated", (docker) => docker.migration = undefined, []],
   ["keeps a project that was migrated back", (docker) => docker.migration!.isMigratedBack = true, []],
-  ["keeps a project whose block was lifted", (docker) => docker.hasBarrier = false, []],
+  ["keeps a project whose block was lifted", (docker) => docker.hasDockerBlock = false, []],
   [
     "keeps a project that Docker ran before it was blocked again",
     (docker) => docker.containers[0].State.StartedAt = new Date(Date.now() + 60_000).toISOString(),

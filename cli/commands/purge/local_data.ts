@@ -4,7 +4,12 @@
  *
  * @module
  */
-import { type Cover, deleteOldDirectory, RootAccess, volumeSize } from "../../../agent/node/root_access.ts";
+import {
+  deleteOldDirectory,
+  type ManagedDirectory,
+  RootAccess,
+  volumeSize,
+} from "../../../agent/node/root_access.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { CoverService } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
@@ -13,7 +18,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Api } from "../../client/mod.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { hasBarrier } from "../migration/docker/barrier.ts";
+import { hasDockerBlock } from "../migration/docker/barrier.ts";
 import { type DockerContainer, DockerEngine, storedContainers } from "../migration/docker/engine.ts";
 import {
   containersUsing,
@@ -35,7 +40,7 @@ export interface PurgeCommand {
 /** What this machine has of an application. */
 export interface LocalData {
   /** Its managed directories, also on a former home node, each with the names of Docker's containers that depend on it. */
-  mounts: (Cover & { containers: string[] })[];
+  mounts: (ManagedDirectory & { containers: string[] })[];
   /** `isMounted` is set if a workload or a container of Docker has a bind mount there. */
   oldDirectories: { path: string; sizeBytes: number; isMounted: boolean }[];
   /** Absent if this machine has no Docker, or if that does not respond. */
@@ -49,9 +54,9 @@ export async function findLocalData(inventory: Inventory, command: PurgeCommand)
   const { application, options, io } = command;
   const root = new RootAccess(options.dataDir, application);
   const { containers = await storedContainers(io), ...inDocker } = await searchDocker(inventory, command);
-  const mounts = (await root.covers()).map((cover) => ({
-    ...cover,
-    containers: containersUsing(cover.movedTo ?? cover.path, { application, containers }),
+  const mounts = (await root.covers()).map((managed) => ({
+    ...managed,
+    containers: containersUsing(managed.movedTo ?? managed.path, { application, containers }),
   }));
   const paths = await root.oldDirectories(inventory.convertedPaths.map(({ path }) => path));
   const sources = [
@@ -75,7 +80,11 @@ async function searchDocker(
   if (engine === undefined) return {};
   const migration = docker?.node?.id === calledNode!.id ? docker : undefined;
   try {
-    const facts = { state: await engine.state(), hasBarrier: await hasBarrier(application, io), migration };
+    const facts = {
+      state: await engine.state(),
+      hasDockerBlock: await hasDockerBlock(application, io),
+      migration,
+    };
     return { docker: await findDockerLeftovers(application, facts), containers: facts.state.containers };
   } catch (error) {
     return { dockerProblem: reasonOf(error) };
@@ -97,7 +106,7 @@ export async function deleteLocalData(
   // A process whose working directory has gone cannot start programs.
   if (mounts.some(({ path, movedTo }) => isWithin(Deno.cwd(), movedTo ?? path))) Deno.chdir("/");
   const root = new RootAccess(options.dataDir, application);
-  for (const { path } of mounts) await attempt(root.endCover(path));
+  for (const { path } of mounts) await attempt(root.endManagedDirectory(path));
   await api.client(CoverService).settle({ application }).catch(api.failure(action));
   return problems;
 }

@@ -169,11 +169,11 @@ class Planner {
       node && !this.plan.volumes.some((each) => each.id === id)
     );
     this.plan.clearsNode = true;
-    const isFormerHome = managedDirectories.some(({ node, isOnFormerHome }) =>
+    const isFormerHomeNode = managedDirectories.some(({ node, isOnFormerHome }) =>
       isOnFormerHome && node!.id === calledNode!.id
     );
     const mounts = local.mounts.filter(({ volume }) =>
-      isFormerHome || staying.every(({ name }) => name !== volume)
+      isFormerHomeNode || staying.every(({ name }) => name !== volume)
     );
     for (const { path } of mounts.filter(({ isMountPoint }) => isMountPoint)) {
       kept.push(

@@ -8,7 +8,7 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { type Candidate, readVerified } from "../install/executable.ts";
-import { type ClusterView, liveNodes, nodeObstacles, tooOldNodes } from "./health.ts";
+import { type ClusterView, liveNodes, nodeBlockers, tooOldNodes } from "./health.ts";
 import {
   connector,
   type MachineOptions,
@@ -17,7 +17,7 @@ import {
   reachNodes,
 } from "./machines.ts";
 import { chooseFiles, openRelease, type Release } from "./release_files.ts";
-import { obstaclesText, rollOut, StopRequest } from "./rollout.ts";
+import { blockersText, rollOut, StopRequest } from "./rollout.ts";
 
 const ACTION = "Cannot upgrade the cluster";
 /** Timeout of each call that checks the cluster, milliseconds. */
@@ -92,10 +92,10 @@ function checkCluster(view: ClusterView): void {
       `${ACTION}: this build cannot read the data of ${tooOld}; ${OLD_FORMAT_ADVICE.data}`,
     );
   }
-  const obstacles = nodeObstacles(view);
-  if (obstacles.length === 0) return;
+  const blockers = nodeBlockers(view);
+  if (blockers.length === 0) return;
   throw new CommandError(
-    `${ACTION}: ${obstaclesText(obstacles)}; nothing was changed. "hypercore check" says what to do, ` +
+    `${ACTION}: ${blockersText(blockers)}; nothing was changed. "hypercore check" says what to do, ` +
       'and "hypercore upgrade" without --all upgrades one node despite these problems',
   );
 }

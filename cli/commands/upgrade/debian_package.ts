@@ -33,10 +33,10 @@ export async function repackInstalled(path: string): Promise<void> {
     for (const file of (await query("--listfiles", NAME)).match(/^\/.*/gm) ?? []) {
       // dpkg can be set to leave out documentation.
       const info = await Deno.stat(file).catch(ignoreMissing);
-      if (info?.isDirectory) await makePublicFolder(root + file);
+      if (info?.isDirectory) await makePublicDirectory(root + file);
       else if (info !== undefined) await Deno.copyFile(file, root + file);
     }
-    await makePublicFolder(`${root}/DEBIAN`);
+    await makePublicDirectory(`${root}/DEBIAN`);
     for (const file of (await query("--control-path", NAME)).match(/^\/.*/gm) ?? []) {
       await Deno.copyFile(file, `${root}/DEBIAN/${file.split(".").at(-1)}`);
     }
@@ -49,7 +49,7 @@ export async function repackInstalled(path: string): Promise<void> {
   }
 }
 
-async function makePublicFolder(path: string): Promise<void> {
+async function makePublicDirectory(path: string): Promise<void> {
   await Deno.mkdir(path, { recursive: true });
   await Deno.chmod(path, 0o755); // whatever the umask is
 }

@@ -16,7 +16,7 @@ export interface ClusterView {
 }
 
 /** A reason not to restart another agent now. */
-export interface Obstacle {
+export interface Blocker {
   /** Names of the nodes that can be its cause. */
   nodes: readonly string[];
   text: string;
@@ -37,10 +37,10 @@ export function tooOldNodes(members: readonly Member[]): string[] {
 }
 
 /** Returns what is wrong with the nodes, one obstacle for each. `expected` are members that must be among the live ones. */
-export function nodeObstacles(
+export function nodeBlockers(
   { members, down, missing }: ClusterView,
   expected: readonly Member[] = [],
-): Obstacle[] {
+): Blocker[] {
   const live = liveNodes(members);
   const found = new Map<string, string>();
   const add = (name: string, text: string) => found.set(name, found.get(name) ?? text);
@@ -61,10 +61,10 @@ export function nodeObstacles(
 }
 
 /** Returns the copies of mirrored volumes that are not in sync. */
-export function copyObstacles({ volumes }: ClusterView): Obstacle[] {
-  return volumes.flatMap(({ name, node: holder, copies }) =>
+export function copyBlockers({ volumes }: ClusterView): Blocker[] {
+  return volumes.flatMap(({ name, node: primary, copies }) =>
     copies.filter(({ state }) => state !== "in sync").map(({ node, state, progress }) => ({
-      nodes: [node, holder],
+      nodes: [node, primary],
       text: `the copy of ${printable(name)} on ${printable(node)} is ${printable(state)}`,
       progress,
     }))
@@ -72,9 +72,9 @@ export function copyObstacles({ volumes }: ClusterView): Obstacle[] {
 }
 
 /** Reports whether a node can be the cause of obstacles. Copies count only while all nodes are well, because a dead one explains them. */
-export function isCause(name: string, obstacles: readonly Obstacle[]): boolean {
-  const ofNodes = obstacles.filter(({ progress }) => progress === undefined);
-  return (ofNodes.length > 0 ? ofNodes : obstacles).some(({ nodes }) => nodes.includes(name));
+export function isCause(name: string, blockers: readonly Blocker[]): boolean {
+  const ofNodes = blockers.filter(({ progress }) => progress === undefined);
+  return (ofNodes.length > 0 ? ofNodes : blockers).some(({ nodes }) => nodes.includes(name));
 }
 
 /** Time for which the cluster must be well after an agent's restart, milliseconds. A fault takes some seconds to be noticed. */
@@ -94,15 +94,15 @@ export class HealthWait {
   constructor(private readonly stableMs: number) {}
 
   /** Takes the result of a check. */
-  next(obstacles: readonly Obstacle[], nowMs: number): "well" | "waiting" | "failed" {
-    if (obstacles.length === 0) {
+  next(blockers: readonly Blocker[], nowMs: number): "well" | "waiting" | "failed" {
+    if (blockers.length === 0) {
       return nowMs - (this.#wellSinceMs ??= nowMs) >= this.stableMs ? "well" : "waiting";
     }
     this.#wellSinceMs = undefined;
-    const progress = obstacles.reduce((sum, each) => sum + (each.progress ?? 0), 0);
+    const progress = blockers.reduce((sum, each) => sum + (each.progress ?? 0), 0);
     if (progress > this.#progress) this.#progressAtMs = nowMs;
     this.#progress = progress;
-    const timeoutMs = obstacles.every((each) => each.progress !== undefined)
+    const timeoutMs = blockers.every((each) => each.progress !== undefined)
       ? COPY_TIMEOUT_MS
       : NODE_TIMEOUT_MS;
     return nowMs - this.#progressAtMs >= timeoutMs ? "failed" : "waiting";

@@ -3,7 +3,7 @@ import { shellWord } from "../../client/ssh.ts";
 import { readHidden } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
-import { type Login, makeUploadFolder } from "../cluster/ssh_login.ts";
+import { type Login, makeUploadDirectory } from "../cluster/ssh_login.ts";
 import type { Candidate } from "../install/executable.ts";
 import { executablePath, PACKAGE_LAYOUT } from "../install/layout.ts";
 
@@ -89,7 +89,7 @@ export class NodeSession implements AsyncDisposable {
   /** Uploads the new file, and has the node try it. Changes nothing outside the folder of the upload. */
   async prepare({ bytes, sha256 }: Candidate): Promise<Preparation> {
     const { label, io, signal } = this.options;
-    const folder = await makeUploadFolder(this.login, { io, signal, machine: label });
+    const folder = await makeUploadDirectory(this.login, { io, signal, machine: label });
     const file = `${folder.path}/hypercore${this.#description!.isPackage ? ".deb" : ""}`;
     this.#upload = { folder, fileFlags: `--binary ${file} --sha256 ${sha256}` };
     await this.login.run(`cat >${file}`, { input: bytes, signal });
@@ -114,9 +114,9 @@ export class NodeSession implements AsyncDisposable {
 
   /** Removes the upload. */
   async [Symbol.asyncDispose](): Promise<void> {
-    const folder = this.#upload?.folder;
+    const directory = this.#upload?.folder;
     this.#upload = undefined;
-    await folder?.[Symbol.asyncDispose]();
+    await directory?.[Symbol.asyncDispose]();
   }
 
   /**

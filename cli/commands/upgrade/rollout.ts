@@ -5,12 +5,12 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import {
+  type Blocker,
   type ClusterView,
-  copyObstacles,
+  copyBlockers,
   HealthWait,
   isCause,
-  nodeObstacles,
-  type Obstacle,
+  nodeBlockers,
   STABLE_MS,
 } from "./health.ts";
 import type { ReachedNode } from "./machines.ts";
@@ -68,8 +68,8 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
   let upgraded = members.length - nodes.length;
   try {
     // An earlier run may have restarted an agent just now.
-    const obstacles = await untilWell(upgraded > 0 ? STABLE_MS : 0, options);
-    if (obstacles.length > 0) throw new Error(`${obstaclesText(obstacles)}; see "hypercore check"`);
+    const blockers = await untilWell(upgraded > 0 ? STABLE_MS : 0, options);
+    if (blockers.length > 0) throw new Error(`${blockersText(blockers)}; see "hypercore check"`);
     for (const node of nodes) {
       if (stop.isRequested) throw new Error("interrupted");
       stop.current = printable(node.member.name);
@@ -77,7 +77,7 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
       stop.current = undefined;
       upgraded++;
       await node.session[Symbol.asyncDispose]();
-      if (others.length > 0) throw new Error(`${obstaclesText(others)}; see "hypercore check"`);
+      if (others.length > 0) throw new Error(`${blockersText(others)}; see "hypercore check"`);
     }
   } catch (cause) {
     const action = `Cannot upgrade ${stop.current === undefined ? "the cluster" : `"${stop.current}"`}`;
@@ -92,16 +92,16 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
 }
 
 /** Describes the first few obstacles in one line. */
-export function obstaclesText(obstacles: readonly Obstacle[]): string {
-  const shown = obstacles.slice(0, MAX_SHOWN).map(({ text, progress }) =>
+export function blockersText(blockers: readonly Blocker[]): string {
+  const shown = blockers.slice(0, MAX_SHOWN).map(({ text, progress }) =>
     progress ? `${text} (${Math.floor(progress * 100)}%)` : text
   );
-  const more = obstacles.length - shown.length;
+  const more = blockers.length - shown.length;
   return [...shown, ...more > 0 ? [`and ${more} more`] : []].join(", ");
 }
 
 /** Upgrades a node, and waits for the cluster. Returns the obstacles of which it is not the cause. Throws an Error for any other failure. */
-async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<readonly Obstacle[]> {
+async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<readonly Blocker[]> {
   const { io } = options;
   const { member, description, session } = node;
   const name = printable(member.name);
@@ -111,11 +111,11 @@ async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<
   });
   if (!isOk) throw new Error(message === BUSY ? message : `${message}; ${await restore(node)}`);
   if (message !== "") await io.err(`${name}: ${message}\n`);
-  const obstacles = await untilWell(STABLE_MS, options);
-  if (obstacles.length === 0) await io.out(`${name} is upgraded and healthy\n`);
+  const blockers = await untilWell(STABLE_MS, options);
+  if (blockers.length === 0) await io.out(`${name} is upgraded and healthy\n`);
   // While another node is at fault, a further restart would only add to the harm.
-  if (!isCause(member.name, obstacles)) return obstacles;
-  throw new Error(`after its upgrade, ${obstaclesText(obstacles)}; ${await restore(node)}`);
+  if (!isCause(member.name, blockers)) return blockers;
+  throw new Error(`after its upgrade, ${blockersText(blockers)}; ${await restore(node)}`);
 }
 
 /** Returns a node to its previous version, if it has not done so itself. Says what has come of that. */
@@ -129,22 +129,22 @@ async function restore({ session, description }: ReachedNode): Promise<string> {
 }
 
 /** Waits until the cluster has been well for `stableMs`. Returns the obstacles if that does not happen. */
-async function untilWell(stableMs: number, options: RolloutOptions): Promise<readonly Obstacle[]> {
+async function untilWell(stableMs: number, options: RolloutOptions): Promise<readonly Blocker[]> {
   const { io, stop, nowMs } = options;
   const wait = new HealthWait(stableMs);
   const startMs = nowMs();
   for (let count = 1;; count++) {
-    const obstacles = await findObstacles(options);
+    const blockers = await findBlockers(options);
     stop.signal.throwIfAborted();
-    if (wait.next(obstacles, nowMs() - startMs) !== "waiting") return obstacles;
-    if (obstacles.length > 0 && count % REPORT_CHECKS === 0) {
-      await io.err(`waiting: ${obstaclesText(obstacles)}\n`);
+    if (wait.next(blockers, nowMs() - startMs) !== "waiting") return blockers;
+    if (blockers.length > 0 && count % REPORT_CHECKS === 0) {
+      await io.err(`waiting: ${blockersText(blockers)}\n`);
     }
     await io.sleep(CHECK_INTERVAL_MS, stop.signal);
   }
 }
 
-async function findObstacles({ members, readCluster }: RolloutOptions): Promise<Obstacle[]> {
+async function findBlockers({ members, readCluster }: RolloutOptions): Promise<Blocker[]> {
   let view: ClusterView;
   try {
     view = await readCluster();
@@ -153,5 +153,5 @@ async function findObstacles({ members, readCluster }: RolloutOptions): Promise<
     const name = members.find(({ isSelf }) => isSelf)?.name ?? "";
     return [{ nodes: [name], text: `the API of ${printable(name)} fails: ${printable(reasonOf(error))}` }];
   }
-  return [...nodeObstacles(view, members), ...copyObstacles(view)];
+  return [...nodeBlockers(view, members), ...copyBlockers(view)];
 }

@@ -129,18 +129,18 @@ export async function prepareUpgrade(
 ): Promise<number> {
   const installation = await findInstallation(options, machine);
   const file = await readNewFile(options, installation);
-  const folder = dirname(file.shown);
+  const directory = dirname(file.shown);
   using _lock = await lockUpgrades(machine);
   await using staged = await stageChecked(file, installation);
   const { installed, isPackage } = installation;
   const saved = isPackage ? SAVED.package : SAVED.executable;
   const isResumed = staged.isInstalled && isUnfinished(installation);
   try {
-    await Deno.copyFile(installed, `${folder}/${SAVED.executable}`);
-    if (isResumed) await Deno.copyFile(previousOf(installed), `${folder}/${saved}`);
-    else if (isPackage) await repackInstalled(`${folder}/${saved}`);
-    const { sha256 } = await readContent(`${folder}/${saved}`);
-    await Deno.writeTextFile(`${folder}/${SUMS_FILE}`, `${sha256}  ${saved}\n`);
+    await Deno.copyFile(installed, `${directory}/${SAVED.executable}`);
+    if (isResumed) await Deno.copyFile(previousOf(installed), `${directory}/${saved}`);
+    else if (isPackage) await repackInstalled(`${directory}/${saved}`);
+    const { sha256 } = await readContent(`${directory}/${saved}`);
+    await Deno.writeTextFile(`${directory}/${SUMS_FILE}`, `${sha256}  ${saved}\n`);
   } catch (cause) {
     throw new CommandError(`Cannot save the installed version: ${reasonOf(cause)}`, 1, { cause });
   }

@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import type { DirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { coveredFolders, enteredFolder } from "../../compose/covered_folders.ts";
+import { enteredDirectory, managedDirectories } from "../../compose/covered_folders.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -49,14 +49,14 @@ export async function findManagedPath(
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   const directories = Object.entries(directoryPaths(volumes)).map(([volume, path]) => ({ volume, path }));
   const absolute = resolve(io.cwd(), text);
-  const entered = enteredFolder(absolute, directories);
+  const entered = enteredDirectory(absolute, directories);
   if (entered === undefined) {
     throw reject(`${absolute} is not in a managed directory. "hypercore volume list" shows all volumes`);
   }
   const { path: directory, rest } = entered;
   // Applications with different home nodes can have the same path. The one that is mounted on this machine is meant.
   const candidates = directories.filter(({ path }) => path === directory).map(({ volume }) => volume);
-  const mounted = coveredFolders().find(({ path }) => path === directory);
+  const mounted = managedDirectories().find(({ path }) => path === directory);
   const local = candidates.filter((volume) => volume.split(".")[0] === mounted?.application);
   const names = local.length > 0 ? local : candidates;
   if (names.length > 1) {

@@ -2,9 +2,9 @@ import { resolve } from "node:path";
 import { RootAccess } from "../../../agent/node/root_access.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
-import { mountedCovers } from "../../../runtime/volumes/mount_table.ts";
+import { managedMounts } from "../../../runtime/volumes/mount_table.ts";
 import { connectApi } from "../../client/mod.ts";
-import { enteredFolder } from "../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../compose/covered_folders.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -19,8 +19,8 @@ export async function releaseDeadPath(
   given: string,
   { options, io }: { options: ClientOptions; io: Io },
 ): Promise<boolean> {
-  const failing = Deno.build.os === "linux" ? mountedCovers().filter(({ live }) => !live) : [];
-  const found = enteredFolder(resolve(io.cwd(), given), failing);
+  const failing = Deno.build.os === "linux" ? managedMounts().filter(({ live }) => !live) : [];
+  const found = enteredDirectory(resolve(io.cwd(), given), failing);
   if (found?.rest !== "") return false;
   const { path, application } = found;
   const action = `Cannot release ${printable(path, Infinity)}`;
@@ -33,7 +33,7 @@ export async function releaseDeadPath(
   if (!isRootOnNode({ options, io })) {
     throw new CommandError(`${action}: run this as root, without --api, --context and --token`);
   }
-  await new RootAccess(options.dataDir, application).endCover(path).catch(fail);
+  await new RootAccess(options.dataDir, application).endManagedDirectory(path).catch(fail);
   await api.client(CoverService).settle({ application }).catch(fail);
   return true;
 }

@@ -32,7 +32,7 @@ import {
   withoutSubject,
 } from "../../../runtime/lib/wording/repeats.ts";
 import { compareTexts } from "../../../runtime/lib/text.ts";
-import { isOfCoveredFolder } from "../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { directoryPaths, findVolume } from "./paths.ts";
 
 /** Maximum size of an archive chunk in an upload, bytes. */
@@ -113,7 +113,7 @@ export async function volumeRemove(
 
 /** Returns the note that the old directory of a managed directory outlives its volume; undefined if there is none. */
 async function oldDirectoryNote(volume: string, api: Api): Promise<string | undefined> {
-  if (!isOfCoveredFolder(volume)) return undefined;
+  if (!isOfManagedDirectory(volume)) return undefined;
   const [application] = volume.split(".");
   // The removal reports a failing agent or a missing permission.
   const { home } = await api.client(AppService).getFolders({ application }).catch(() => ({

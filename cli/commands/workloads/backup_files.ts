@@ -12,7 +12,7 @@ import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { showProgress } from "../../client/operations.ts";
-import { enteredFolder } from "../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../compose/covered_folders.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -20,7 +20,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { formatBytes, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
-import { awayFolder } from "../away_folder.ts";
+import { awayDirectory } from "../away_folder.ts";
 import { resolveNames } from "../project.ts";
 import { findManagedPath } from "../volumes/paths.ts";
 import {
@@ -118,7 +118,7 @@ export async function copyFromBackup(
     const responses = api.client(BackupFileService)
       .read({ ...request, name: destination.name }, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
     const { backup, isFolder }: ReadBackupFilesResponse = (await responses.next()).value;
-    if (destination.needsFolder && !isFolder) throw new LocalError(`there is no directory "${target}"`);
+    if (destination.needsDirectory && !isFolder) throw new LocalError(`there is no directory "${target}"`);
     {
       await using _progress = showProgress(api, { io, volume: backup!.volume, kinds: ["backup-read"] });
       await destination.write({ [Symbol.asyncIterator]: () => responses }, { isFolder });
@@ -140,7 +140,7 @@ interface Destination {
   /** Name that the file or folder must have in the archive. */
   name: string;
   /** Whether the target is a new path that ends with a slash. */
-  needsFolder: boolean;
+  needsDirectory: boolean;
   write(archive: AsyncIterable<{ data: Uint8Array }>, content: { isFolder: boolean }): Promise<void>;
   /** Returns the lines that tell the user what `write` has done. */
   report?(): string[];
@@ -150,7 +150,7 @@ function standardOutput(name: string, io: Io): Destination {
   if (io.stdoutIsTerminal) {
     throw new UsageError("cannot write an archive to a terminal: redirect standard output to a file");
   }
-  return { name, needsFolder: false, write: (archive) => writeArchive(archive, io) };
+  return { name, needsDirectory: false, write: (archive) => writeArchive(archive, io) };
 }
 
 /** Returns a local destination, which appears only once it is complete. */
@@ -159,7 +159,7 @@ async function onThisMachine(
   { from: { name, hostPath, directories }, copy }: { from: Source; copy: Copy },
 ): Promise<Destination> {
   const cwd = copy.io.cwd();
-  const away = awayFolder({ files: [target], cwd });
+  const away = awayDirectory({ files: [target], cwd });
   if (away !== undefined) {
     throw new LocalError(
       `the managed directory ${away.path} is unavailable on this node. Choose a target outside it`,
@@ -167,17 +167,17 @@ async function onThisMachine(
   }
   const { type, directory, path: given } = await local(localTarget(target));
   const path = type === "directory" ? `${given.replace(/\/+$/, "")}/${name}` : given;
-  const entered = enteredFolder(resolve(cwd, path), Object.values(directories).map((path) => ({ path })));
+  const entered = enteredDirectory(resolve(cwd, path), Object.values(directories).map((path) => ({ path })));
   const isOwnPath = entered !== undefined && posix.resolve(entered.path, entered.rest) === hostPath;
-  const needsFolder = type === "nothing" && target.endsWith("/");
-  if (isOwnPath) return { ...inPlace(path, { directory, copy }), needsFolder };
+  const needsDirectory = type === "nothing" && target.endsWith("/");
+  if (isOwnPath) return { ...inPlace(path, { directory, copy }), needsDirectory };
   const requireFree = async () => {
     if (await local(Deno.lstat(path).catch(ignoreMissing))) throw taken(path);
   };
   await requireFree();
   return {
     name: lastPart(path),
-    needsFolder,
+    needsDirectory,
     write: (archive) =>
       withExtracted(archive, { ...copy, directory }, async (draft) => {
         await requireFree();
@@ -193,15 +193,15 @@ async function onThisMachine(
 function inPlace(path: string, { directory, copy }: { directory: string; copy: Copy }): Destination {
   // Services must be able to read the file as before, and a secret must stay private.
   const extraction = { ...copy, directory, keepsOwners: Deno.uid() === 0, keepsModes: true };
-  const findPresent = async (isFolder: boolean) => {
+  const findPresent = async (isDirectory: boolean) => {
     const present = await local(Deno.lstat(path).catch(ignoreMissing));
-    if (present !== undefined && (isFolder || present.isDirectory)) throw taken(path);
+    if (present !== undefined && (isDirectory || present.isDirectory)) throw taken(path);
     return present;
   };
   let keptAs: string | undefined;
   return {
     name: lastPart(path),
-    needsFolder: false,
+    needsDirectory: false,
     async write(archive, { isFolder }) {
       await findPresent(isFolder);
       await withExtracted(archive, extraction, async (draft) => {
@@ -241,7 +241,7 @@ async function inWorkload(
   if (await typeOf(directory) !== "directory") throw new LocalError(`there is no directory "${directory}"`);
   return {
     name: lastPart(path),
-    needsFolder: !isInto && target.endsWith("/"),
+    needsDirectory: !isInto && target.endsWith("/"),
     async write(archive) {
       let readError: unknown;
       async function* chunks() {

@@ -20,7 +20,7 @@ import {
 import { parseEnvEntry, parseInteger, parseTtl, parseWorkloadId } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseBackupTime } from "../../parse/backup.ts";
-import { parseMoment } from "../../parse/duration.ts";
+import { parsePointInTime } from "../../parse/duration.ts";
 import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 
 /** Maximum value of `--tail`, in lines. */
@@ -125,10 +125,10 @@ function addLogs(parent: Command, io: Io, finish: Finish): void {
       parsed(
         "--since <time>",
         "only lines since this time, or since a duration ago such as 10m",
-        parseMoment,
+        parsePointInTime,
       ),
     )
-    .addOption(parsed("--until <time>", "only lines up to this time", parseMoment))
+    .addOption(parsed("--until <time>", "only lines up to this time", parsePointInTime))
     .option("--no-color", "do not color the service names")
     .option("--no-log-prefix", "do not print the service name before each line")
     .option("-t, --timestamps", "print the time of each line")

@@ -12,16 +12,16 @@ const OVERRIDE_NAMES = [
 
 /** Returns the default Compose file and its override file. Searches the working directory first, then its parent directories. */
 export function defaultFiles(cwd: string): string[] {
-  for (let folder = cwd;; folder = dirname(folder)) {
-    const file = existing(folder, FILE_NAMES);
+  for (let directory = cwd;; directory = dirname(directory)) {
+    const file = existing(directory, FILE_NAMES);
     if (file !== undefined) {
-      return [file, existing(folder, OVERRIDE_NAMES) ?? []].flat().map((path) => relative(cwd, path));
+      return [file, existing(directory, OVERRIDE_NAMES) ?? []].flat().map((path) => relative(cwd, path));
     }
-    if (folder === dirname(folder)) return [];
+    if (directory === dirname(directory)) return [];
   }
 }
 
 /** Returns the path of the first file in `names` that exists in the directory. */
-export function existing(folder: string, names: readonly string[]): string | undefined {
-  return names.map((name) => resolve(folder, name)).find((path) => statOf(path)?.isFile);
+export function existing(directory: string, names: readonly string[]): string | undefined {
+  return names.map((name) => resolve(directory, name)).find((path) => statOf(path)?.isFile);
 }

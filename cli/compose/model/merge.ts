@@ -133,11 +133,11 @@ function below(pattern: string, key: string): string {
   return pattern === "" ? name : `${pattern}.${name}`;
 }
 
-function contentTarget(item: Value, folder: string): string {
-  if (item.kind !== "mapping") return `${folder}${textOf(item)}`;
+function contentTarget(item: Value, directory: string): string {
+  if (item.kind !== "mapping") return `${directory}${textOf(item)}`;
   const target = entryOf(item, "target") ?? entryOf(item, "source");
   const text = target === undefined ? "" : textOf(target);
-  return text.startsWith("/") ? text : `${folder}${text}`;
+  return text.startsWith("/") ? text : `${directory}${text}`;
 }
 
 /**

@@ -3,7 +3,7 @@ import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
-import { coveredFolders } from "../covered_folders.ts";
+import { managedDirectories } from "../covered_folders.ts";
 import { isLink, statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";
@@ -34,28 +34,28 @@ export function findProjectFiles(
   const found = files.length > 0
     ? files
     : defaultFiles(start).map((path) => relative(cwd, resolve(start, path)));
-  const folderOf = (paths: readonly string[]) =>
+  const directoryOf = (paths: readonly string[]) =>
     projectDirectory || paths.length === 0 ? start : dirname(resolve(cwd, paths[0]));
   const listedBy = (lookup: (name: `COMPOSE_${string}`) => string | undefined) => {
     const listed = files.length === 0 && lookup("COMPOSE_FILE");
     if (!listed) return undefined;
     return listed.split(lookup("COMPOSE_PATH_SEPARATOR") || ":")
-      .map((path) => relative(cwd, resolve(folderOf(found), path)));
+      .map((path) => relative(cwd, resolve(directoryOf(found), path)));
   };
   const listedByUser = listedBy((name) => environment[name]);
   const chosen = listedByUser ?? found;
-  const reaches = new Reaches(folderOf(chosen), {
+  const reaches = new Reaches(directoryOf(chosen), {
     home: environment.HOME || undefined,
-    covered: coveredFolders(),
+    covered: managedDirectories(),
   });
   // Record the missing Compose file as a source: anyone who can delete it makes the search fall back to a
   // parent directory's file.
-  if (files.length === 0 && folderOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
+  if (files.length === 0 && directoryOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
-  const own = envFiles.length > 0 ? undefined : existing(folderOf(found), [".env"]);
+  const own = envFiles.length > 0 ? undefined : existing(directoryOf(found), [".env"]);
   // If `.env` is a symbolic link, record it as a source: anyone who can delete the target resets the
   // variables to their defaults.
-  const variableFile = resolve(folderOf(found), ".env");
+  const variableFile = resolve(directoryOf(found), ".env");
   if (envFiles.length === 0 && isLink(variableFile)) reaches.source(variableFile);
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];
   const variables = readVariables(
@@ -80,10 +80,10 @@ export function findProjectFiles(
   }
   return {
     files: all,
-    folder: folderOf(all),
+    folder: directoryOf(all),
     variables,
     reaches,
-    defaultName: nameOfFolder(folderOf(chosen)),
+    defaultName: nameOfDirectory(directoryOf(chosen)),
   };
 }
 
@@ -131,10 +131,10 @@ export function parseApplicationName(text: string): string {
  * Derives an application name from a directory name. The result is empty if no valid characters remain. For a
  * managed directory, returns the application that owns it, whatever the path.
  */
-export function nameOfFolder(folder: string): string {
-  const covered = coveredFolders().find(({ path }) => path === folder);
-  if (covered !== undefined) return covered.application;
-  return normalizedName(normalizedName(basename(folder)).slice(0, MAX_NAME_LENGTH));
+export function nameOfDirectory(directory: string): string {
+  const managed = managedDirectories().find(({ path }) => path === directory);
+  if (managed !== undefined) return managed.application;
+  return normalizedName(normalizedName(basename(directory)).slice(0, MAX_NAME_LENGTH));
 }
 
 /**

@@ -33,12 +33,12 @@ export function readProxyLabels(
   const all = [...traefikRoutes(services, proxies), ...services.flatMap(caddyRoutes)];
   const owner = services.find(({ service }) => ownsUrlPort(service.template!));
   const own = all.filter((route) => !isReplaced(route, notes));
-  const { served, refused } = settleRoutes(own.map((route) => withObstacle(route, { all: own, owner })));
+  const { served, refused } = settleRoutes(own.map((route) => withBlocker(route, { all: own, owner })));
   for (const { label, obstacle, rule, target, restriction } of refused) {
     const what = rule.domain === ""
       ? "no domain is created from this label"
       : `${claimOf(rule)} is not served`;
-    const hasWayOut = target !== undefined && obstacleOf(target, owner) === undefined;
+    const hasWayOut = target !== undefined && blockerOf(target, owner) === undefined;
     const reason = `because ${obstacle}${hasWayOut ? `; ${WAY_OUT}` : ""}`;
     notes[hasWayOut && restriction === "protection" ? "problem" : "action"](label, {
       text: `${what}, ${reason}`,
@@ -49,7 +49,7 @@ export function readProxyLabels(
   for (const read of services) {
     const isRestricted = own.some((route) => restricts(route, read));
     const routes = served.filter(({ target }) => target === read);
-    if (routes.length > 0 && obstacleOf(read, owner) === undefined) {
+    if (routes.length > 0 && blockerOf(read, owner) === undefined) {
       serve(read, routes, { isRestricted, hasNamedPort: namedPort(read, own) !== undefined, notes });
     } else if (isRestricted) closeUrl(read, notes);
   }
@@ -93,7 +93,7 @@ function isReplaced({ target, label, restriction }: LabelRoute, notes: Notes): b
   return true;
 }
 
-function withObstacle(
+function withBlocker(
   route: LabelRoute,
   { all, owner }: { all: readonly LabelRoute[]; owner?: ReadService },
 ): LabelRoute {
@@ -102,7 +102,7 @@ function withObstacle(
   const port = namedPort(target, all) ?? declaredPort(target);
   const mayOnlyRedirect = route.redirectsToHttps && route.isTls === undefined && !route.restriction &&
     all.some((other) => other.isTls && restricts(other, target));
-  const obstacle = obstacleOf(target, owner) ?? route.obstacle ??
+  const obstacle = blockerOf(target, owner) ?? route.obstacle ??
     (mayOnlyRedirect
       ? "without tls it may only redirect, and the service is restricted for HTTPS"
       : undefined) ??
@@ -111,7 +111,7 @@ function withObstacle(
 }
 
 /** Returns why a service gets no domains from labels at all. `owner` is the service that publishes port 80 or 443. */
-function obstacleOf({ section }: ReadService, owner: ReadService | undefined): string | undefined {
+function blockerOf({ section }: ReadService, owner: ReadService | undefined): string | undefined {
   if (owner) return `the service ${owner.key} publishes port 80 or 443`;
   const mode = entryOf(section, "network_mode");
   if (mode && !["bridge", "default"].includes(textOf(mode))) return "the service has no network of its own";

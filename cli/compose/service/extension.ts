@@ -4,7 +4,7 @@ import { parseVmSelection, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
 import { readRoutes } from "../routes/service_routes.ts";
-import { readExcludedFolders, readSharedFolders } from "./pinned_folders.ts";
+import { readExcludedDirectories, readSharedDirectories } from "./pinned_folders.ts";
 import { servePortAtDomains } from "./ports.ts";
 import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
 import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "../value.ts";
@@ -41,8 +41,8 @@ export const EXTENSION_KEYS: KeyReaders = {
   sleep_after(value, { template }) {
     template.sleepAfterMs = parsedBy(value, parseSleepAfter);
   },
-  shared_folders: readSharedFolders,
-  excluded_folders: readExcludedFolders,
+  shared_folders: readSharedDirectories,
+  excluded_folders: readExcludedDirectories,
   provider: vmOption("provider"),
   kernel: vmOption("kernel"),
 };

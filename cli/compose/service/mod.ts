@@ -17,7 +17,7 @@ import { readHealthCheck } from "./health.ts";
 import { completeNamespaces, NAMESPACE_KEYS } from "./namespace_keys.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS, PROCESS_KEYS, RESOURCE_KEYS, SECURITY_KEYS } from "./keys.ts";
-import { completeFolders } from "./pinned_folders.ts";
+import { completeDirectories } from "./pinned_folders.ts";
 import { PULL_KEYS } from "./pull_policy.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
@@ -65,7 +65,7 @@ export function readService(key: string, { section, project }: { section: Value;
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);
   completeNamespaces(draft);
-  completeFolders(draft);
+  completeDirectories(draft);
   if (template.imageRef === "" && entryOf(section, "build") === undefined) {
     throw invalid(section, "it has neither image nor build");
   }

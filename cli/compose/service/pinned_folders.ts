@@ -1,5 +1,5 @@
 import { posix } from "node:path";
-import { commonFolder, isPinned, overlaps, writtenFolders } from "../../../agent/spec/folders.ts";
+import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../../agent/spec/folders.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
@@ -9,7 +9,7 @@ import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
  * Reads `x-hypercore.shared_folders`: host directories that several replicas may write to at once, on any
  * node.
  */
-export function readSharedFolders(value: Value, { template }: ServiceDraft): void {
+export function readSharedDirectories(value: Value, { template }: ServiceDraft): void {
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
     const mounts = template.mounts.filter(({ type, source }) => type === "bind" && source === path);
@@ -24,7 +24,7 @@ export function readSharedFolders(value: Value, { template }: ServiceDraft): voi
  * Reads `x-hypercore.excluded_folders`: host directories that remain plain bind mounts for all services, even
  * if mirroring or backups are enabled.
  */
-export function readExcludedFolders(value: Value, { template, service }: ServiceDraft): void {
+export function readExcludedDirectories(value: Value, { template, service }: ServiceDraft): void {
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
     if (!template.mounts.some(({ type, source }) => type === "bind" && overlaps(source, path))) {
@@ -41,21 +41,21 @@ export function readExcludedFolders(value: Value, { template, service }: Service
  * Applies the keys of `deploy` whose effect depends on the service's pinned directories, the bind mounts that
  * tie it to one node.
  */
-export function completeFolders({ section, project, template }: ServiceDraft): void {
+export function completeDirectories({ section, project, template }: ServiceDraft): void {
   const deploy = entryOf(section, "deploy");
   const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
   template.onePerNode = maximum !== undefined && textOf(maximum) === "1" && template.mounts.some(isPinned);
   if (maximum !== undefined && !template.onePerNode) project.notes.action(maximum, "it has no effect");
   const order = entryOf(entryOf(deploy, "update_config"), "order");
   if (order === undefined || textOf(order) !== "start-first") return;
-  const [folder] = writtenFolders(template);
+  const [directory] = writtenDirectories(template);
   if (template.mounts.some(({ type }) => type === "volume")) {
     project.notes.detail(order, "it has no effect: a service with volumes stops first");
-  } else if (folder !== undefined) {
+  } else if (directory !== undefined) {
     project.notes.action(
       order,
       `it has no effect: the service writes to ${
-        printable(folder)
+        printable(directory)
       }, so it stops first; if two versions may ` +
         "write there at once, list the directory in x-hypercore.shared_folders",
     );
@@ -67,9 +67,11 @@ export function completeFolders({ section, project, template }: ServiceDraft): v
  * node and see the files.
  */
 export function pinReaders(services: readonly Service[]): void {
-  const written = services.flatMap(({ template }) => template!.onePerNode ? [] : writtenFolders(template!));
+  const written = services.flatMap(({ template }) =>
+    template!.onePerNode ? [] : writtenDirectories(template!)
+  );
   for (const mount of services.flatMap(({ template }) => template!.mounts)) {
-    if (mount.type === "bind" && mount.readOnly && commonFolder([mount.source], written) !== undefined) {
+    if (mount.type === "bind" && mount.readOnly && commonDirectory([mount.source], written) !== undefined) {
       mount.pinned ??= true;
     }
   }

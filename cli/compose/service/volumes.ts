@@ -94,9 +94,9 @@ function mountVolume(
   if (definition === undefined) {
     throw invalid(item, `there is no volume "${printable(source)}" in the top-level volumes`);
   }
-  const folder = boundFolder(definition);
-  if (folder !== undefined) {
-    return mountPath({ ...entry, source: join(folder, entry.volume.subpath ?? "") }, draft);
+  const directory = boundDirectory(definition);
+  if (directory !== undefined) {
+    return mountPath({ ...entry, source: join(directory, entry.volume.subpath ?? "") }, draft);
   }
   const options = entryOf(definition, "driver_opts");
   const type = entryOf(options, "type");
@@ -163,7 +163,7 @@ function mountMemory(entry: VolumeEntry, { draft, options }: { draft: ServiceDra
  * Returns the host directory of a volume that is defined as a bind mount: `driver_opts: {type: none, o: bind,
  * device: /path}`. Returns undefined for other volumes.
  */
-function boundFolder(definition: Value | undefined): string | undefined {
+function boundDirectory(definition: Value | undefined): string | undefined {
   const options = entryOf(definition, "driver_opts");
   const mode = entryOf(options, "o");
   const device = entryOf(options, "device");

@@ -7,7 +7,7 @@
 import type { DataPath } from "../contract.ts";
 
 /** The reason why a volume's commits cannot take a single round trip. */
-export type Obstacle = Omit<DataPath, "kind">;
+export type Blocker = Omit<DataPath, "kind">;
 
 /** How a front end was set up. */
 export interface FrontMode {
@@ -15,7 +15,7 @@ export interface FrontMode {
    * The reason why commits take two round trips. If absent, they take one: the front end asks for each write
    * to be durable (FUA), and forwards no flushes.
    */
-  obstacle?: Obstacle;
+  obstacle?: Blocker;
   /** Whether the front end forwards discards to the copies. */
   canTrim: boolean;
 }
@@ -43,15 +43,15 @@ const FIRST_UNRELEASED_PATCH = 50;
 const REFUSES_FLAG = "does not support synchronous files (chattr +S) or holes";
 
 /** Reason for slower commits: the primary's own image does not support synchronous writes or holes. */
-export const SLOW_IMAGE: Obstacle = { reason: `the file system of its node ${REFUSES_FLAG}` };
+export const SLOW_IMAGE: Blocker = { reason: `the file system of its node ${REFUSES_FLAG}` };
 /** Reason for slower commits: FUSE cannot be limited to one write at a time. */
-export const NO_FUSE_CONTROL: Obstacle = {
+export const NO_FUSE_CONTROL: Blocker = {
   reason:
     "its node's QEMU needs one write at a time, and that limit cannot be set in the fusectl file system",
 };
 
 /** Returns the reason for slower commits if a peer cannot make each write durable before acknowledging it. */
-export function slowPeer(peerId: string): Obstacle {
+export function slowPeer(peerId: string): Blocker {
   return { peerId, reason: `a mirror has a file system that ${REFUSES_FLAG}` };
 }
 
@@ -59,7 +59,7 @@ export function slowPeer(peerId: string): Obstacle {
  * Checks the output of qemu-storage-daemon's `--version`. Returns the reason why this version must get one
  * write at a time, or undefined if it handles parallel writes safely.
  */
-export function versionObstacle(output: string): Obstacle | undefined {
+export function versionBlocker(output: string): Blocker | undefined {
   const [version = "of an unknown version", ...parts] = /(\d+)\.(\d+)\.(\d+)/.exec(output) ?? [];
   const [major, minor, patch] = parts.map(Number);
   if (major > 10 || (major === 10 && patch >= FIRST_FIXED_PATCH[minor] && patch < FIRST_UNRELEASED_PATCH)) {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { versionObstacle } from "./choice.ts";
+import { versionBlocker } from "./choice.ts";
 
 Deno.test("only versions of QEMU that are known to handle parallel writes get them", () => {
   const fixed = ["10.0.9", "10.0.13", "10.1.5", "10.2.2", "10.2.3", "11.0.0", "11.1.2"];
@@ -7,7 +7,7 @@ Deno.test("only versions of QEMU that are known to handle parallel writes get th
   // Snapshots and candidates of the next release have a last number from 50, and may be older than the fix.
   const unreleased = ["10.0.50", "10.1.92", "10.2.50"];
   const safe = [...fixed, ...others, ...unreleased].filter((each) =>
-    versionObstacle(`qemu-storage-daemon version ${each}`) === undefined
+    versionBlocker(`qemu-storage-daemon version ${each}`) === undefined
   );
   assert.deepEqual(safe, fixed);
 });

@@ -5,7 +5,7 @@ import { reasonOf } from "../../lib/errors.ts";
 import { findProgram } from "../../lib/programs.ts";
 import { type CopyContext, run } from "../context.ts";
 import { Daemon, DAEMON_PROGRAM } from "../daemon.ts";
-import { type Obstacle, versionObstacle } from "./choice.ts";
+import { type Blocker, versionBlocker } from "./choice.ts";
 import { createFuseFile, removeFuseFile, sideFile } from "./fuse_file.ts";
 
 /** Size of the test write, in bytes. FUSE splits the write into parallel requests of at most 1 MiB. */
@@ -23,7 +23,7 @@ const TIMEOUT_MS = 30_000;
  * because the test daemon uses the front end's directory, so that it is cleaned up in the same way after a
  * crash.
  */
-export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
+export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Blocker | undefined> {
   const { results, turn } = context.checkedDaemons;
   using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
   try {
@@ -31,9 +31,9 @@ export async function checkDaemon(context: CopyContext, signal: AbortSignal): Pr
     return await turn.run(async () => {
       if (results.has(key)) return results.get(key);
       const { stdout } = await runCommand({ program, args: ["--version"], timeoutMs: TIMEOUT_MS, signal });
-      const obstacle = versionObstacle(stdout) ?? await testParallelWrites(context, scope.signal);
-      results.set(key, obstacle);
-      return obstacle;
+      const blocker = versionBlocker(stdout) ?? await testParallelWrites(context, scope.signal);
+      results.set(key, blocker);
+      return blocker;
     }, scope.signal);
   } catch (error) {
     signal.throwIfAborted();
@@ -54,7 +54,7 @@ export async function installedDaemon(
   return { program, key: `${ino} ${ctime?.getTime()}` };
 }
 
-async function testParallelWrites(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
+async function testParallelWrites(context: CopyContext, signal: AbortSignal): Promise<Blocker | undefined> {
   const daemon = new Daemon(context, "front");
   const target = sideFile(context.dir);
   const data = randomBytes(TEST_BYTES);

@@ -25,7 +25,7 @@ for (const [path, roundTrips] of [["two-trip", 2], ["one-trip", 1]] as const) {
       paths: [path, path === "one-trip" ? "two-trip" : "one-trip"],
     });
     const [a, b] = nodes;
-    await using relay = await DelayRelay.start(b.host, { client: b.holderHost });
+    await using relay = await DelayRelay.start(b.host, { client: b.primaryHost });
     await createCopies(a, b);
     a.restartAgent(QUIET);
     await a.mount([b]);
@@ -126,13 +126,13 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
   await using nodes = await copyNodes(2, { hasOwnDisks: false, paths: ["one-trip", "two-trip"] });
   const [a, b] = nodes;
   await createCopies(a, b);
-  const mountsWith = async (holder: CopyNode, kind: DataPath["kind"], reason: RegExp) => {
+  const mountsWith = async (primary: CopyNode, kind: DataPath["kind"], reason: RegExp) => {
     await using stack = new AsyncDisposableStack();
-    stack.defer(() => holder.copy.holder.abort());
-    await holder.mount(nodes.filter((node) => node !== holder));
-    await assertPath(holder, kind, reason);
-    await Deno.writeFile(`${holder.data}/file`, randomBytes(256 << 10));
-    assert.ok(await holder.copy.holder.unmount());
+    stack.defer(() => primary.copy.holder.abort());
+    await primary.mount(nodes.filter((node) => node !== primary));
+    await assertPath(primary, kind, reason);
+    await Deno.writeFile(`${primary.data}/file`, randomBytes(256 << 10));
+    assert.ok(await primary.copy.holder.unmount());
     await a.assertEqualTo(b);
   };
 
@@ -165,9 +165,9 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
   });
 });
 
-async function createCopies(holder: CopyNode, mirror: CopyNode): Promise<void> {
-  for (const node of [holder, mirror]) await node.copy.create({ sizeBytes, isBlank: node === mirror });
-  await holder.copy.holder.catchUp(mirror, FULL_SPEED);
+async function createCopies(primary: CopyNode, mirror: CopyNode): Promise<void> {
+  for (const node of [primary, mirror]) await node.copy.create({ sizeBytes, isBlank: node === mirror });
+  await primary.copy.holder.catchUp(mirror, FULL_SPEED);
 }
 
 async function assertPath(node: CopyNode, kind: DataPath["kind"], reason: RegExp): Promise<void> {

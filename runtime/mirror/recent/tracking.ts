@@ -30,7 +30,7 @@ interface Served extends CallLimits {
   drain(): Promise<boolean>;
 }
 
-/** The holder's part; see `Holder.trackWrites`. */
+/** The holder's part; see `Primary.trackWrites`. */
 export class WriteTracking {
   #last: { key: string; writtenBytes: number } | undefined;
 

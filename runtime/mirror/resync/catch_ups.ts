@@ -48,14 +48,14 @@ interface Parts {
 /** A peer that gets the writes, but does not count. */
 interface Learner {
   relay: Relay;
-  hasCaughtUp: boolean;
+  hasResynced: boolean;
 }
 
 /** Ends a catch-up that continues with the next back end. */
 class BackEndReplaced extends RuntimeError {}
 
 /** The peers of a mounted volume that catch up, or have done so and are not served yet. */
-export class CatchUps {
+export class Resyncs {
   readonly #context: CopyContext;
   readonly #parts: Parts;
   /** By the id of the peer. One is removed as its relay ends. */
@@ -78,10 +78,10 @@ export class CatchUps {
   /** Returns the relay of a peer that has all blocks and still gets each write; otherwise undefined. */
   completed(peerId: string): Relay | undefined {
     const learner = this.#learners.get(peerId);
-    return learner?.hasCaughtUp ? learner.relay : undefined;
+    return learner?.hasResynced ? learner.relay : undefined;
   }
 
-  /** See `Holder.catchUp`. Afterwards the peer gets the writes until `lifetime` aborts. Calls for one peer must not overlap. */
+  /** See `Primary.catchUp`. Afterwards the peer gets the writes until `lifetime` aborts. Calls for one peer must not overlap. */
   async run(peer: Peer, options: PassOptions & { lifetime: AbortSignal }): Promise<void> {
     for (;;) {
       await this.#learners.get(peer.id)?.relay.end();
@@ -137,7 +137,7 @@ export class CatchUps {
     const layout = await image.layout();
     const link = await openLink(peer, { ...layout, isContinued: false }, { signal });
     let comparedBytes = 0;
-    const pending = await stamper.beginCatchUp(peer, {
+    const pending = await stamper.beginResync(peer, {
       signal,
       compare: async () => {
         const found = await findDifferences(peer, { ...options, image });
@@ -158,7 +158,7 @@ export class CatchUps {
     try {
       await relay.start();
       await this.#copy(peer, { ...options, relay, pending, comparedBytes, signal: relay.signal });
-      learner.hasCaughtUp = true;
+      learner.hasResynced = true;
     } catch (error) {
       // What fails after the end of the relay is only a consequence.
       if (!(error instanceof PeerError)) await relay.requireAlive().catch((cause) => relay.end(cause));
@@ -171,7 +171,7 @@ export class CatchUps {
     const { id } = link.peer;
     const patienceMs = this.#context.stepMs / 2;
     const relay = new Relay(this.#context, { link, direction: "send", patienceMs, signal });
-    const learner = { relay, hasCaughtUp: false };
+    const learner = { relay, hasResynced: false };
     this.#learners.set(id, learner);
     relay.signal.addEventListener("abort", () => {
       this.#learners.delete(id);
@@ -207,11 +207,11 @@ export class CatchUps {
     let recordedMs = performance.now();
     const afterFlush = async ({ data, holes }: Extents) => {
       if (performance.now() - recordedMs < (this.#context.checkpointMs ?? CHECKPOINT_MS)) return;
-      await stamper.recordCatchUp(peer.id, { pending: unite(data, holes), channel, signal });
+      await stamper.recordResync(peer.id, { pending: unite(data, holes), channel, signal });
       recordedMs = performance.now();
     };
     await transfer(channel, extents, { ...options, afterFlush });
-    await stamper.recordCatchUp(peer.id, { pending: [], channel, signal });
+    await stamper.recordResync(peer.id, { pending: [], channel, signal });
   }
 
   async #jobOf(relay: Daemon, signal: AbortSignal): Promise<CopyJob> {

@@ -55,7 +55,7 @@ export function compareParts(peer: Peer, options: Options): AsyncGenerator<Part 
       const blocks = part.blocks.filter((block) => !skipped.has(block));
       return { ...part, ...await compareBlocks(peer, blocks, { image, signal }) };
     },
-    { hasRoom: ({ length }) => length < PENDING_CALLS, signal },
+    { hasCapacity: ({ length }) => length < PENDING_CALLS, signal },
   );
 }
 

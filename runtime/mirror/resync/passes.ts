@@ -24,7 +24,7 @@ export async function equalize(link: PeerLink, options: CopyOptions): Promise<vo
   await copyDifferences(link, { ...options, direction: "send", stamp: await options.image.stamp() });
 }
 
-/** Makes the unmounted image equal to a peer's; see `Holder.fetch`. */
+/** Makes the unmounted image equal to a peer's; see `Primary.fetch`. */
 export async function fetchDifferences(
   peer: Peer,
   options: Omit<CopyOptions, "bytesPerSecond">,

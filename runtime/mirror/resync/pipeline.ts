@@ -7,7 +7,7 @@ import { AbortScope } from "../../lib/async.ts";
 export async function* pipeline<T, R>(
   items: AsyncIterable<T> | Iterable<T>,
   work: (item: T, signal: AbortSignal) => Promise<R>,
-  { hasRoom, signal }: { hasRoom: (pending: T[]) => boolean; signal: AbortSignal },
+  { hasCapacity, signal }: { hasCapacity: (pending: T[]) => boolean; signal: AbortSignal },
 ): AsyncGenerator<R> {
   const pending: { item: T; result: Promise<R> }[] = [];
   const ended = new AbortController();
@@ -17,7 +17,7 @@ export async function* pipeline<T, R>(
       const result = work(item, scope.signal);
       result.catch(() => {}); // thrown below, in its turn
       pending.push({ item, result });
-      while (!hasRoom(pending.map(({ item }) => item))) yield await pending.shift()!.result;
+      while (!hasCapacity(pending.map(({ item }) => item))) yield await pending.shift()!.result;
     }
     while (pending.length > 0) yield await pending.shift()!.result;
   } finally {

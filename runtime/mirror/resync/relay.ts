@@ -20,7 +20,7 @@ export const RELAY_EXPORT = "peer";
 /** Pause between the probes of the peer, and between the lines for the guard; milliseconds. */
 const PROBE_MS = 250;
 /** Kills the relay $1 as soon as the agent has ended, or has written no line to descriptor 3 for $2 seconds. */
-const GUARD = /* bash */ `
+const CLEANUP_SCRIPT = /* bash */ `
 echo $$ >ready
 while read -r -t "$2" -u 3; do :; done
 [ "/proc/$1/cwd" -ef .. ] && kill -9 "$1"`;
@@ -79,7 +79,7 @@ export class Relay {
       this.signal.throwIfAborted();
       throw new PeerError(peer.id, scope.signal.aborted ? `its port ${port} does not respond` : error);
     });
-    await this.#startGuard();
+    await this.#startCleanupProcess();
     await this.#probe();
     this.#keepProbing().catch((error) => this.#probing.signal.aborted || this.#ended.abort(error));
   }
@@ -124,7 +124,7 @@ export class Relay {
     await this.daemon.signal("SIGKILL");
   }
 
-  async #startGuard(): Promise<void> {
+  async #startCleanupProcess(): Promise<void> {
     const path = `${this.daemon.dir}/agent`;
     const pid = (await this.daemon.process())?.pid;
     this.signal.throwIfAborted();
@@ -138,7 +138,7 @@ export class Relay {
     const inherited = [stack.adopt(openSync(path, constants.O_RDONLY), closeSync)];
     const args = [String(pid), String(2 * this.#options.patienceMs / 1_000)];
     await new Daemon(this.#context, `${this.daemon.name}/guard`)
-      .startProgram(["bash", "-c", GUARD, "hypercore-relay-guard", ...args], { inherited });
+      .startProgram(["bash", "-c", CLEANUP_SCRIPT, "hypercore-relay-guard", ...args], { inherited });
   }
 
   async #keepProbing(): Promise<void> {

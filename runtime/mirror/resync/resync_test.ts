@@ -63,7 +63,7 @@ Deno.test("a pipeline that fails aborts its pending work, and starts no more", a
       if (item === 1) reject(new Error("it fails"));
       else signal.addEventListener("abort", () => resolve(aborted.push(item)));
     });
-  const results = pipeline([1, 2, 3, 4], work, { hasRoom: ({ length }) => length < 3, signal });
+  const results = pipeline([1, 2, 3, 4], work, { hasCapacity: ({ length }) => length < 3, signal });
   await assert.rejects(Array.fromAsync(results), /it fails/);
   assert.deepEqual(aborted, [2, 3]);
 });

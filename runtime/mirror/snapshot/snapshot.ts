@@ -59,7 +59,7 @@ export class QemuSnapshot implements Snapshot {
     return this.#ended.signal;
   }
 
-  /** Implements `Holder.prepareSnapshot`. The slot must be empty. */
+  /** Implements `Primary.prepareSnapshot`. The slot must be empty. */
   async prepare(signal: AbortSignal): Promise<void> {
     await this.#step(async (signal) => {
       const { image, front } = this.#parts;

@@ -27,7 +27,7 @@ const SMALL_BYTES = 32 << 20;
  * - The reason overwrites `ready` in place, which needs no free space.
  * - Nothing writes to the pipe `errors`, so reading it is a sleep.
  */
-const GUARD = /* bash */ `
+const CLEANUP_SCRIPT = /* bash */ `
 echo $$ >ready
 exec 2>/dev/null 4<>errors
 while kill -0 "$PPID" && read -r _ _ state _ <"/proc/$1/stat" && [ "$state" != T ]; do
@@ -59,7 +59,7 @@ export class SnapshotDisk {
   readonly device: string;
   readonly #name: string;
   readonly #daemon: Daemon;
-  readonly #guard: Daemon;
+  readonly #cleanupProcess: Daemon;
   readonly #diskReserve: number;
 
   /** `name` is that of the snapshot's directory. */
@@ -67,7 +67,7 @@ export class SnapshotDisk {
     this.device = `${context.dir}/${name}/disk`;
     this.#name = name;
     this.#daemon = new Daemon(context, `${name}/daemon`);
-    this.#guard = new Daemon(context, `${name}/guard`);
+    this.#cleanupProcess = new Daemon(context, `${name}/guard`);
     this.#diskReserve = context.diskReserve ?? 0;
   }
 
@@ -90,7 +90,13 @@ export class SnapshotDisk {
     });
     const pid = await requirePid(this.#daemon);
     const args = [String(pid), `/proc/${pid}/fd/${OLD_FD}`, String(Math.round(1e6 * this.#diskReserve))];
-    await this.#guard.startProgram(["bash", "-c", GUARD, "hypercore-snapshot-guard", ...args], { signal });
+    await this.#cleanupProcess.startProgram([
+      "bash",
+      "-c",
+      CLEANUP_SCRIPT,
+      "hypercore-snapshot-guard",
+      ...args,
+    ], { signal });
 
     using monitor = await Monitor.open(this.#daemon, signal);
     const add = (node: string, properties: object) =>
@@ -121,7 +127,7 @@ export class SnapshotDisk {
 
   /** Throws unless both processes run. */
   async check(): Promise<void> {
-    await allDone([requirePid(this.#daemon), requirePid(this.#guard)]);
+    await allDone([requirePid(this.#daemon), requirePid(this.#cleanupProcess)]);
   }
 
   /** Throws if the node's disk has lost a write to an overlay, which only a sync reports. */
@@ -132,7 +138,7 @@ export class SnapshotDisk {
 
   /** Reports whether the guard has ended the daemon for lack of space. */
   async hasFilledDisk(): Promise<boolean> {
-    return (await readIfThere(`${this.#guard.dir}/ready`)).startsWith("full");
+    return (await readIfThere(`${this.#cleanupProcess.dir}/ready`)).startsWith("full");
   }
 
   /** Fails all reads, also those that wait. */
@@ -141,7 +147,7 @@ export class SnapshotDisk {
   }
 
   async remove(): Promise<void> {
-    await allDone([this.#daemon.remove(), this.#guard.remove()]);
+    await allDone([this.#daemon.remove(), this.#cleanupProcess.remove()]);
     await removeFuseFile(this.device);
   }
 }

@@ -27,7 +27,7 @@ export class Snapshots {
     return this.#inUse.signal;
   }
 
-  /** Implements `Holder.prepareSnapshot`. */
+  /** Implements `Primary.prepareSnapshot`. */
   async prepare(signal: AbortSignal): Promise<Snapshot> {
     await untilAborted(this.#removeLeftovers(), signal);
     const [ban] = this.#bans;

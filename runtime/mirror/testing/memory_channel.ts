@@ -29,7 +29,7 @@ interface Options extends Exports {
 export class MemoryChannel implements Channel, AsyncDisposable {
   readonly roundTripMs = 0;
   /** Set by the holder at the end of a catch-up. */
-  hasCaughtUp = false;
+  hasResynced = false;
   readonly #link: PeerLink;
   readonly #options: Options;
   #hasEnded = false;
@@ -54,7 +54,7 @@ export class MemoryChannel implements Channel, AsyncDisposable {
     }
     this.#silentSinceMs ??= performance.now();
     // Where no time is simulated, a replacement of the export must not count as silence.
-    const patienceMs = this.hasCaughtUp ? stepMs || Infinity : stepMs / 2;
+    const patienceMs = this.hasResynced ? stepMs || Infinity : stepMs / 2;
     if (performance.now() - this.#silentSinceMs >= patienceMs) this.end();
   }
 

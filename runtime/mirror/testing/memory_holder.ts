@@ -6,13 +6,13 @@ import { Semaphore } from "../../lib/locks.ts";
 import {
   type DataMode,
   type FileSystemState,
-  type Holder,
-  type HolderState,
   MAX_SNAPSHOTS,
   type Mirror,
   type PassOptions,
   type Peer,
   PeerError,
+  type Primary,
+  type PrimaryState,
   type Snapshot,
   SNAPSHOT_REASONS,
   TRAILER_BYTES,
@@ -52,7 +52,7 @@ interface Mount {
 }
 
 /** The mount of a copy in memory; see `MemoryBlockStore`. */
-export class MemoryHolder implements Holder {
+export class MemoryPrimary implements Primary {
   readonly #copy: Copy;
   readonly #connect: Exports["connect"];
   readonly #stepMs: number | undefined;
@@ -82,7 +82,7 @@ export class MemoryHolder implements Holder {
   }
 
   async mount(
-    ...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Holder["mount"]>
+    ...[peers, identity, { dataMode = "ordered" } = {}]: Parameters<Primary["mount"]>
   ): Promise<void> {
     if (this.isActive) throw refusal("it is mounted already");
     const { image, mirror } = this.#copy;
@@ -157,7 +157,7 @@ export class MemoryHolder implements Holder {
     );
   }
 
-  dataPath(): ReturnType<Holder["dataPath"]> {
+  dataPath(): ReturnType<Primary["dataPath"]> {
     return Promise.resolve(this.#mount && { kind: "two-trip", reason: "its copies are in memory" });
   }
 
@@ -173,11 +173,11 @@ export class MemoryHolder implements Holder {
     const mount = this.#requireMount();
     const { signal } = mount.ended;
     const added = peers.filter((peer) => !this.#serves(peer));
-    const requireCaughtUp = () => {
-      const behind = added.find(({ id }) => !this.hasCaughtUp(id));
+    const requireResynced = () => {
+      const behind = added.find(({ id }) => !this.hasResynced(id));
       if (behind !== undefined) throw new PeerError(behind.id, "it has not finished its resync");
     };
-    requireCaughtUp();
+    requireResynced();
     mount.isChanging = true;
     try {
       const links: PeerLink[] = [];
@@ -187,7 +187,7 @@ export class MemoryHolder implements Holder {
         links.unshift(...await this.#open(some, { isContinued: true, signal, timeoutMs: this.#stepMs }));
       }
       await this.#requireReachable(links, signal);
-      requireCaughtUp();
+      requireResynced();
       mount.links = links;
     } finally {
       mount.isChanging = false;
@@ -199,7 +199,7 @@ export class MemoryHolder implements Holder {
     }
   }
 
-  check(): Promise<HolderState> {
+  check(): Promise<PrimaryState> {
     if (this.#mount === undefined) return Promise.resolve({ kind: "unmounted" });
     const { links, isChanging } = this.#mount;
     const peers = links.map(({ peer }) => peer.id);
@@ -249,7 +249,7 @@ export class MemoryHolder implements Holder {
       const lacking = unite(extents.data, extents.holes, rangesOf(image.writtenSince(before)));
       await transfer(channel, await extentsOf(lacking, { ...pass, peer }), { ...pass, comparedBytes });
       await channel.flush();
-      channel.hasCaughtUp = true;
+      channel.hasResynced = true;
     } catch (error) {
       channel.end();
       if (mount.learners === learners || mount.ended.signal.aborted) throw error;
@@ -257,12 +257,12 @@ export class MemoryHolder implements Holder {
     }
   }
 
-  hasCaughtUp(peerId: string): boolean {
+  hasResynced(peerId: string): boolean {
     const channel = this.#mount?.learners.get(peerId);
-    return channel !== undefined && channel.isAlive && channel.hasCaughtUp;
+    return channel !== undefined && channel.isAlive && channel.hasResynced;
   }
 
-  async fetch(...[peer, options]: Parameters<Holder["fetch"]>): Promise<void> {
+  async fetch(...[peer, options]: Parameters<Primary["fetch"]>): Promise<void> {
     if (this.isActive) throw refusal("it is mounted");
     await this.#copy.mirror.close();
     this.#copy.mirror.recent = undefined;
@@ -327,7 +327,7 @@ export class MemoryHolder implements Holder {
     return Promise.try(() => void (this.#requireMount().limitBytes = limitBytes));
   }
 
-  copyFiles(direction: "in" | "out", dir: string): ReturnType<Holder["copyFiles"]> {
+  copyFiles(direction: "in" | "out", dir: string): ReturnType<Primary["copyFiles"]> {
     const pass = () => this.#copyFiles(direction, dir);
     return { prepare: pass, finish: pass, [Symbol.dispose]() {} };
   }

@@ -4,7 +4,7 @@ import { exists, writeAtomically } from "../../lib/files.ts";
 import { checkedId } from "../context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
 import type { Exports } from "./memory_channel.ts";
-import { MemoryHolder } from "./memory_holder.ts";
+import { MemoryPrimary } from "./memory_holder.ts";
 import { MemoryImage } from "./memory_image.ts";
 import { MemoryMirror } from "./memory_mirror.ts";
 
@@ -85,7 +85,7 @@ export class MemoryBlockStore implements BlockStore {
 /** A copy of a {@linkcode MemoryBlockStore}. */
 export class MemoryCopy implements BlockCopy {
   path = "";
-  readonly holder: MemoryHolder;
+  readonly holder: MemoryPrimary;
   readonly mirror: MemoryMirror;
   readonly #images: Map<string, MemoryImage>;
   #key: string;
@@ -101,7 +101,7 @@ export class MemoryCopy implements BlockCopy {
     this.#key = id;
     this.#images = images;
     this.mirror = new MemoryMirror(this, hasHeartbeat);
-    this.holder = new MemoryHolder(this, exports);
+    this.holder = new MemoryPrimary(this, exports);
   }
 
   get image(): MemoryImage {

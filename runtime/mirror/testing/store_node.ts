@@ -12,7 +12,7 @@ export abstract class StoreNode implements Peer {
   /** What it has been asked for as a peer. */
   asked = { checksums: 0 };
   /** Address from which its exports accept connections; by default the other end of its first cable. */
-  holderHost: string;
+  primaryHost: string;
   readonly #address: string;
 
   constructor(
@@ -20,7 +20,7 @@ export abstract class StoreNode implements Peer {
     { dir, disk, address }: { dir: string; disk?: { path: string }; address: string },
   ) {
     this.#address = address;
-    this.holderHost = address.replace(/\d$/, (last) => last === "1" ? "2" : "1");
+    this.primaryHost = address.replace(/\d$/, (last) => last === "1" ? "2" : "1");
     this.image = `${disk?.path ?? dir}/image`;
     this.data = `${dir}/data`;
   }
@@ -42,7 +42,7 @@ export abstract class StoreNode implements Peer {
 
   open: Peer["open"] = async (request) => {
     const host = this.#address;
-    return { host, ...await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
+    return { host, ...await this.copy.mirror.open(request, { host, primaryHost: this.primaryHost }) };
   };
 
   checksums: Peer["checksums"] = (blocks) => {

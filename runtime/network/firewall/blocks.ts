@@ -1,5 +1,5 @@
 import { INTERFACE_PREFIX } from "../interface_names.ts";
-import { type BaseChain, type Fate, fateIn, type Packet } from "./chains.ts";
+import { type BaseChain, type Packet, type PredictedOutcome, predictedOutcomeIn } from "./chains.ts";
 import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type Site } from "./needs.ts";
 import { forwardedVisitOf, visitOf, visitorsOf } from "./visitors.ts";
 
@@ -68,12 +68,12 @@ export function blocksOfForwarding(
 function blocksOfConnection(connection: Connection, { chains, nftablesConf }: Firewall): Block[] {
   const { need, protocol, port, lastPort, client } = connection;
   return chains.flatMap((base) =>
-    dropsOf(connection, base).map(({ packet, fate, certainty }): Block => {
+    dropsOf(connection, base).map(({ packet, predicted, certainty }): Block => {
       const { tool, family, table, name: chain, hook } = base;
       return {
         ...{ need, protocol, port, lastPort, isServer: isServer(client), certainty },
         ...{ tool, family, table, chain, hook, opening: openingOf(packet) },
-        ...managerOf(base, { fate, nftablesConf }),
+        ...managerOf(base, { predicted, nftablesConf }),
       };
     })
   );
@@ -87,18 +87,21 @@ function chainKey({ tool, family, table, chain }: Block): string {
 function dropsOf(
   connection: Connection,
   base: BaseChain,
-): { packet: Packet; fate: Fate; certainty: string }[] {
+): { packet: Packet; predicted: PredictedOutcome; certainty: string }[] {
   const dropped = (each: Connection) =>
     packetsOf(each).filter(({ hook }) => hook === base.hook)
-      .map(({ packet }) => ({ packet, fate: fateIn(base, packet) })).filter(({ fate }) =>
-        fate.droppers.size > 0
-      );
+      .map(({ packet }) => ({ packet, predicted: predictedOutcomeIn(base, packet) })).filter((
+        { predicted },
+      ) => predicted.droppers.size > 0);
   const general = dropped(connection);
   if (general.length === 0) return [];
-  const always = general.filter(({ fate }) => !fate.mayPass).map((drop) => ({ ...drop, certainty: "all" }));
+  const always = general.filter(({ predicted }) => !predicted.mayPass).map((drop) => ({
+    ...drop,
+    certainty: "all",
+  }));
   if (always.length > 0) return always;
   return examplesOf(connection).flatMap(dropped).map((drop) => (
-    { ...drop, certainty: drop.fate.mayPass ? "possible" : "some" }
+    { ...drop, certainty: drop.predicted.mayPass ? "possible" : "some" }
   ));
 }
 
@@ -119,9 +122,9 @@ function openingOf({ iif: [iif], oif: [oif], state }: Packet): string {
 
 function managerOf(
   { tool, family, table, name, rules }: BaseChain,
-  { fate, nftablesConf }: { fate: Fate; nftablesConf: string },
+  { predicted, nftablesConf }: { predicted: PredictedOutcome; nftablesConf: string },
 ): Pick<Block, "manager" | "zone"> {
-  const droppers = [...fate.droppers];
+  const droppers = [...predicted.droppers];
   if (table === "firewalld") {
     const zones = new Set(droppers.flatMap((chain) => /^filter_IN_([^_]+)/.exec(chain)?.[1] ?? []));
     return { manager: "firewalld", zone: zones.size === 1 ? [...zones][0] : "" };

@@ -47,14 +47,14 @@ export interface BaseChain {
 }
 
 /** What a chain may do with a packet. */
-export interface Fate {
+export interface PredictedOutcome {
   mayPass: boolean;
   /** Names of the chains whose rules may drop or reject it; the empty name for the policy. */
   droppers: ReadonlySet<string>;
 }
 
 /** Follows a packet through a base chain. Where a rule may or may not match, follows both ways. */
-export function fateIn(base: BaseChain, packet: Packet): Fate {
+export function predictedOutcomeIn(base: BaseChain, packet: Packet): PredictedOutcome {
   const droppers = new Set<string>();
   if (base.family !== "inet" && base.family !== packet.family) return { mayPass: true, droppers };
   let mayPass = false;

@@ -2,7 +2,7 @@
 
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { type Block, blocksOfClient, blocksOfForwarding, type Firewall } from "./blocks.ts";
-import { fateIn, type Packet } from "./chains.ts";
+import { type Packet, predictedOutcomeIn } from "./chains.ts";
 import { type Connection, packetsOf, type Ports, type Site } from "./needs.ts";
 import { visitOf, type Visitor, visitorsOf } from "./visitors.ts";
 
@@ -105,6 +105,6 @@ function isClosedInDocker(
   const packets: Partial<Record<string, Packet>> = { prerouting: arriving, forward: forwarded };
   return firewall.chains.some((chain) => {
     const packet = packets[chain.hook];
-    return packet !== undefined && !fateIn(chain, packet).mayPass;
+    return packet !== undefined && !predictedOutcomeIn(chain, packet).mayPass;
   });
 }

@@ -15,7 +15,7 @@ const TIMEOUT_MS = 30_000;
 /** Bits of the packet mark that send a packet to the queue. Without an agent, the first drops it, and the second lets it pass. */
 const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
 /** The same before address translation, where the first bit is free. Without an agent, the packet passes. */
-const SWITCHING_MARK = ASLEEP_MARK;
+const UNAVAILABLE_MARK = ASLEEP_MARK;
 const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 /** Timeout of the nft set `used`, longer than the week that a workload may idle. Each packet restarts it, so the rest tells when the last one came. */
 const USED_DAYS = 8;
@@ -73,7 +73,7 @@ export class SleepRules {
     if (gates.length + waits.length === 0) return this.#table.set([]);
     return this.#table.set([
       ...chainsOf(gates),
-      ...switchChains(waits, { early: SWITCHING_MARK, late: WAKING_MARK }),
+      ...switchChains(waits, { early: UNAVAILABLE_MARK, late: WAKING_MARK }),
     ]);
   }
 
@@ -146,7 +146,7 @@ export class SleepRules {
         `POSTROUTING -d ${of(cidr)} ${queue(WAKING_MARK)} --queue-bypass`,
       ]),
       ...["PREROUTING", "OUTPUT"].map((chain) =>
-        `${chain} -p tcp -m tcp --tcp-flags SYN,ACK SYN ${queue(SWITCHING_MARK)} --queue-bypass`
+        `${chain} -p tcp -m tcp --tcp-flags SYN,ACK SYN ${queue(UNAVAILABLE_MARK)} --queue-bypass`
       ),
     ];
   }

@@ -36,7 +36,7 @@ type Note = (row: string, ms: number) => void;
  * Measures what clients of a floating address see when its holder loses power, beside keepalived on the same machines, and when the holder's
  * agent restarts. The three agents have the settings of `install`. Returns Markdown.
  */
-export async function entryBench(): Promise<string> {
+export async function ingressBench(): Promise<string> {
   await using stack = new AsyncDisposableStack();
   const logDir = stack.adopt(await makeStateDir("hc-entry-"), (dir) => Deno.remove(dir, { recursive: true }));
   const flags = ["--floating-address", OURS];

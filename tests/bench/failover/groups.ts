@@ -112,8 +112,8 @@ class Site {
   }
 
   async failOver(): Promise<number> {
-    const [holder] = await this.#heal();
-    return await this.#outage(() => this.#kill(holder));
+    const [primary] = await this.#heal();
+    return await this.#outage(() => this.#kill(primary));
   }
 
   /** The target dies when it holds the volume, and has not started the service yet. */

@@ -60,7 +60,7 @@ export async function takeoverBench(): Promise<string> {
     const timed = (name: string, work: Promise<unknown>) => measure(`${count} copies: ${name}`, work);
     await inSync();
     await timed("`move`, until a commit", move());
-    const [holder, mirror] = await inSync();
+    const [primary, mirror] = await inSync();
     await via.ok("cordon", mirror.name);
     const stateless = await via.spawn("--image-ref", IMAGE, ...IDLE);
     await via.ok("uncordon", mirror.name);
@@ -68,7 +68,7 @@ export async function takeoverBench(): Promise<string> {
       "both can fail over",
       async () => (await via.cli(["check", "--all", stateless])).out.includes("automatically"),
     );
-    await holder.killMachine();
+    await primary.killMachine();
     const runs = (id: string) => until("it runs again", () => mirror.workloadPids(id).length > 0);
     const database = runs(id);
     await Promise.all([
@@ -77,11 +77,11 @@ export async function takeoverBench(): Promise<string> {
       timed("death of the holder, until a commit", database.then(commit)),
     ]);
     await via.ok("stop", stateless);
-    await holder.run();
+    await primary.run();
     await inSync();
-    await holder.killMachine();
+    await primary.killMachine();
     await timed("death of a mirror, until a commit", commit());
-    await holder.run();
+    await primary.run();
   };
   for (const count of [2, 3]) {
     await via.ok("volume", "set", "pg", "--copies", String(count), "--size", "2g");

@@ -15,7 +15,7 @@ const BACKUP = "longest wait of a commit during a backup, s";
 const RESTART = "`restart`, s";
 const RESTORE = "`restore`, s";
 const RESTORE_ALONE = "`restore` without the database's recovery, s";
-const CATCH_UP = "catch-up of scattered blocks, CPU s per GiB";
+const RESYNC = "catch-up of scattered blocks, CPU s per GiB";
 const COPY_RATE = "new copy at 20 ms, MiB/s";
 const COPY_CPU = "new copy, CPU s per GiB";
 const failoverWith = (copies: number) => `failover with ${copies} copies, s`;
@@ -47,7 +47,7 @@ export async function largeBench(): Promise<string> {
     { title: "restore ÷ 0.2.0", of: small[RESTORE], by: earlier[RESTORE], atMost: 0.2 },
     { title: "or else: restore ÷ restart", of: small[RESTORE], by: small[RESTART], atMost: 2 },
     { title: "restore, large ÷ small", of: large[RESTORE_ALONE], by: small[RESTORE_ALONE], atMost: 1.5 },
-    { title: "CPU of a catch-up ÷ 0.2.0", of: small[CATCH_UP], by: earlier[CATCH_UP], atMost: 0.25 },
+    { title: "CPU of a catch-up ÷ 0.2.0", of: small[RESYNC], by: earlier[RESYNC], atMost: 0.25 },
     { title: "CPU of a new copy ÷ 0.2.0", of: small[COPY_CPU], by: earlier[COPY_CPU], atMost: 0.25 },
     { title: "time of a new copy ÷ 0.2.0", of: earlier[COPY_RATE], by: small[COPY_RATE], atMost: 0.2 },
     { title: "failover, 3 copies ÷ 2", of: large[failoverWith(3)], by: large[failoverWith(2)], atMost: 1.5 },
@@ -65,11 +65,11 @@ async function medians(rounds: number, measure: () => Promise<Figures>): Promise
 }
 
 async function copies(site: Site): Promise<Figures> {
-  const copy = await site.newCopy(20), catchUp = await site.catchUp();
+  const copy = await site.newCopy(20), resync = await site.catchUp();
   return {
     [COPY_RATE]: copy.mibPerSecond,
     [COPY_CPU]: copy.cpuSecondsPerGib,
-    [CATCH_UP]: catchUp.cpuSecondsPerGib,
+    [RESYNC]: resync.cpuSecondsPerGib,
   };
 }
 
@@ -95,9 +95,9 @@ async function failovers(site: Site): Promise<Figures> {
   for (const count of [3, 2]) {
     await site.setCopies(count, "--min-copies", `${count - 1}`);
     await site.revive();
-    const [holder] = await site.untilInSync(count);
+    const [primary] = await site.untilInSync(count);
     await delay(SETTLE_MS);
-    figures[failoverWith(count)] = (await clients.waitDuring(() => site.kill(holder))).whole;
+    figures[failoverWith(count)] = (await clients.waitDuring(() => site.kill(primary))).whole;
   }
   return figures;
 }

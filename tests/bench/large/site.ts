@@ -13,7 +13,7 @@ import { Clients } from "./clients.ts";
 const NODES = 4;
 const VOLUMES = ["site_db", "site_files"];
 /** The scale of pgbench, and the folders with 1,000 files of 4 KiB, which make 512 MiB together. */
-const [SCALE, FOLDERS] = [29, 20];
+const [SCALE, DIRECTORIES] = [29, 20];
 /** Accounts in 16 pages, which are two blocks of a dirty bitmap. */
 const ACCOUNTS_APART = 976;
 const PEER_PORTS = { first: 7946, last: 7946 };
@@ -69,13 +69,13 @@ export class Site extends Hypercore {
 
   /** Measures the return of a mirror that has missed a write to every other block of the accounts. */
   async catchUp(): Promise<Transfer> {
-    const [holder, mirror] = await this.untilInSync(2);
+    const [primary, mirror] = await this.untilInSync(2);
     await this.#cutOff(mirror);
     await this.untilInSync(1);
     // An update moves its rows to the end of the table, so each needs other ones.
     const rows = `aid % ${ACCOUNTS_APART} = ${this.#catchUps++}`;
     await this.#sh(`psql -c 'update pgbench_accounts set bid = bid where ${rows}' -c checkpoint`);
-    const sent = () => this.meters[this.agents.indexOf(holder)].usage().sentBytes, before = sent();
+    const sent = () => this.meters[this.agents.indexOf(primary)].usage().sentBytes, before = sent();
     await this.lan.heal();
     await until("the catch-up begins", () => sent() > before + BEGUN_BYTES, PATIENCE_MS, { isUrgent: true });
     return await this.#transfer(() => this.untilInSync(2));
@@ -138,7 +138,7 @@ export class Site extends Hypercore {
     await this.command("deploy", "--file", file, "--project-name", "site");
     await this.#sh(`pgbench --initialize --quiet --scale ${SCALE * units}
       psql -c 'create table probes ()' -c checkpoint
-      for i in $(seq ${FOLDERS * units}); do
+      for i in $(seq ${DIRECTORIES * units}); do
         mkdir /files/$i; for j in $(seq 1000); do printf '%4096s' $i/$j >/files/$i/$j; done
       done
       busybox sync -f /files`);

@@ -48,7 +48,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
     "app.jar": "1".repeat(1 << 20),
     "data/row": "row ",
   };
-  for (const folder of ["html", "data"]) await Deno.mkdir(`${cwd}/${folder}`, { recursive: true });
+  for (const directory of ["html", "data"]) await Deno.mkdir(`${cwd}/${directory}`, { recursive: true });
   for (const [path, text] of Object.entries(files)) await Deno.writeTextFile(`${cwd}/${path}`, text);
   const deploy = async () => {
     const { code, out, err } = await agent.cli(["deploy", "--yes"], { cwd, env: { TOKEN: "token" } });

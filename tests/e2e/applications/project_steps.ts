@@ -9,12 +9,12 @@ export async function projectSteps(
   t: Deno.TestContext,
   { agent, image }: { agent: LiveAgent; image: string },
 ): Promise<void> {
-  const folder = `${agent.dir}/diary`;
-  await Deno.mkdir(`${folder}/uploads`, { recursive: true });
-  await Deno.writeTextFile(`${folder}/app.db`, "");
+  const directory = `${agent.dir}/diary`;
+  await Deno.mkdir(`${directory}/uploads`, { recursive: true });
+  await Deno.writeTextFile(`${directory}/app.db`, "");
   const large = "x".repeat(MAX_CONTENT_BYTES);
-  await Deno.mkdir(`${folder}/site`);
-  await Deno.writeTextFile(`${folder}/site/first`, large, { mode: 0o600 });
+  await Deno.mkdir(`${directory}/site`);
+  await Deno.writeTextFile(`${directory}/site/first`, large, { mode: 0o600 });
   const db = {
     image,
     command: ["sh", "-c", "trap 'echo reloaded' HUP; httpd -p 80 -h /data; while :; do sleep 0.2; done"],
@@ -30,17 +30,17 @@ export async function projectSteps(
     volumes: ["data:/data", "./note:/note:ro"],
   };
   await Deno.writeTextFile(
-    `${folder}/compose.yaml`,
+    `${directory}/compose.yaml`,
     JSON.stringify({ services: { db, tool }, volumes: { data: {} } }),
   );
-  const file = ["-f", `${folder}/compose.yaml`];
+  const file = ["-f", `${directory}/compose.yaml`];
   const ok = (...args: string[]) => agent.ok(...file, ...args);
 
   await t.step("run has the present settings, the network and the volumes of a service", async () => {
-    await Deno.writeTextFile(`${folder}/note`, "first");
+    await Deno.writeTextFile(`${directory}/note`, "first");
     await ok("up", "--no-in-place");
     for (const note of ["first", "second"]) {
-      await Deno.writeTextFile(`${folder}/note`, note);
+      await Deno.writeTextFile(`${directory}/note`, note);
       const script = "echo $A $B $(cat /note) >/data/row; wget -qO- 127.0.0.1/row; exit 3";
       const { code, out, err } = await agent.cli([...file, "run", "-e", "B=c", "tool", "sh", "-c", script]);
       assert.deepEqual([code, out], [3, `a c ${note}\n`], err);
@@ -62,17 +62,17 @@ export async function projectSteps(
   const written = ["/data/rows", "/uploads/rows", "/app.db"];
   await t.step("cp writes into each kind of mount, or is refused", async () => {
     for (const path of written) {
-      const { code, err } = await agent.cli([...file, "cp", `${folder}/note`, `db:${path}`]);
+      const { code, err } = await agent.cli([...file, "cp", `${directory}/note`, `db:${path}`]);
       assert.equal(code, path === "/app.db" ? 1 : 0, err);
       if (code === 0) continue;
       const script = /exec -i \S+ sh -c '(.*)' </.exec(err)![1].replace("PATH", path);
       await agent.cli([...file, "exec", "-i", "db", "sh", "-c", script], { stdin: "second" });
     }
     await ok("exec", "db", "sh", "-c", `echo + | tee -a ${written.join(" ")}`);
-    await Deno.chown(`${folder}/app.db`, 1000, 1000);
+    await Deno.chown(`${directory}/app.db`, 1000, 1000);
   });
   await t.step("the log of a service has the lines from before an update", async () => {
-    await Deno.rename(`${folder}/site/first`, `${folder}/site/second`);
+    await Deno.rename(`${directory}/site/first`, `${directory}/site/second`);
     await ok("up", "-d");
     assert.equal(await ok("exec", "db", "sh", "-c", "test -e /kept || echo replaced"), "replaced\n");
     await ok("kill", "-s", "HUP", "db");
@@ -91,7 +91,7 @@ export async function projectSteps(
     const { err } = await agent.cli([...file, "up", "--in-place", "--yes"]);
     await ok("down");
     for (const [, volume, tar] of err.matchAll(/"hypercore volume export (\S+) \| (tar .*?) NEW_DIR"/g)) {
-      const target = volume === "diary.uploads" ? `${folder}/uploads` : folder;
+      const target = volume === "diary.uploads" ? `${directory}/uploads` : directory;
       const [program, args] = invocation(["volume", "export", volume]);
       const pipeline = agent.host.spawn("sh", ["-c", `"$@" | ${tar} "$0"`, target, program, ...args], {
         env: agent.cliEnv(),
@@ -124,11 +124,14 @@ export async function projectSteps(
     const healthcheck = { test: "test -e /data/lock", start_interval: "100ms" };
     const define = (name: string) => {
       const service = { image, command: ["sh", "-c", script], healthcheck, volumes: [`./${name}:/data`] };
-      return Deno.writeTextFile(`${folder}/compose.yaml`, JSON.stringify({ services: { [name]: service } }));
+      return Deno.writeTextFile(
+        `${directory}/compose.yaml`,
+        JSON.stringify({ services: { [name]: service } }),
+      );
     };
     await define("uploads");
     await ok("up", "--in-place", "--yes");
-    await Deno.rename(`${folder}/uploads`, `${folder}/media`);
+    await Deno.rename(`${directory}/uploads`, `${directory}/media`);
     await define("media");
     const { err } = await agent.cli([...file, "up", "--yes"]);
     assert.match(err, /"media" would write to the same files while "uploads" does; --remove-orphans/);

@@ -7,7 +7,7 @@ export async function sourceSteps(
   t: Deno.TestContext,
   { agent, image }: { agent: LiveAgent; image: string },
 ): Promise<void> {
-  const folder = `${agent.dir}/site`;
+  const directory = `${agent.dir}/site`;
   const disk = `${agent.dir}/site-disk`;
   const web = {
     image,
@@ -16,13 +16,13 @@ export async function sourceSteps(
     healthcheck: { test: "true", interval: "1s" },
   };
   const clone = async (page: string) => {
-    for (const name of ["html", "data"]) await Deno.mkdir(`${folder}/${name}`, { recursive: true });
-    await Deno.writeTextFile(`${folder}/compose.yaml`, JSON.stringify({ services: { web } }));
-    await Deno.writeTextFile(`${folder}/html/page`, "page");
-    await Deno.writeTextFile(`${folder}/site.conf`, page);
+    for (const name of ["html", "data"]) await Deno.mkdir(`${directory}/${name}`, { recursive: true });
+    await Deno.writeTextFile(`${directory}/compose.yaml`, JSON.stringify({ services: { web } }));
+    await Deno.writeTextFile(`${directory}/html/page`, "page");
+    await Deno.writeTextFile(`${directory}/site.conf`, page);
   };
-  const cli = (...args: string[]) => agent.cli(["-f", `${folder}/compose.yaml`, ...args]);
-  const ok = (...args: string[]) => agent.ok("-f", `${folder}/compose.yaml`, ...args);
+  const cli = (...args: string[]) => agent.cli(["-f", `${directory}/compose.yaml`, ...args]);
+  const ok = (...args: string[]) => agent.ok("-f", `${directory}/compose.yaml`, ...args);
   const read = (...paths: string[]) => agent.ok("exec", "site/web", "cat", ...paths);
   const check = async () => (await agent.cli(["check", "site", "--json"])).out;
   await Deno.mkdir(disk);
@@ -31,7 +31,7 @@ export async function sourceSteps(
   await ok("up", "--yes");
 
   await t.step("up recreates a service whose project was deleted and cloned again", async () => {
-    await Deno.remove(folder, { recursive: true });
+    await Deno.remove(directory, { recursive: true });
     await clone("two");
     assert.match(await check(), /web on \S+ still has the old \S+site\/html at \/html, which was deleted/);
     assert.match(await ok("up"), /^~ web +recreate$/m);
@@ -41,10 +41,10 @@ export async function sourceSteps(
   });
 
   await t.step("up asks before it leaves the files of a writable mount behind", async () => {
-    await Deno.writeTextFile(`${folder}/site.conf.new`, "three");
-    await Deno.rename(`${folder}/site.conf.new`, `${folder}/site.conf`);
-    await Deno.writeTextFile(`${folder}/data/row`, "row");
-    await Deno.rename(`${folder}/data`, `${folder}/data.old`);
+    await Deno.writeTextFile(`${directory}/site.conf.new`, "three");
+    await Deno.rename(`${directory}/site.conf.new`, `${directory}/site.conf`);
+    await Deno.writeTextFile(`${directory}/data/row`, "row");
+    await Deno.rename(`${directory}/data`, `${directory}/data.old`);
     const { code, err } = await cli("up");
     assert.equal(code, 2, err);
     assert.match(err, /^! web still has the old \S+ at \/data, which was moved to \S+site\/data\.old;/m);

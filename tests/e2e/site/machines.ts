@@ -79,9 +79,9 @@ export class SiteMachines implements AsyncDisposable {
 
   /** Creates {@linkcode UPLOADS}, and starts a Compose file as Docker's project `site`. */
   async runInDocker(compose: string): Promise<void> {
-    const folder = this.nodes[0].disk.path + PROJECT;
-    await Deno.mkdir(folder);
-    await Deno.writeTextFile(`${folder}/compose.yaml`, compose);
+    const directory = this.nodes[0].disk.path + PROJECT;
+    await Deno.mkdir(directory);
+    await Deno.writeTextFile(`${directory}/compose.yaml`, compose);
     await this.docker.host.run("install", "--directory", `--owner=${WEB_USER}`, "--mode=700", UPLOADS);
     await this.docker.ok("compose", "--project-directory", PROJECT, "up", "--detach");
   }

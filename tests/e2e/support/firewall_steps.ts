@@ -35,25 +35,25 @@ export async function applyRemedies(via: LiveAgent, node: LiveAgent): Promise<st
 }
 
 /** Returns the lines of `check` about the network that are not ok, as `topic subject: text. remedy`. */
-export async function troublesOf(agent: LiveAgent): Promise<string[]> {
+export async function problemsOf(agent: LiveAgent): Promise<string[]> {
   const { code, out, err } = await agent.cli(["check", "--json"]);
   assert.notEqual(code, 3, err);
   const findings: Record<string, string>[] = JSON.parse(out).findings;
-  const troubles = findings.filter(({ status, topic }) => status !== "ok" && NETWORK_TOPICS.includes(topic));
-  assert.ok(code !== 0 || troubles.length === 0);
-  return troubles.map(({ topic, subject, text, remedy }) => `${topic} ${subject}: ${text}. ${remedy}`);
+  const problems = findings.filter(({ status, topic }) => status !== "ok" && NETWORK_TOPICS.includes(topic));
+  assert.ok(code !== 0 || problems.length === 0);
+  return problems.map(({ topic, subject, text, remedy }) => `${topic} ${subject}: ${text}. ${remedy}`);
 }
 
 /** Asserts that the first `check` finds no fault in the network. */
 export async function assertClean(agent: LiveAgent): Promise<void> {
-  assert.deepEqual(await troublesOf(agent), []);
+  assert.deepEqual(await problemsOf(agent), []);
 }
 
 /** Waits until `check` finds no fault in the network. */
 export async function untilClean(agent: LiveAgent): Promise<void> {
-  let troubles: string[] = [];
+  let problems: string[] = [];
   await until(
-    () => `check is clean: ${troubles}`,
-    async () => (troubles = await troublesOf(agent)).length === 0,
+    () => `check is clean: ${problems}`,
+    async () => (problems = await problemsOf(agent)).length === 0,
   );
 }

@@ -43,10 +43,10 @@ export async function startMirroredDatabase() {
 
   const inSync = () => clients.nextCommit().then(() => untilInSync(cluster, { name: NAME, count: 2 }));
   /** Repeats an action while it returns false, because the mirror has just left the set. */
-  const whileInSync = async (action: (holder: LiveAgent, mirror: LiveAgent) => Promise<boolean>) => {
+  const whileInSync = async (action: (primary: LiveAgent, mirror: LiveAgent) => Promise<boolean>) => {
     for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-      const [holder, mirror] = await inSync();
-      if (await action(holder, mirror)) return;
+      const [primary, mirror] = await inSync();
+      if (await action(primary, mirror)) return;
     }
     assert.fail(`the mirror does not stay in sync\n${await cluster.logs()}`);
   };

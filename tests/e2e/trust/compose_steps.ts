@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 export const steps: Steps = async (test, trust) => {
-  const { agents: [n1, n2], allowedFolder } = trust;
+  const { agents: [n1, n2], allowedDirectory } = trust;
   const project = `${n1.dir}/compose-guest`;
   const web = {
     image: IMAGE,
@@ -28,7 +28,7 @@ export const steps: Steps = async (test, trust) => {
         ...web,
         environment: { SEEN: "$MARKER/$HYPERCORE_MARKER" },
         secrets: ["marker"],
-        volumes: [`${allowedFolder}:/node:ro`],
+        volumes: [`${allowedDirectory}:/node:ro`],
         networks: ["other"],
         userns_mode: "host",
       },

@@ -1,23 +1,28 @@
 import assert from "node:assert/strict";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
-export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
-  const folder = `${allowedFolder}/folders`;
-  await Deno.mkdir(`${folder}/inner`, { recursive: true });
+export const steps: Steps = async (test, { agents: [n1], allowedDirectory }) => {
+  const directory = `${allowedDirectory}/folders`;
+  await Deno.mkdir(`${directory}/inner`, { recursive: true });
   const mounting = (source: string) => [
     ...["--image", IMAGE, "--node", "n1"],
     ...["--mount", `type=bind,source=${source},target=/folder,pinned=false`],
   ];
-  const id = await n1.spawn(...mounting(folder), "--userns", "host");
+  const id = await n1.spawn(...mounting(directory), "--userns", "host");
   const shell = (script: string) => n1.cli(["exec", id, "sh", "-ec", script]);
 
   await test.step("a workload leaves no setuid file that a local user can run", async () => {
     assert.equal((await shell("cp /bin/busybox /folder/program; chmod 755 /folder/program")).code, 0);
     assert.match((await shell("chmod 4755 /folder/program")).err, /not permitted/);
-    assert.equal((await Deno.stat(`${folder}/program`)).mode! & 0o7777, 0o755);
-    const unconfined = await n1.cli(["spawn", ...mounting(folder), "--security-opt", "seccomp=unconfined"]);
+    assert.equal((await Deno.stat(`${directory}/program`)).mode! & 0o7777, 0o755);
+    const unconfined = await n1.cli([
+      "spawn",
+      ...mounting(directory),
+      "--security-opt",
+      "seccomp=unconfined",
+    ]);
     assert.match(unconfined.err, /could leave setuid files there; make it readonly, or mount/);
-    const admin = await n1.cli(["spawn", ...mounting(`${folder},readonly`), "--cap-add", "SYS_ADMIN"]);
+    const admin = await n1.cli(["spawn", ...mounting(`${directory},readonly`), "--cap-add", "SYS_ADMIN"]);
     assert.match(admin.err, /with SYS_ADMIN the workload could leave setuid files there; mount/);
     // A workload owns its /etc/hosts, which is a file of the node.
     assert.equal((await Deno.stat(`${n1.dataDir}/containers/${id}`)).mode! & 0o077, 0);
@@ -27,7 +32,7 @@ export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
     const file = `${n1.dir}/pair/compose.yaml`,
       deploy = { placement: { constraints: ["node.hostname==n1"] } };
     const box = { image: IMAGE, command: "sleep 999", stop_grace_period: "0s", deploy };
-    const writer = { ...box, volumes: [`${folder}:/a`, "sockets:/b"], network_mode: "service:vpn" };
+    const writer = { ...box, volumes: [`${directory}:/a`, "sockets:/b"], network_mode: "service:vpn" };
     const services = {
       vpn: box,
       first: writer,
@@ -49,9 +54,12 @@ export const steps: Steps = async (test, { agents: [n1], allowedFolder }) => {
   });
 
   await test.step("a workload cannot redirect the folder of another one by a link", async () => {
-    const other = await n1.spawn(...mounting(`${folder}/inner`));
+    const other = await n1.spawn(...mounting(`${directory}/inner`));
     assert.equal((await shell("mv /folder/inner /folder/moved; ln -s /etc /folder/inner")).code, 0);
-    assert.match((await n1.cli(["spawn", ...mounting(`${folder}/inner`)])).err, /inner" is a symbolic link/);
+    assert.match(
+      (await n1.cli(["spawn", ...mounting(`${directory}/inner`)])).err,
+      /inner" is a symbolic link/,
+    );
     assert.match((await n1.cli(["restart", other])).err, /inner" is a symbolic link/);
     await n1.ok("stop", other);
   });

@@ -25,8 +25,8 @@ export const steps: Steps = async (test, trust) => {
   await test.step("host privileges need an administrator, and a node that allows them", async () => {
     assert.match((await n1.cli(deploy)).err, /hypercore node allow host-network host-pid privileged/);
     const mount = "type=bind,source=/var,target=/host,readonly";
-    const withFolder = await n1.cli(["spawn", "--image", IMAGE, "--pid", "host", "--mount", mount]);
-    assert.match(withFolder.err, /hypercore node allow host-pid \/var:ro/);
+    const withDirectory = await n1.cli(["spawn", "--image", IMAGE, "--pid", "host", "--mount", mount]);
+    assert.match(withDirectory.err, /hypercore node allow host-pid \/var:ro/);
     await allowlist.add(HOST_PRIVILEGES);
     await n1.ok(...deploy);
     const namespaces = "for n in net pid ipc uts user; do readlink /proc/PID/ns/$n; done";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { ipv6Of } from "../../../runtime/network/ipv6/addresses.ts";
-import { STAND_IN_ADDRESS } from "../../../runtime/network/private_address.ts";
+import { SNAT_ADDRESS } from "../../../runtime/network/private_address.ts";
 import { assertCutOff, assertReaches, serve } from "../../../runtime/network/testing.ts";
 import { TestHost } from "../../support/host.ts";
 import { TELL_CLIENT } from "../../support/images.ts";
@@ -104,7 +104,7 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
     for (const [node, port] of [[N1, ONLY_IPV4], [N2, ONLY_IPV4], [N2, BOTH]] as const) {
       await cluster.until(
         "it sees no private address",
-        async () => (await seen(node, port)).includes(STAND_IN_ADDRESS),
+        async () => (await seen(node, port)).includes(SNAT_ADDRESS),
       );
     }
     assert.match(

@@ -24,8 +24,8 @@ export const steps: Steps = async (test, trust) => {
     Deno.writeFile(`${dir}/${path}`, typeof data === "string" ? new TextEncoder().encode(data) : data, {
       mode: 0o755,
     });
-  for (const folder of ["bin", "data", "conf", "large"]) {
-    await Deno.mkdir(`${dir}/${folder}`, { recursive: true });
+  for (const directory of ["bin", "data", "conf", "large"]) {
+    await Deno.mkdir(`${dir}/${directory}`, { recursive: true });
   }
   await write("bin/docker", `#!/bin/sh\n[ "$1" != image ] || exec cat ${dir}/image.tar\n`);
   await write("data/file", "rows");

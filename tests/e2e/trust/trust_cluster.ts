@@ -27,7 +27,7 @@ export class TrustCluster implements AsyncDisposable {
   private constructor(
     readonly cluster: LiveCluster,
     /** Directory that all nodes allow with `--allow-mount`. */
-    readonly allowedFolder: string,
+    readonly allowedDirectory: string,
     /** Id of a workload on n2 that every node serves on port 8080. No step stops it. */
     readonly neighbor: string,
     private readonly owned: AsyncDisposable,
@@ -38,14 +38,14 @@ export class TrustCluster implements AsyncDisposable {
 
   static async start(): Promise<TrustCluster> {
     await using undo = new AsyncDisposableStack();
-    const folder = undo.adopt(
+    const directory = undo.adopt(
       await makeStateDir("hc-allowed-"),
       (dir) => Deno.remove(dir, { recursive: true }),
     );
     const ofThird = ["--cluster-bind-addr", `${TestLan.address(2)}:7999`, "--allow-original-nodes"];
     const cluster = undo.use(
       await LiveCluster.start(3, {
-        flags: ["--allow-mount", folder],
+        flags: ["--allow-mount", directory],
         flagsOf: (i) => i === 2 ? ofThird : [],
         spareHosts: 1,
         // Small pools of connections, which a step fills quickly.
@@ -58,7 +58,7 @@ export class TrustCluster implements AsyncDisposable {
     for (const agent of cluster.agents) {
       await cluster.until(`${agent.name} serves it`, async () => /^Hello/.test(await agent.page(id)));
     }
-    return new TrustCluster(cluster, folder, id, undo.move());
+    return new TrustCluster(cluster, directory, id, undo.move());
   }
 
   /** Creates a token with the arguments of `hypercore token create`. */

@@ -5,14 +5,14 @@ import { type Steps, TrustCluster } from "./trust_cluster.ts";
  * `HYPERCORE_STEPS=SUBJECT,…` runs only those.
  */
 
-const FOLDER = new URL("./", import.meta.url);
+const DIRECTORY = new URL("./", import.meta.url);
 const SUFFIX = "_steps.ts";
 
 const subjects = Deno.env.get("HYPERCORE_STEPS")?.split(",") ??
-  [...Deno.readDirSync(FOLDER)].filter(({ name }) => name.endsWith(SUFFIX))
+  [...Deno.readDirSync(DIRECTORY)].filter(({ name }) => name.endsWith(SUFFIX))
     .map(({ name }) => name.slice(0, -SUFFIX.length)).sort();
 const modules: { steps: Steps }[] = await Promise.all(
-  subjects.map((subject) => import(`${FOLDER}${subject}${SUFFIX}`)),
+  subjects.map((subject) => import(`${DIRECTORY}${subject}${SUFFIX}`)),
 );
 
 Deno.test("three agents serve a workload, and each client as far as it is trusted", async (test) => {

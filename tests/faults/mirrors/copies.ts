@@ -54,21 +54,21 @@ export async function checkCopies(
   const host = machines.outside, snapshot = `${dir}/snapshot.img`;
   const volume = await findVolume(machines, { name, via: machines.indexes[0] });
   if (!isRepaired(volume)) return false;
-  const holder = nodeIndex(volume.node),
+  const primary = nodeIndex(volume.node),
     nodes = inSync(volume),
-    mirrors = nodes.filter((node) => node !== holder);
+    mirrors = nodes.filter((node) => node !== primary);
   if (mirrors.length === 0) return true;
   // The file of a former copy is removed a little later.
   if (nodes.some((node) => imagesOf(machines, { node, volume }).length !== 1)) return false;
   const image = (node: number) => imagesOf(machines, { node, volume })[0];
   {
     using resume = new DisposableStack();
-    const fronts = daemonsOf(machines, { node: holder, daemon: "front", volume });
+    const fronts = daemonsOf(machines, { node: primary, daemon: "front", volume });
     assert.equal(fronts.length, 1, `${name} has ${fronts.length} front ends`);
     signalAll(fronts, "SIGSTOP");
     resume.defer(() => signalAll(fronts, "SIGCONT"));
     for (const node of mirrors) {
-      const paths = [image(holder), image(node)] as const;
+      const paths = [image(primary), image(node)] as const;
       let offset: number | undefined;
       // The file of a copy that leaves the set may disappear.
       const compare = () => firstDifference(paths).catch((error) => ignoreMissing(error) ?? 0);
@@ -76,7 +76,7 @@ export async function checkCopies(
         () => `the copies of ${name} are equal at byte ${offset}`,
         async () =>
           (offset = await compare()) === undefined ||
-          !isDeepStrictEqual(inSync(await findVolume(machines, { name, via: holder })), nodes),
+          !isDeepStrictEqual(inSync(await findVolume(machines, { name, via: primary })), nodes),
         SETTLE_MS,
       );
       if (offset !== undefined) return false;

@@ -31,7 +31,7 @@ const MAX_WAIT_MS = 300;
 /** Most records between the last event and the cut. Few, so that later writes do not make up for what the event has left unflushed. */
 const MAX_LAST_RECORDS = 20;
 /** Longest time from the first block of a catch-up to the cut, milliseconds. */
-const MAX_CATCH_UP_MS = 500;
+const MAX_RESYNC_MS = 500;
 const EVENTS = ["new back end", "killed back end", "stall", "rejoin"] as const;
 const SOLOISTS = [
   "overwrite",
@@ -100,7 +100,7 @@ export function randomPlan(path: PathName, seed: number): CutPlan {
 }
 
 /** Returns a random plan with a cut of a mirror that catches up for each event, and then one of all nodes during a catch-up. */
-export function catchUpPlan(path: PathName, seed: number): CutPlan {
+export function resyncPlan(path: PathName, seed: number): CutPlan {
   const plan = randomPlan(path, seed), events = ["cut in a catch-up", "cut in a catch-up"] as const;
   return {
     ...plan,
@@ -201,7 +201,7 @@ class WrittenVolume implements AsyncDisposable {
     }
     if (event === "killed back end") await this.#primary.kill("back");
     if (event === "cut in a catch-up") {
-      const { ended } = await this.#startCatchUp({ joins: false });
+      const { ended } = await this.#startResync({ joins: false });
       await this.#cutMirror();
       // No change of the back end is needed for that.
       await this.records.eachConfirms(1);
@@ -267,12 +267,12 @@ class WrittenVolume implements AsyncDisposable {
     // It fails if the cut interrupts it.
     const change = Promise.allSettled(moment === "during a change" ? [holder.serve(this.#peers)] : []);
     if (moment === "during a change") await delay(this.#random.int(MAX_WAIT_MS));
-    const catchUp = moment === "during a catch-up" ? await this.#startCatchUp({ joins: true }) : undefined;
+    const resync = moment === "during a catch-up" ? await this.#startResync({ joins: true }) : undefined;
     // First the writers, who could not have told anybody what they hear from now on.
     const failure = this.records.kill();
     for (const { site } of this.nodes) site.disk!.cutPower();
     await this[Symbol.asyncDispose]();
-    await Promise.all([change, catchUp?.ended]);
+    await Promise.all([change, resync?.ended]);
     assert.equal(await failure, "");
     for (const node of this.nodes) await reboot(node);
   }
@@ -307,7 +307,7 @@ class WrittenVolume implements AsyncDisposable {
   }
 
   /** Lets the last mirror fall behind, and returns at a random moment of its catch-up. The cut may make that fail. */
-  async #startCatchUp({ joins }: { joins: boolean }): Promise<{ ended: Promise<unknown> }> {
+  async #startResync({ joins }: { joins: boolean }): Promise<{ ended: Promise<unknown> }> {
     const { holder } = this.#primary.copy, copying = Promise.withResolvers<void>();
     await holder.serve(this.#peers.slice(0, -1));
     await run([
@@ -325,7 +325,7 @@ class WrittenVolume implements AsyncDisposable {
       .then(() => joins ? holder.serve(this.#peers) : undefined);
     await Promise.race([copying.promise, work]);
     // Mostly early, because the blocks take less time than the join.
-    await delay(MAX_CATCH_UP_MS * this.#random.float() ** 2);
+    await delay(MAX_RESYNC_MS * this.#random.float() ** 2);
     return { ended: Promise.allSettled([work]) };
   }
 

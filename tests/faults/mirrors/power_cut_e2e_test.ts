@@ -1,5 +1,5 @@
 import { cutPower, plainPlan } from "./power_cut.ts";
-import { cutHolder } from "./survivors.ts";
+import { cutPrimary } from "./survivors.ts";
 
 for (const path of ["two-trip", "one-trip"] as const) {
   Deno.test(`each copy has all confirmed records after a power cut on the ${path} path`, async () => {
@@ -7,6 +7,6 @@ for (const path of ["two-trip", "one-trip"] as const) {
   });
 
   Deno.test(`two survivors compare only their recent writes on the ${path} path`, async () => {
-    await cutHolder(path, path === "two-trip" ? 1 : 2);
+    await cutPrimary(path, path === "two-trip" ? 1 : 2);
   });
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { Random } from "../../../gossip/random.ts";
 import { sleep } from "../../../runtime/lib/async.ts";
-import type { Holder, Snapshot } from "../../../runtime/mirror/contract.ts";
+import type { Primary, Snapshot } from "../../../runtime/mirror/contract.ts";
 import { FULL_SPEED } from "../../../runtime/mirror/testing/store_node.ts";
 import type { Records } from "./records.ts";
 
@@ -19,11 +19,11 @@ export class SnapshotReaders {
   readonly #wrong: string[] = [];
   #reading: Promise<unknown> | undefined;
 
-  private constructor(readonly holder: Holder, readonly records: Records, readonly first: Taken) {}
+  private constructor(readonly holder: Primary, readonly records: Records, readonly first: Taken) {}
 
   /** Takes the first snapshot. */
-  static async start(holder: Holder, records: Records): Promise<SnapshotReaders> {
-    return new SnapshotReaders(holder, records, await take(holder, records));
+  static async start(primary: Primary, records: Records): Promise<SnapshotReaders> {
+    return new SnapshotReaders(primary, records, await take(primary, records));
   }
 
   /** Reads the first snapshot, which must be unbroken, and then takes and reads others until one fails. Returns at a random step of that. */
@@ -58,7 +58,7 @@ export class SnapshotReaders {
   }
 }
 
-async function take(holder: Holder, records: Records): Promise<Taken> {
-  const snapshot = await holder.prepareSnapshot(signal);
+async function take(primary: Primary, records: Records): Promise<Taken> {
+  const snapshot = await primary.prepareSnapshot(signal);
   return { snapshot, counts: await records.whilePaused(() => snapshot.take(signal)) };
 }

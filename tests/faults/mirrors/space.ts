@@ -58,20 +58,20 @@ export async function growsByCommand(stage: Stage, { random }: { random: Random 
 
 /** A file is deleted while a mirror is away. On the one-trip path, all copies must shrink. */
 export async function givesSpaceBack(stage: Stage, { random }: { random: Random }): Promise<void> {
-  if (!hasRoom(stage)) await recreate(stage);
+  if (!hasCapacity(stage)) await recreate(stage);
   await shell(stage, "three", WRITE_FILE);
-  const volume = await repaired(stage, "three"), holder = nodeIndex(volume.node), nodes = inSync(volume);
+  const volume = await repaired(stage, "three"), primary = nodeIndex(volume.node), nodes = inSync(volume);
   const taken = (node: number) => 512 * (imageStats(stage, { node, volume })?.blocks ?? Infinity);
-  const beforeBytes = taken(holder);
+  const beforeBytes = taken(primary);
   const untilSmaller = (some: readonly number[]) =>
     until(
       () => `the copies of ${volume.name} shrink from ${beforeBytes} bytes: ${some.map(taken)}`,
       () =>
         volume.dataPath !== "one-trip" || some.every((node) => taken(node) < beforeBytes - FILE_BYTES / 2),
     );
-  const boot = await stage.begin("power cut", oneOf(random, nodes.filter((node) => node !== holder)));
+  const boot = await stage.begin("power cut", oneOf(random, nodes.filter((node) => node !== primary)));
   await shell(stage, "three", DELETE_FILES);
-  await untilSmaller([holder]);
+  await untilSmaller([primary]);
   await boot();
   const current = inSync(await repaired(stage, "three"));
   await untilSmaller(current);
@@ -84,10 +84,10 @@ export async function givesSpaceBack(stage: Stage, { random }: { random: Random 
 
 /** Writes and deletes a file if there is room, so that a trim falls into the next minute. */
 export async function leaveDeletedFile(stage: Stage): Promise<void> {
-  if (hasRoom(stage)) await shell(stage, "three", `${WRITE_FILE} && ${DELETE_FILES}`);
+  if (hasCapacity(stage)) await shell(stage, "three", `${WRITE_FILE} && ${DELETE_FILES}`);
 }
 
-function hasRoom({ lab }: Stage): boolean {
+function hasCapacity({ lab }: Stage): boolean {
   return Number(lab.services.get("three").listedVolumes[0]?.capacityBytes) > 4 * FILE_BYTES;
 }
 
@@ -104,14 +104,14 @@ async function disturbGrowth(
   stage: Stage,
   { volume, random }: { volume: ListedVolume; random: Random },
 ): Promise<void> {
-  const holder = nodeIndex(volume.node);
-  const sizeBytes = () => imageStats(stage, { node: holder, volume })?.size ?? 0, beforeBytes = sizeBytes();
+  const primary = nodeIndex(volume.node);
+  const sizeBytes = () => imageStats(stage, { node: primary, volume })?.size ?? 0, beforeBytes = sizeBytes();
   await until(`${volume.name} begins to grow`, () => sizeBytes() > beforeBytes, DEADLINE_MS, {
     isUrgent: true,
   });
   await setTimeout(random.int(MAX_DELAY_MS));
   await stage.suffer(oneOf(random, ["power cut", "power cut", "killed agent"] as const), {
-    node: oneOf(random, [holder, ...inSync(volume)]),
+    node: oneOf(random, [primary, ...inSync(volume)]),
     forMs: random.int(MAX_FAULT_MS),
   });
 }

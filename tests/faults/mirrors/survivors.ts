@@ -43,7 +43,7 @@ export interface SurvivorsResult {
  * Lets a mirror take over. Throws unless it makes the other one equal, and has all confirmed records. It must compare old data if and
  * only if a survivor has lost its bitmap. Needs root.
  */
-export async function cutHolder(path: PathName, seed: number): Promise<SurvivorsResult> {
+export async function cutPrimary(path: PathName, seed: number): Promise<SurvivorsResult> {
   await using nodes = await copyNodes(3, { hasOwnDisks: true, paths: [path, path, path] });
   const random = seededRandom(seed), [former, ...mirrors] = nodes;
   for (const node of nodes) await node.copy.create({ sizeBytes: SIZE_BYTES, isBlank: node !== former });
@@ -58,11 +58,11 @@ export async function cutHolder(path: PathName, seed: number): Promise<Survivors
   const [successor, other] = random.float() < 0.5 ? mirrors : mirrors.toReversed();
   const images = [successor.image, other.image] as const, compared: number[] = [];
   const differed = await firstDifference(images) !== undefined;
-  const host = "10.9.9.2", holderHost = "10.9.9.1";
-  await other.host.connect(successor.host, { address: host, peerAddress: holderHost });
+  const host = "10.9.9.2", primaryHost = "10.9.9.1";
+  await other.host.connect(successor.host, { address: host, peerAddress: primaryHost });
   const peer: Peer = {
     ...other,
-    open: async (request) => ({ host, ...await other.copy.mirror.open(request, { host, holderHost }) }),
+    open: async (request) => ({ host, ...await other.copy.mirror.open(request, { host, primaryHost }) }),
     checksums(blocks) {
       compared.push(...blocks);
       return other.checksums(blocks, signal);

@@ -6,7 +6,7 @@
  */
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";
-import { STAND_IN_ADDRESS } from "../../../runtime/network/private_address.ts";
+import { SNAT_ADDRESS } from "../../../runtime/network/private_address.ts";
 import { ADDRESS, failWithLogs } from "../../e2e/site/machines.ts";
 import { isWhole, joinAddress, listOn, step } from "../../e2e/support/live_cluster.ts";
 import { TestHost } from "../../support/host.ts";
@@ -148,8 +148,8 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
     await untilLogged(ADDRESS, VISITOR);
     for (const machine of live) {
       const index = machines.indexOf(machine);
-      await untilLogged(NODES[index], machine === host ? VISITOR : STAND_IN_ADDRESS);
-      await untilLogged(NODES_IPV6[index], STAND_IN_ADDRESS);
+      await untilLogged(NODES[index], machine === host ? VISITOR : SNAT_ADDRESS);
+      await untilLogged(NODES_IPV6[index], SNAT_ADDRESS);
     }
     const { out } = await n2.attempt("hypercore check --all");
     assert.match(out, /^Detail: "site": at port 80, .* addresses of IPv6 clients/m);
@@ -183,7 +183,7 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
 
   await next("it restarts, and so do the agents", async () => {
     await n1.run("cd site; hypercore restart");
-    await untilLogged(NODES[2], STAND_IN_ADDRESS);
+    await untilLogged(NODES[2], SNAT_ADDRESS);
     for (const { agent } of [n3, n1]) {
       await agent.end("SIGTERM");
       await agent.run();
@@ -206,7 +206,7 @@ Deno.test("nginx sees its visitors as in Docker, and keeps its private page from
   await next("check names the port while the two are apart, and its remedy helps", async () => {
     // A cordoned node keeps its workloads, but not the address.
     await n1.run("hypercore node cordon n1");
-    await untilLogged(ADDRESS, STAND_IN_ADDRESS);
+    await untilLogged(ADDRESS, SNAT_ADDRESS);
     const warning =
       /^Warning: "site": at port 80, .* its clients.*\n.*make (\w+) its home node with "([^"]+)"/m;
     const [, node, remedy] = await until(

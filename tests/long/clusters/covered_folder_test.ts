@@ -28,8 +28,8 @@ const FILES = "conf/site data/inner/rows state /srv/uploads/a";
 const UNCHANGED = /^= web +keep/m;
 
 /** Runs a script that must succeed in a folder of a node. Returns its output. */
-async function run(agent: LiveAgent, script: string, folder = "/srv/shop"): Promise<string> {
-  const { code, out } = await agent.terminal(`set -e; cd ${folder}; { ${script}\n} </dev/null`);
+async function run(agent: LiveAgent, script: string, directory = "/srv/shop"): Promise<string> {
+  const { code, out } = await agent.terminal(`set -e; cd ${directory}; { ${script}\n} </dev/null`);
   assert.equal(code, 0, out);
   return stripVTControlCharacters(out).replaceAll("\r", "");
 }

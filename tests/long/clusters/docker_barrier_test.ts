@@ -1,8 +1,8 @@
 /** Part of `make test-long NAME=clusters`: a real Docker engine and an application never write the same real path. */
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
-import { planBarrier } from "../../../cli/commands/migration/coexistence/writers.ts";
-import { checkDockerBarriers } from "../../../cli/commands/install/docker_barriers.ts";
+import { planDockerBlock } from "../../../cli/commands/migration/coexistence/writers.ts";
+import { checkDockerBlocks } from "../../../cli/commands/install/docker_barriers.ts";
 import type { Io } from "../../../cli/io.ts";
 import { ApplicationSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { DockerProject } from "../../e2e/support/docker_project.ts";
@@ -56,7 +56,7 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
 
   await step(t, "so is up while the engine does not answer", async () => {
     const root = (await docker.ok("info", "--format={{.DockerRootDir}}")).trim();
-    const start = fake<Parameters<typeof planBarrier>[0]>({
+    const start = fake<Parameters<typeof planDockerBlock>[0]>({
       project: {
         folder: shop.dir,
         application: create(ApplicationSchema, {
@@ -70,7 +70,7 @@ Deno.test("Docker and an application take turns with a plain project", async (t)
         readTextFile: () => JSON.stringify({ "data-root": root }),
       },
     });
-    await assert.rejects(planBarrier(start), /does not respond, and its container shop-db-1 can write/);
+    await assert.rejects(planDockerBlock(start), /does not respond, and its container shop-db-1 can write/);
     const { err } = await shop.hypercore(UP, { env: { DOCKER_TLS: "1" } });
     assert.match(err, /Docker cannot tell which files its containers use/);
   });
@@ -166,11 +166,11 @@ volumes: { data: }`,
       environment: () => wiki.env,
       err: (text) => Promise.resolve(void printed.push(String(text))),
     });
-    await assert.rejects(checkDockerBarriers({}, io), /could no longer start wiki; .*--to-docker/);
-    await checkDockerBarriers({ force: true }, io);
+    await assert.rejects(checkDockerBlocks({}, io), /could no longer start wiki; .*--to-docker/);
+    await checkDockerBlocks({ force: true }, io);
     const { code, out } = await wiki.terminal(printed.join("").match(/^ +docker .*/gm)!.join(" &&\n"));
     assert.equal(code, 0, out);
     await wiki.compose("exec", "db", "cat", "/data/page", "/cache/page");
-    await checkDockerBarriers({}, io);
+    await checkDockerBlocks({}, io);
   });
 });

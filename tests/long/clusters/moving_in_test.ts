@@ -239,11 +239,11 @@ Deno.test("a project moves from Docker into a cluster", async (t) => {
   const [agent] = cluster.agents;
   await using docker = await TestDocker.start(agent.host);
   await docker.load(busyboxImage({ config: { Volumes: { "/queue": {} } } }), "test/box:1");
-  const folder = `${agent.dir}/uploads`;
-  await Deno.mkdir(folder);
+  const directory = `${agent.dir}/uploads`;
+  await Deno.mkdir(directory);
   const compose = `
 services:
-  db: { ${BOX}, volumes: ["data:/data", "${folder}:/uploads"] }
+  db: { ${BOX}, volumes: ["data:/data", "${directory}:/uploads"] }
   ${MIGRATE}
   queue: { ${BOX}, ${AFTER_MIGRATE}, deploy: { placement: { constraints: [node.hostname != n1] } } }
 volumes: { data: }`;
@@ -285,14 +285,14 @@ volumes: { data: }`;
     );
     assert.equal(await agent.ok("exec", "shop/queue", "cat", "/queue/a"), "queued\n");
     await agent.ok("exec", "shop/db", "sh", "-c", "echo live >/uploads/a");
-    assert.equal((await agent.host.run("cat", `${folder}/a`)).stdout, "live\n");
+    assert.equal((await agent.host.run("cat", `${directory}/a`)).stdout, "live\n");
     assert.equal(volumes.find(({ name }) => name === "shop_data")!.node, "n1");
   });
 
   await t.step("without copies, a service stays with the folder that it wrote", async () => {
     await agent.ok("down", "shop");
-    const folder = `${agent.dir}/pages`;
-    const text = `services: { web: { ${BOX}, volumes: ["${folder}:/uploads"] } }`;
+    const directory = `${agent.dir}/pages`;
+    const text = `services: { web: { ${BOX}, volumes: ["${directory}:/uploads"] } }`;
     const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": text } });
     await start(site);
     assert.match(
@@ -300,7 +300,7 @@ volumes: { data: }`;
       /Docker has data of this project, in anonymous volumes and \S+, which Docker can still write to/,
     );
     // Here all nodes see the folder, as if each had one of that name.
-    for (const each of cluster.agents) await each.ok("node", "allow", folder);
+    for (const each of cluster.agents) await each.ok("node", "allow", directory);
     await agent.spawn("test/box:1", "--node", "n1", "--memory", "512");
     const { code, err } = await site.hypercore(MOVE);
     assert.equal(code, 0, err);

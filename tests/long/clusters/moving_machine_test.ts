@@ -66,7 +66,7 @@ async function outcomeIn(log: string): Promise<string> {
   return await Deno.readTextFile(log);
 }
 
-async function killGuardOf(log: string): Promise<void> {
+async function killCleanupProcessOf(log: string): Promise<void> {
   const args = ["--full", `guard-deployment ${log.replace(/\.log$/, "")}`];
   const { stdout } = await new Deno.Command("pgrep", { args }).output();
   Deno.kill(Number(/\d+/.exec(new TextDecoder().decode(stdout))![0]), "SIGKILL");
@@ -161,7 +161,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
   await t.step("no port opens before the last rollout, and a starting agent undoes a dead move", async () => {
     const { signal, log } = await runUntil(blog, /^job\.1: running/m);
     const { status } = await agent.request({ port: 8091 });
-    await killGuardOf(log);
+    await killCleanupProcessOf(log);
     await signal("SIGKILL");
     await agent.end("SIGKILL");
     await docker.restart(() => agent.run());

@@ -134,13 +134,13 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   table.id = next.id;
   await table.isComplete();
 
-  const holders = async () => {
+  const primaries = async () => {
     const volumes: { name: string; node: string }[] = JSON.parse(await n1.ok("volume", "list", "--json"));
     return volumes.filter(({ name }) => name.startsWith("pg")).map((volume) => volume.node);
   };
   await table.insertDuring(n1.ok("move", "db", "--to", "n3", "--min-uptime", "1s"));
   await table.isComplete();
-  assert.deepEqual(await holders(), ["n3"]);
+  assert.deepEqual(await primaries(), ["n3"]);
 
   const running = () => [n1, n3].filter((node) => node.workloadPids(table.id).length > 0);
   /** Starts a move between n1 and n3, and lets it fail while only the old node can decide who has the database. */
@@ -158,7 +158,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     await repair(from, to);
     await cluster.isWhole();
     await cluster.until("one node runs it, with the only copy of its data", async () => {
-      const holding = await holders();
+      const holding = await primaries();
       const nodes = running();
       return nodes.length === 1 && `${holding}` === nodes[0].name;
     });
@@ -181,7 +181,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   await n2.host.run("umount", volumes);
   await table.insertDuring(n1.ok("move", "db", "--to", "n2", "--min-uptime", "1s"));
   await table.isComplete();
-  assert.deepEqual(await holders(), ["n2"]);
+  assert.deepEqual(await primaries(), ["n2"]);
   await table.insertDuring(n1.ok("drain", "n2", "--min-uptime", "1s"));
   await table.isComplete();
 });

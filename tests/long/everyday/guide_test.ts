@@ -12,7 +12,7 @@ import { ADDRESS, type SiteMachines, untilProtected } from "../../e2e/site/machi
 import { listOn } from "../../e2e/support/live_cluster.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 import { edited, Guide } from "./guide.ts";
-import { addDeployUser, movedInSite, runInPipeline } from "./site.ts";
+import { addDeployUser, migratedSite, runInPipeline } from "./site.ts";
 
 /** What the steps share. */
 interface Reader {
@@ -41,7 +41,7 @@ const STEPS: Record<string, (reader: Reader) => Promise<void>> = {
 Deno.test("a reader who has moved a project in follows the guide to everyday work", async (t) => {
   await using owned = new AsyncDisposableStack();
   const guide = new Guide();
-  const site = await movedInSite(guide.block("services:"), owned);
+  const site = await migratedSite(guide.block("services:"), owned);
   const reader = { guide, site, yesterday: "" };
   for (const [name, take] of Object.entries(STEPS)) await site.step(t, name, () => take(reader));
   assert.deepEqual(guide.unused, []);

@@ -15,7 +15,7 @@ const BUILD = new URL("../../../tools/build.sh", import.meta.url).pathname;
  * Starts three machines, and follows the README to move a Compose file in. The registry then gets a newer postgres:15, which has the
  * variable PATCHED. Docker has not pulled the image of the web service, so the move copies it.
  */
-export async function movedInSite(composeFile: string, owned: AsyncDisposableStack): Promise<SiteMachines> {
+export async function migratedSite(composeFile: string, owned: AsyncDisposableStack): Promise<SiteMachines> {
   const settings = { "registry-mirrors": [`http://${REGISTRY}`], "insecure-registries": [REGISTRY] };
   const site = owned.use(await SiteMachines.start({ settings }));
   const registry = owned.use(await startRegistry());

@@ -10,7 +10,7 @@ import { until } from "../../support/until.ts";
 import {
   applyRemedies,
   assertClean,
-  troublesOf,
+  problemsOf,
   untilClean,
   withFirewall,
 } from "../../e2e/support/firewall_steps.ts";
@@ -128,7 +128,7 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
       const isCutOff = match === "tcp dport 7946";
       if (isCutOff) {
         assert.match(
-          (await troublesOf(n1)).join("\n"),
+          (await problemsOf(n1)).join("\n"),
           /^port n2: its TCP port 7946 .*"hypercore check" there/m,
         );
       }
@@ -156,9 +156,9 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
         "nft",
         `table ip provider { chain firewall { type filter hook forward priority 0; ${rule}; }; }`,
       );
-      const troubles = await troublesOf(n1), line = troubles.find((each) => named.test(each));
-      assert.match(line ?? troubles.join("\n"), new RegExp(`${named.source}.*provider's firewall`));
-      assert.deepEqual(troubles.filter((each) => each.startsWith("firewall")), []);
+      const problems = await problemsOf(n1), line = problems.find((each) => named.test(each));
+      assert.match(line ?? problems.join("\n"), new RegExp(`${named.source}.*provider's firewall`));
+      assert.deepEqual(problems.filter((each) => each.startsWith("firewall")), []);
       // The remedy names the port that is to be opened.
       const [, protocol, ports] = /(TCP|UDP) ports? ([\d-]+) (?:for all members|to it)/.exec(
         line!.replace("UDP and TCP", "UDP"),
@@ -206,6 +206,6 @@ Deno.test("check names each thing that is blocked, and a remedy that works", asy
   await row("a machine that has just died is not blamed on the network", async () => {
     await n3.host.run("ip", "link", "set", "eth0", "down");
     await n3.killMachine();
-    for (const line of await troublesOf(n1)) assert.match(line, /^port n3: it does not respond/);
+    for (const line of await problemsOf(n1)) assert.match(line, /^port n3: it does not respond/);
   });
 });

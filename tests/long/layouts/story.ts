@@ -56,7 +56,7 @@ export async function followStory(t: Deno.TestContext, layout: Layout): Promise<
     await n1.load(busyboxImage(), IMAGE);
     await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
     await n1.ok("up", "--yes", "-p", "shop", "-f", `${n1.dir}/compose.yaml`);
-    await holderInSync(n1);
+    await primaryInSync(n1);
     await n1.ok(
       "exec",
       "-T",
@@ -83,10 +83,10 @@ export async function followStory(t: Deno.TestContext, layout: Layout): Promise<
   });
   await take("check finds no fault", async () => void await n1.ok("check"));
   await take("the other nodes serve the data after the death of its machine", async () => {
-    const name = await holderInSync(n1), holder = agents.find((agent) => agent.name === name)!;
-    for (const name of layout.interfaces) await holder.host.run("ip", "link", "set", name, "down");
-    await holder.killMachine();
-    const others = agents.filter((agent) => agent !== holder);
+    const name = await primaryInSync(n1), primary = agents.find((agent) => agent.name === name)!;
+    for (const name of layout.interfaces) await primary.host.run("ip", "link", "set", name, "down");
+    await primary.killMachine();
+    const others = agents.filter((agent) => agent !== primary);
     for (const address of others.flatMap(entriesOf)) await untilServed(outside, address);
   });
 }
@@ -121,14 +121,14 @@ async function addOverSsh(
 }
 
 /** Waits until both copies of the volume are in sync. Returns the name of its holder. */
-async function holderInSync(agent: LiveAgent): Promise<string> {
-  let holder = "";
+async function primaryInSync(agent: LiveAgent): Promise<string> {
+  let primary = "";
   await until("both copies are in sync", async () => {
     const { node = "", copies = [] } = (await volumesOn(agent)).at(0) ?? {};
-    holder = node;
+    primary = node;
     return copies.filter(({ state }) => state === "in sync").length === 2;
   });
-  return holder;
+  return primary;
 }
 
 /** Waits until both ports at an address serve the whole file. */

@@ -5,7 +5,7 @@ import { DEADLINE_MS, until } from "../../support/until.ts";
 import { directories } from "../../../runtime/lib/files.ts";
 import { RELAY_PREFIX } from "../../../runtime/mirror/back_end.ts";
 import { run } from "../../../runtime/mirror/context.ts";
-import type { CatchUpProgress, PassOptions } from "../../../runtime/mirror/contract.ts";
+import type { PassOptions, ResyncProgress } from "../../../runtime/mirror/contract.ts";
 import { type CopyNode, copyNodes } from "../../../runtime/mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../../../runtime/mirror/testing/store_node.ts";
 
@@ -21,7 +21,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
     const dd = (
       to: string,
     ) => ["if=/dev/urandom", `of=${to}`, "bs=4K", `count=${FILE_BYTES / PAGE_BYTES}`, "conv=notrunc,fsync"];
-    const catchUp = (options?: Partial<PassOptions>) =>
+    const resync = (options?: Partial<PassOptions>) =>
       a.copy.holder.catchUp(b, { ...FULL_SPEED, ...options });
     const join = async () => {
       await a.copy.holder.serve([b]);
@@ -37,7 +37,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
 
     await step("a writer that never pauses makes it send no block twice", async () => {
       await using _limit = await limitRate(a, { to: b, rate: "100mbit" });
-      const done = catchUp(), commits = await repeatUntil(done, () => scatter(file));
+      const done = resync(), commits = await repeatUntil(done, () => scatter(file));
       // Each commit has 16 pages, and a few of the journal.
       assert.ok(await b.receivedBytes() < 1.25 * FILE_BYTES + 24 * PAGE_BYTES * commits);
       assert.equal(b.asked.checksums, 0);
@@ -47,7 +47,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
     await step("the next agent sends only the rest, and no stamp reaches the mirror", async () => {
       await fallBehind();
       a.restartAgent({ checkpointMs: 0 });
-      const onProgress = async ({ leftBytes }: CatchUpProgress) => {
+      const onProgress = async ({ leftBytes }: ResyncProgress) => {
         if (leftBytes > FILE_BYTES / 2) return;
         const counter = async () => (await a.copy.mirror.inspect()).stamp!.counter, before = await counter();
         await until(
@@ -56,13 +56,13 @@ for (const path of ["two-trip", "one-trip"] as const) {
         );
         throw new Error("the agent stops");
       };
-      await assert.rejects(catchUp({ bytesPerSecond: 6 * MIB, onProgress }), /the agent stops/);
+      await assert.rejects(resync({ bytesPerSecond: 6 * MIB, onProgress }), /the agent stops/);
       assert.ok((await b.copy.mirror.inspect()).stamp!.isIncomplete);
       await scatter(file);
       a.restartAgent();
       const formerBytes = await b.receivedBytes();
       b.asked.checksums = 0;
-      await catchUp();
+      await resync();
       assert.ok(await b.receivedBytes() - formerBytes < 0.7 * FILE_BYTES);
       assert.equal(b.asked.checksums, 0);
       await join();
@@ -75,13 +75,13 @@ for (const path of ["two-trip", "one-trip"] as const) {
         await b.kill("export", "SIGSTOP");
         execFileSync("dd", [...dd(file), "status=none"]);
       };
-      await assert.rejects(catchUp({ onProgress }), { peerId: b.id });
+      await assert.rejects(resync({ onProgress }), { peerId: b.id });
     });
 
     await step("a link that is too slow ends it, and leaves nothing behind", async () => {
       await using _limit = await limitRate(a, { to: b, rate: "2mbit" });
       await repeatUntil(
-        assert.rejects(catchUp(), /cannot keep up with the writes/),
+        assert.rejects(resync(), /cannot keep up with the writes/),
         () => run(["dd", ...dd(file)]),
       );
       a.restartAgent();
@@ -94,7 +94,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
     });
 
     await step("it confirms no write that the holder's full disk refuses", async () => {
-      await catchUp();
+      await resync();
       await a.site.disk!.fill();
       const retry = async () => {
         await until("the disk is full", async () => {
@@ -106,7 +106,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
         await a.copy.holder.serve([]);
       };
       await Promise.all([run(["dd", ...dd(`${a.data}/more`)]), retry()]);
-      assert.ok(!a.copy.holder.hasCaughtUp(b.id));
+      assert.ok(!a.copy.holder.hasResynced(b.id));
     });
 
     if (path === "one-trip") {
@@ -116,7 +116,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
         let freed = 0;
         const trim = 'fallocate -p -o "$1" -l 100K "$0/file" && ' +
           'fallocate -l 30M "$0/gap" && sync -f "$0" && rm "$0/gap" && sync -f "$0" && fstrim "$0"';
-        await repeatUntil(catchUp(), async () => {
+        await repeatUntil(resync(), async () => {
           await run(["sh", "-c", trim, a.data, `${freed++}M`]);
           for (const { copy } of [a, b]) assert.ok((await copy.usage()).allocatedBytes < 2.5 * FILE_BYTES);
         });
@@ -125,8 +125,8 @@ for (const path of ["two-trip", "one-trip"] as const) {
 
     await step("it continues after another mirror has joined", async () => {
       const other = a.copy.holder.catchUp(c, { ...FULL_SPEED, bytesPerSecond: 8 * MIB });
-      await repeatUntil(Promise.all([other, catchUp().then(join)]), () => scatter(file));
-      if (!a.copy.holder.hasCaughtUp(c.id)) await a.copy.holder.catchUp(c, FULL_SPEED);
+      await repeatUntil(Promise.all([other, resync().then(join)]), () => scatter(file));
+      if (!a.copy.holder.hasResynced(c.id)) await a.copy.holder.catchUp(c, FULL_SPEED);
       await a.copy.holder.serve([b, c]);
       assert.ok(await a.copy.holder.unmount());
       for (const mirror of [b, c]) await mirror.assertEqualTo(a);

@@ -46,7 +46,7 @@ Deno.test("a covered folder is live or fails, and loses no write of its machine"
     "root's consent shows the live files, whose setuid bits have no effect",
     async () => {
       await inside("echo 1 >notes; busybox chown 33:33 notes; busybox chmod u+s notes");
-      await new RootAccess(home.dataDir, "site").allowCovers([{ path, volume: VOLUME }]);
+      await new RootAccess(home.dataDir, "site").allowManagedDirectories([{ path, volume: VOLUME }]);
       const { text } = await home.call("hypercore.v1.CoverService/Settle", { application: "site" });
       assert.equal(JSON.parse(text).covers[0].state, "live", text);
       assert.equal(await user.run(`stat -c '%u:%g %a' ${path}/notes`), "33:33 4644");

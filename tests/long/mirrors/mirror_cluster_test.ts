@@ -19,15 +19,15 @@ Deno.test("a mirrored database loses no write through deaths, a partition and a 
   });
 
   await step(t, "the mirror takes over from a dead holder", () =>
-    whileInSync(async (holder, mirror) => {
-      await holder.killMachine();
+    whileInSync(async (primary, mirror) => {
+      await primary.killMachine();
       const isTaken = await takesOver(mirror);
-      const states = [`${holder.name} missing`, `${mirror.name} ${isTaken ? "in sync" : "catching up"}`];
+      const states = [`${primary.name} missing`, `${mirror.name} ${isTaken ? "in sync" : "catching up"}`];
       await cluster.until(`apps shows ${states}`, async () => {
         const { out } = await voter.cli(["apps"]);
         return states.every((state) => out.includes(state));
       });
-      await holder.run();
+      await primary.run();
       return isTaken;
     }));
 
@@ -35,8 +35,8 @@ Deno.test("a mirrored database loses no write through deaths, a partition and a 
     t,
     "the mirror takes over from a holder that only clients reach",
     () =>
-      whileInSync(async (holder, mirror) => {
-        await lan.cut([agents.indexOf(holder)], [0, agents.indexOf(mirror)]);
+      whileInSync(async (primary, mirror) => {
+        await lan.cut([agents.indexOf(primary)], [0, agents.indexOf(mirror)]);
         const isTaken = await takesOver(mirror);
         await cluster.heal();
         return isTaken;
@@ -57,9 +57,9 @@ Deno.test("a mirrored database loses no write through deaths, a partition and a 
   );
 
   await step(t, "a move is a switch", () =>
-    whileInSync(async (holder, mirror) => {
+    whileInSync(async (primary, mirror) => {
       await cluster.until("only the holder has the database", async () => {
-        return (await listOn(voter)).map(({ node }) => node).join() === holder.name;
+        return (await listOn(voter)).map(({ node }) => node).join() === primary.name;
       });
       const { code, err } = await voter.cli(["move", id, "--min-uptime", "1s"]);
       if (DROPPED.test(err)) return false;
@@ -69,9 +69,9 @@ Deno.test("a mirrored database loses no write through deaths, a partition and a 
     }));
 
   await step(t, "writes go on without a dead mirror, and no commit is missing", async () => {
-    const [holder, mirror] = await inSync();
+    const [primary, mirror] = await inSync();
     await mirror.killMachine();
     await clients.nextCommit();
-    await clients.check(agents.indexOf(holder));
+    await clients.check(agents.indexOf(primary));
   });
 });

@@ -123,23 +123,23 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
   });
   await scene.step(t, "restarts of the agents end no workload", async () => {
     await scene.sh("dd if=/dev/zero of=/data/big bs=1M count=80 conv=fsync");
-    const [holder, mirror] = await scene.inSync(2), [pid] = holder.workloadPids(id);
-    for (const agent of [holder, mirror]) {
+    const [primary, mirror] = await scene.inSync(2), [pid] = primary.workloadPids(id);
+    for (const agent of [primary, mirror]) {
       await agent.end("SIGTERM");
       await agent.run();
       await cluster.isWhole();
     }
     await scene.inSync(2);
-    assert(holder.workloadPids(id).includes(pid));
-    assert.match(await holder.metrics(), /hypercore_volume_copy_in_sync\{volume="notes",copy="n\d".*\} 1/);
+    assert(primary.workloadPids(id).includes(pid));
+    assert.match(await primary.metrics(), /hypercore_volume_copy_in_sync\{volume="notes",copy="n\d".*\} 1/);
     const [{ outcome, maxLossSeconds }] = JSON.parse((await n1.cli(["check", id, "--json"])).out).findings;
     assert.deepEqual([outcome, maxLossSeconds], ["returns", undefined]);
   });
   await scene.step(t, "a failed move switches back", async () => {
-    const [holder, mirror] = await scene.inSync(2);
+    const [primary, mirror] = await scene.inSync(2);
     await scene.sh("touch /data/crash");
     await assert.rejects(n1.ok("move", id, "--to", mirror.name), /exit code 1/);
-    assert.equal((await scene.inSync(2))[0].name, holder.name);
+    assert.equal((await scene.inSync(2))[0].name, primary.name);
   });
   await scene.step(t, "it moves to a node without a copy", async () => {
     const having = await scene.inSync(2), third = cluster.agents.find((agent) => !having.includes(agent))!;
@@ -156,9 +156,9 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
     await scene.removeDiverged();
   });
   await scene.step(t, "it restarts after the death of its daemons", async () => {
-    const [holder] = await scene.inSync(3), [pid] = holder.workloadPids(id);
-    await holder.host.endStorageDaemons();
-    await cluster.until("its process has ended", () => !holder.workloadPids(id).includes(pid));
+    const [primary] = await scene.inSync(3), [pid] = primary.workloadPids(id);
+    await primary.host.endStorageDaemons();
+    await cluster.until("its process has ended", () => !primary.workloadPids(id).includes(pid));
     await scene.inSync(3);
   });
   await scene.step(t, "it becomes a directory again", async () => {
@@ -199,8 +199,8 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
   await n1.ok("spawn", "--image-ref", IMAGE, ...flags, "--entrypoint", "sh", "--", "-c", script);
   await scene.step(t, "a full volume grows at the second attempt", async () => {
     await assert.rejects(scene.sh("dd if=/dev/zero of=/data/big bs=4k"), /No space/);
-    const [holder, mirror] = await scene.inSync(2);
-    scene.via = holder;
+    const [primary, mirror] = await scene.inSync(2);
+    scene.via = primary;
     await mirror.end("SIGTERM");
     await assert.rejects(scene.set("--size", "256m"), /keeps trying/);
     await mirror.run();
@@ -209,15 +209,15 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
   });
   await scene.step(t, "a file system that has turned read-only continues on a mirror", async () => {
     assert(Number(await scene.sh("stat -f -c %b /data")) * 4_096 > 200 << 20);
-    const [holder] = await scene.inSync(2);
-    await raiseError(holder.stateDir);
+    const [primary] = await scene.inSync(2);
+    await raiseError(primary.stateDir);
     await cluster.until(
       "it is writable",
       async () => (await n1.cli(["exec", "notes", "touch", "/data/new"])).code === 0,
     );
-    assert.match(await Deno.readTextFile(holder.logFile), /has turned read-only/);
+    assert.match(await Deno.readTextFile(primary.logFile), /has turned read-only/);
     const [successor, mirror] = await scene.inSync(2);
-    assert.notEqual(successor.name, holder.name);
+    assert.notEqual(successor.name, primary.name);
     await scene.removeDiverged();
     // The hand-over is a move, which excludes others during its minimum uptime.
     await cluster.until(
@@ -226,9 +226,9 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
     );
   });
   await scene.step(t, "a move keeps the unsynced files from before and during the stop", async () => {
-    const [holder, mirror] = await scene.inSync(2);
+    const [primary, mirror] = await scene.inSync(2);
     // Each file takes longer than a flush may go without progress.
-    await holder.host.run(
+    await primary.host.run(
       "tc",
       ..."qdisc add dev lan0 root tbf rate 10mbit burst 256k latency 20ms".split(" "),
     );
@@ -238,37 +238,39 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
     });
     assert.equal(code, 0, err);
     for (const name of ["early", "late"]) assert.equal(await scene.sh(`md5sum </data/${name}`), sum);
-    await holder.host.run("tc", "qdisc", "del", "dev", "lan0", "root");
+    await primary.host.run("tc", "qdisc", "del", "dev", "lan0", "root");
   });
   const setSystemStates = await Promise.all(cluster.agents.map((agent) => fakeSystemd(agent, stack)));
   await scene.step(t, "a damaged file system is reported until its files are copied", async () => {
-    const [holder] = await scene.inSync(2);
-    scene.via = holder;
+    const [primary] = await scene.inSync(2);
+    scene.via = primary;
     await scene.sh("rm /data/early /data/late; sync -f /data");
     // All agents, because the others would take over.
     await Promise.all(cluster.agents.map((agent) => agent.end("SIGTERM")));
-    await holder.host.endStorageDaemons();
+    await primary.host.endStorageDaemons();
     for (const image of cluster.agents.flatMap(filesOf)) {
-      await holder.host.run("e2fsck", "-p", "-E", "journal_only", image);
+      await primary.host.run("e2fsck", "-p", "-E", "journal_only", image);
       for (const request of ["unlink data/big", "ssv state 3"]) {
-        await holder.host.run("debugfs", "-w", "-R", request, image);
+        await primary.host.run("debugfs", "-w", "-R", request, image);
       }
     }
     await Promise.all(cluster.agents.map((agent) => agent.run()));
     await cluster.until("check warns", async () => /mounted read-only/.test((await n1.cli(["check"])).out));
     await assert.rejects(scene.set("--size", "1g"), /is damaged/);
     for (const copies of ["1", "2"]) await scene.set("--copies", copies);
-    assert.doesNotMatch(await holder.ok("volume", "list"), /damaged/);
+    assert.doesNotMatch(await primary.ok("volume", "list"), /damaged/);
   });
   await step(t, "a shutdown that cannot flush ends, and says that it has used force", async () => {
     // The mirror may have taken over after the crash.
-    const [holder] = await scene.inSync(2);
-    const { length } = await Deno.readTextFile(holder.logFile);
+    const [primary] = await scene.inSync(2);
+    const { length } = await Deno.readTextFile(primary.logFile);
     await scene.sh("echo unsynced >/data/last");
-    await Promise.all(cluster.agents.filter((agent) => agent !== holder).map((agent) => agent.killMachine()));
-    await setSystemStates[cluster.agents.indexOf(holder)]("stopping");
-    assert.equal(await holder.end("SIGTERM"), 0);
-    assert.match((await Deno.readTextFile(holder.logFile)).slice(length), /is unmounted by force/);
+    await Promise.all(
+      cluster.agents.filter((agent) => agent !== primary).map((agent) => agent.killMachine()),
+    );
+    await setSystemStates[cluster.agents.indexOf(primary)]("stopping");
+    assert.equal(await primary.end("SIGTERM"), 0);
+    assert.match((await Deno.readTextFile(primary.logFile)).slice(length), /is unmounted by force/);
   });
 });
 
@@ -278,9 +280,9 @@ Deno.test("a restore writes new images beside the services, and renames the old"
   await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
   await n1.ok("deploy", "--yes", "-p", "app", "-f", `${n1.dir}/compose.yaml`, "--copies", "2");
   await n1.ok("volume", "set", NAME, "--min-copies", "2");
-  const [holder, mirror] = await scene.inSync(2, NAME), dir = `${holder.dataDir}/volumes`;
-  const inodes = () => filesOf(holder).map((path) => Deno.statSync(path).ino);
-  const isFilling = () => Deno.readTextFileSync(`/proc/${holder.pid}/mountinfo`).includes(`${dir}/.re`);
+  const [primary, mirror] = await scene.inSync(2, NAME), dir = `${primary.dataDir}/volumes`;
+  const inodes = () => filesOf(primary).map((path) => Deno.statSync(path).ino);
+  const isFilling = () => Deno.readTextFileSync(`/proc/${primary.pid}/mountinfo`).includes(`${dir}/.re`);
   await scene.sh(
     "cd /data; dd if=/dev/urandom of=big bs=1M count=128; md5sum big >sum; chown 7 .; chmod 750 .",
   );
@@ -289,9 +291,9 @@ Deno.test("a restore writes new images beside the services, and renames the old"
     await n1.ok("backup", "app");
     const interrupted = mirror.cli(["restore", "app"]);
     await cluster.until("a new image is mounted", isFilling);
-    await holder.end("SIGKILL");
+    await primary.end("SIGKILL");
     assert.equal((await interrupted).code, 1);
-    await holder.run();
+    await primary.run();
     await cluster.isWhole();
     await cluster.until("nothing is left", () => !readdirSync(dir).some((name) => name.startsWith(".re")));
     assert(!isFilling());
@@ -337,28 +339,29 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     await allInSync(2);
   });
   await scene.step(t, "a drain switches the group", async () => {
-    const [holder, mirror] = await allInSync(2);
+    const [primary, mirror] = await allInSync(2);
     // The restore has kept the former data as volumes without a workload.
     const unused = (await volumesOn(n1)).map(({ name }) => name).filter((name) => !names.includes(name));
-    const { code, out } = await n1.cli(["drain", holder.name, "--min-uptime", "1s", "--json"]);
+    const { code, out } = await n1.cli(["drain", primary.name, "--min-uptime", "1s", "--json"]);
     assert.deepEqual([code, out.match(/[^"]+(?=","step":"failed")/g)?.sort()], [1, unused.sort()]);
     for (const name of unused) await n1.ok("volume", "remove", name);
-    await n1.ok("drain", holder.name);
-    await n1.ok("uncordon", holder.name);
+    await n1.ok("drain", primary.name);
+    await n1.ok("uncordon", primary.name);
     assert.equal((await allInSync(2))[0].name, mirror.name);
-    assert.doesNotMatch(await Deno.readTextFile(holder.logFile), /waits for its volumes.*is on node/);
+    assert.doesNotMatch(await Deno.readTextFile(primary.logFile), /waits for its volumes.*is on node/);
   });
   await scene.step(t, "deploy changes the number of copies", async () => {
     await deploy("--copies", "3");
     await allInSync(3);
   });
   await scene.step(t, "the group leaves a node that is cut off", async () => {
-    const [holder, ...mirrors] = await allInSync(3), at = (agent: LiveAgent) => cluster.agents.indexOf(agent);
+    const [primary, ...mirrors] = await allInSync(3),
+      at = (agent: LiveAgent) => cluster.agents.indexOf(agent);
     [scene.via] = mirrors;
-    await cluster.lan.cut([at(holder)], mirrors.map(at));
+    await cluster.lan.cut([at(primary)], mirrors.map(at));
     await cluster.until("both run elsewhere", async () => {
       return (await listOn(scene.via)).filter(({ node, status }) =>
-        node !== holder.name && status === "running"
+        node !== primary.name && status === "running"
       ).length === 2;
     });
     await cluster.lan.heal();
@@ -368,30 +371,30 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     t,
     "the fence ends the group on a node that is cut off while its agent hangs",
     async () => {
-      const [holder, ...mirrors] = await allInSync(3);
-      const ids = (await listOn(holder)).map(({ id }) => id);
+      const [primary, ...mirrors] = await allInSync(3);
+      const ids = (await listOn(primary)).map(({ id }) => id);
       const runningOn = (agent: LiveAgent) => ids.filter((id) => agent.workloadPids(id).length > 0);
       const at = (agent: LiveAgent) => cluster.agents.indexOf(agent);
       [scene.via] = mirrors;
-      assert.deepEqual(runningOn(holder), ids);
-      await cluster.lan.cut([at(holder)], mirrors.map(at));
-      holder.signal("SIGSTOP");
+      assert.deepEqual(runningOn(primary), ids);
+      await cluster.lan.cut([at(primary)], mirrors.map(at));
+      primary.signal("SIGSTOP");
       try {
-        await cluster.until("the fence has ended both", () => runningOn(holder).length === 0);
+        await cluster.until("the fence has ended both", () => runningOn(primary).length === 0);
         await cluster.until("both run elsewhere", () => mirrors.flatMap(runningOn).length === ids.length);
       } finally {
-        holder.signal("SIGCONT");
+        primary.signal("SIGCONT");
         await cluster.lan.heal();
       }
       await allInSync(3);
     },
   );
   await scene.step(t, "a revoked node loses its copies", async () => {
-    const [holder, revoked] = await allInSync(3);
-    scene.via = holder;
-    await holder.ok("members", "revoke", revoked.name);
+    const [primary, revoked] = await allInSync(3);
+    scene.via = primary;
+    await primary.ok("members", "revoke", revoked.name);
     await cluster.until("two are listed", async () => {
-      return (await volumesOn(holder)).every(({ copies = [] }) => copies.length < 3);
+      return (await volumesOn(primary)).every(({ copies = [] }) => copies.length < 3);
     });
   });
 });
@@ -600,12 +603,12 @@ Deno.test("a microVM fails over with its mirrored volume", async (t) => {
   const flags = ["--runtime", "vm", "--mem", "32", "--name", "vm", "--volume", "vm:/data:copies=2,size=32m"];
   await scene.step(t, "it starts", () => scene.via.ok("spawn", "--image-ref", IMAGE, ...flags));
   await scene.step(t, "its node dies", async () => {
-    const [holder, mirror] = await scene.inSync(2);
+    const [primary, mirror] = await scene.inSync(2);
     scene.via = mirror;
     await cluster.until(
       "it can fail over",
       async () => (await mirror.cli(["check", "--all", "vm"])).out.includes("automatically"),
     );
-    await holder.killMachine();
+    await primary.killMachine();
   });
 });

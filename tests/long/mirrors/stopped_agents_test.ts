@@ -49,7 +49,7 @@ async function keepCommitting(host: TestHost, { node, signal }: { node: number; 
 Deno.test("clients of a mirrored database see no error while all agents are stopped", async (t) => {
   await using scene = await startMirroredDatabase();
   const { cluster, cluster: { agents, lan }, clients, inSync, takesOver } = scene;
-  const [holder, mirror] = await inSync(), [voter] = agents;
+  const [primary, mirror] = await inSync(), [voter] = agents;
   await clients.query(0, "create table visits ()");
   const stop = (agent: LiveAgent) => agent.end("SIGTERM");
   const start = async (order: LiveAgent[], withinMs: number) => {
@@ -65,7 +65,7 @@ Deno.test("clients of a mirrored database see no error while all agents are stop
       try {
         await disturb();
         await cluster.isWhole();
-        assert.deepEqual((await inSync()).map(({ name }) => name), [holder.name, mirror.name]);
+        assert.deepEqual((await inSync()).map(({ name }) => name), [primary.name, mirror.name]);
       } finally {
         end.abort();
         await Promise.all(running);
@@ -76,24 +76,24 @@ Deno.test("clients of a mirrored database see no error while all agents are stop
   const lateMs = QUORUM_REGAINED_MS + 2 * TAKEOVER_MS;
 
   await unnoticed("they stop one by one, and the holder's returns last", async () => {
-    for (const agent of [holder, mirror, voter]) await stop(agent);
+    for (const agent of [primary, mirror, voter]) await stop(agent);
     await setTimeout(STOPPED_MS);
     await start([voter, mirror], STOPPED_MS / 10);
     await setTimeout(Math.max(lateMs, STOPPED_MS / 20));
-    await holder.run();
+    await primary.run();
   });
   await unnoticed("they stop at once, and the mirror's returns last", async () => {
     await Promise.all(agents.map(stop));
-    await start([holder, voter, mirror], Math.max(lateMs, STOPPED_MS / 10));
+    await start([primary, voter, mirror], Math.max(lateMs, STOPPED_MS / 10));
   });
   await unnoticed("the holder's agent crashes", async () => {
-    await holder.end("SIGKILL");
+    await primary.end("SIGKILL");
     await setTimeout(lateMs);
-    await holder.run();
+    await primary.run();
   });
   await step(t, "the mirror takes over from a machine that dies after its agent was stopped", async () => {
-    await stop(holder);
-    await holder.killMachine();
+    await stop(primary);
+    await primary.killMachine();
     assert.ok(await takesOver(mirror));
     await clients.check(agents.indexOf(mirror));
   });

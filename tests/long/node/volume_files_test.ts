@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { backUpFolders } from "../../../agent/storage/backups/folder_backup.ts";
+import { backUpDirectories } from "../../../agent/storage/backups/folder_backup.ts";
 import { RepositoryStore } from "../../../agent/storage/backups/repository_store.ts";
 import { Restic } from "../../../agent/storage/backups/restic.ts";
 import { packFiles, unpackFiles } from "../../../runtime/volumes/file_tools.ts";
@@ -162,7 +162,7 @@ seeded("a restore has the files of the moment of its backup", [2], async (scene)
   let parent: string | undefined, paused: Tree = {};
   for (let backup = 1; backup <= 2; backup++) {
     await files.keepChanging();
-    [parent] = await backUpFolders([{ ...common, volume: "pg", dir, parent }], {
+    [parent] = await backUpDirectories([{ ...common, volume: "pg", dir, parent }], {
       restic,
       destination: "nodes",
       isUsed: true,

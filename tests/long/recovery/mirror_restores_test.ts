@@ -7,7 +7,7 @@ import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { until } from "../../support/until.ts";
 import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
-import { MemoryHolder } from "../../../runtime/mirror/testing/memory_holder.ts";
+import { MemoryPrimary } from "../../../runtime/mirror/testing/memory_holder.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { copiesOf, isSingleImage } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
@@ -26,9 +26,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   await shop.commit(holder, "1 saved");
 
   await using stack = new AsyncDisposableStack();
-  const { copyFiles } = MemoryHolder.prototype;
-  stack.defer(() => void (MemoryHolder.prototype.copyFiles = copyFiles));
-  const forbidden = MemoryHolder.prototype.copyFiles = () =>
+  const { copyFiles } = MemoryPrimary.prototype;
+  stack.defer(() => void (MemoryPrimary.prototype.copyFiles = copyFiles));
+  const forbidden = MemoryPrimary.prototype.copyFiles = () =>
     assert.fail("restored files are copied a second time");
   const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const { recoveryKey } = await cli(holder, `offsite set ${target}`);
@@ -104,9 +104,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
 
   await t.step("`node lost` restores it into an image when all its copies are gone", async () => {
     await using lost = new MirroredShop();
-    MemoryHolder.prototype.copyFiles = copyFiles;
+    MemoryPrimary.prototype.copyFiles = copyFiles;
     const { holder, mirror, voter } = await lost.start();
-    MemoryHolder.prototype.copyFiles = forbidden;
+    MemoryPrimary.prototype.copyFiles = forbidden;
     await lost.commit(holder, "saved");
     await cli(holder, `offsite set ${stack.adopt(await Deno.makeTempDir(), removeAll)}`);
     await cli(holder, "offsite backup");

@@ -327,12 +327,12 @@ Deno.test("node lost ends undecided moves with the newest data, and creates no e
   assert.deepEqual(plan.volumes.filter(({ movedTo }) => movedTo !== "n2").map(({ name }) => name), [
     "shop_wiki",
   ]);
-  const holders = n1.running.volumeRecords.holders();
+  const primaries = n1.running.volumeRecords.holders();
   const wiki = [n1, n2].find(({ name }) =>
-    name === holders.find(({ name }) => name === "shop_wiki")!.nodeName
+    name === primaries.find(({ name }) => name === "shop_wiki")!.nodeName
   )!;
   assert.equal(await Deno.readTextFile(file(wiki, "wiki")), "backed up");
-  const aside = holders.find(({ name }) => name.startsWith("shop_wiki-"))!;
+  const aside = primaries.find(({ name }) => name.startsWith("shop_wiki-"))!;
   assert.equal(await Deno.readTextFile(file(n2, aside.name.slice("shop_".length))), "moved");
   await until("all four services run", async () => {
     const all = await Promise.all(["n1", "n2"].map((name) => engines.get(name)!.list()));

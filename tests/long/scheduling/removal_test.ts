@@ -43,7 +43,7 @@ Deno.test("node remove replaces all three nodes in turn, and nothing is lost", a
     {},
     (name) => ({ scheduleClock: () => nowMs, stop: () => void stopped.add(name) }),
   );
-  const holderOf = (volume: string) =>
+  const primaryOf = (volume: string) =>
     shop.nodes.find(({ identity, running }) =>
       running.volumeRecords.holders(volume)[0].nodeId === identity.nodeId
     )!;
@@ -107,7 +107,7 @@ Deno.test("node remove replaces all three nodes in turn, and nothing is lost", a
   await t.step("a node with a stopped database removes itself, and a name is used again", async () => {
     watch(await shop.join(holder.name));
     await Array.fromAsync(clientOf(voter, AppService).stop({ application: "shop" }));
-    assert.equal(holderOf(VOLUME).name, mirror.name);
+    assert.equal(primaryOf(VOLUME).name, mirror.name);
     await retire(mirror, mirror);
     assert.ok(!shop.nodes.some((node) => shop.runsOn(node)));
     await Array.fromAsync(clientOf(voter, AppService).start({ application: "shop" }));
@@ -117,8 +117,8 @@ Deno.test("node remove replaces all three nodes in turn, and nothing is lost", a
     const last = watch(await shop.join("n5"));
     await retire(voter, last);
     await shop.untilProtected();
-    assert.deepEqual([shop.rows(holderOf(VOLUME)), fewestInSync], [["row"], 2]);
-    assert.equal(await Deno.readTextFile(table(holderOf("files"), "files")), "latest");
+    assert.deepEqual([shop.rows(primaryOf(VOLUME)), fewestInSync], [["row"], 2]);
+    assert.equal(await Deno.readTextFile(table(primaryOf("files"), "files")), "latest");
     const registers = last.running.volumeRecords.registers();
     assert.deepEqual(registers.map(({ name }) => name).sort(), ["files", VOLUME]);
     for (const { voters } of registers) {

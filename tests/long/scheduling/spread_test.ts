@@ -84,8 +84,8 @@ Deno.test("services that start together are spread, although one node has their 
       "all have a mirror",
       () => registers().filter((each) => copiesOf(each).length === 2).length === 12,
     );
-    for (const [holder, held] of Map.groupBy(registers(), ({ holder }) => holder)) {
-      const mirrors = held.flatMap(copiesOf).filter(({ nodeId }) => nodeId !== holder);
+    for (const [primary, held] of Map.groupBy(registers(), ({ holder }) => holder)) {
+      const mirrors = held.flatMap(copiesOf).filter(({ nodeId }) => nodeId !== primary);
       const onFirst = mirrors.filter(({ nodeId }) => nodeId === mirrors[0].nodeId).length;
       assert.ok(Math.abs(2 * onFirst - mirrors.length) <= 1, `${onFirst} of ${mirrors.length} on one node`);
     }

@@ -168,7 +168,7 @@ type Fault = "broken" | "useless";
 /** Writes an executable, a package and their checksums. The executable is a script that runs a bundle, whose proxy differs by version. */
 async function release(dir: string, options: ReleaseOptions): Promise<string> {
   const { name, version } = options,
-    folder = `${dir}/${name}`,
+    directory = `${dir}/${name}`,
     bundle = `${dir}/${version}`,
     files = `${dir}/package/files`;
   const words = invocation([], [], bundle).flat().map((word) => `'${word}'`).join(" ");
@@ -178,8 +178,8 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
       mode: 0o755,
     });
   };
-  await Deno.mkdir(folder);
-  await write(`${folder}/hypercore-linux-${CPU}`, options.executable);
+  await Deno.mkdir(directory);
+  await write(`${directory}/hypercore-linux-${CPU}`, options.executable);
   await write(`${files}/usr/bin/hypercore`, options.package);
   await sh(`if [ ! -e ${bundle} ]; then
       cp -r ${dir}/bundle ${bundle}
@@ -187,8 +187,8 @@ async function release(dir: string, options: ReleaseOptions): Promise<string> {
       echo '// ${version}' >>${bundle}/proxy.js
     fi
     cd ${files}; sed -i 's/^Version: .*/Version: ${version}/' DEBIAN/control; find usr -type f -exec md5sum {} + >DEBIAN/md5sums
-    cd ${folder}; dpkg-deb --root-owner-group -Znone --build ${files} .; sha256sum hypercore* >SHA256SUMS`);
-  return folder;
+    cd ${directory}; dpkg-deb --root-owner-group -Znone --build ${files} .; sha256sum hypercore* >SHA256SUMS`);
+  return directory;
 }
 
 async function sh(script: string): Promise<void> {

@@ -18,9 +18,9 @@ Deno.test("one command upgrades three nodes under load, and no request fails", a
     console.log(out + err);
     return { code, out, err };
   };
-  const start = (folder: string, ...flags: string[]) =>
-    nodes.startOnLaptop(["upgrade", "--all", "--binary", folder, "--ssh-user", "deploy", ...flags]);
-  const upgrade = (folder: string, ...flags: string[]) => ended(start(folder, ...flags));
+  const start = (directory: string, ...flags: string[]) =>
+    nodes.startOnLaptop(["upgrade", "--all", "--binary", directory, "--ssh-user", "deploy", ...flags]);
+  const upgrade = (directory: string, ...flags: string[]) => ended(start(directory, ...flags));
   /** Asserts the versions that the agents run and that dpkg knows, the restarts since the last call, and that no file is left. */
   const assertState = async (versions: string[], restarted: string[]) => {
     const infos = await Promise.all(agents.map((agent) => agent.call("hypercore.v1.NodeService/Info")));

@@ -18,7 +18,7 @@ import { Machine } from "../../e2e/support/machine.ts";
 import { installWordPress } from "./project.ts";
 import { FILES, prepareDocker, PROJECTS } from "./three_projects.ts";
 
-const FOLDERS = "uploads blog/plugins blog/state blog/db proxy/conf gallery/thumbnails";
+const DIRECTORIES = "uploads blog/plugins blog/state blog/db proxy/conf gallery/thumbnails";
 /** The uploads, the folders of the blog and of the proxy, a named volume of the proxy, and a subfolder of the gallery. */
 const VOLUMES = 5;
 const CURL = "curl --silent --show-error --fail --max-time 10 --noproxy '*'";
@@ -52,7 +52,7 @@ async function untilSucceeds(machine: Machine, script: string): Promise<void> {
 async function assertHabitsWork(machine: Machine, { word, compose = "hypercore" }: Round): Promise<void> {
   await untilSucceeds(
     machine,
-    `ls ${FOLDERS}; ${CURL} http://${ADDRESS}/gallery/index.html; ${CURL} http://${ADDRESS}/?release; cd blog
+    `ls ${DIRECTORIES}; ${CURL} http://${ADDRESS}/gallery/index.html; ${CURL} http://${ADDRESS}/?release; cd blog
     ${compose} exec -T cron sqlite3 /state/jobs.db "insert into notes values ('${word}')"`,
   );
   const { out, err } = await runHabits(machine, { word, compose });
@@ -106,7 +106,7 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
     await author.isServed().then(action).then(() => author.isServed()).finally(() => author.stop());
     await author.findsAll();
   };
-  const crashHome = () =>
+  const crashHomeNode = () =>
     whilePosting(async () => {
       // The habits sync nothing.
       await author.isServed({ forMs: UPLOAD_AT_RISK_MS });
@@ -163,7 +163,7 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
     await untilSucceeds(n1, "grep unsynced uploads/open.txt; test -s blog/state/cron.log");
   });
 
-  await next("the site fails over when its home loses power", crashHome);
+  await next("the site fails over when its home loses power", crashHomeNode);
 
   await next("after the boot, the habits fail and harm no backup, and Docker starts nothing", async () => {
     await n1.boot();
@@ -172,13 +172,13 @@ Deno.test("a site's owner keeps all habits, and the site outlives its machine", 
   });
 
   await next("the data returns by itself, and the habits work", async () => {
-    await whilePosting(() => n1.agent.run().then(() => untilSucceeds(n1, `ls ${FOLDERS}`)));
+    await whilePosting(() => n1.agent.run().then(() => untilSucceeds(n1, `ls ${DIRECTORIES}`)));
     await assertHabitsWork(n1, { word: "returned" });
     await assertDockerStartsNothing(n1);
   });
 
   await next("the first machine is lost for good, with its projects", async () => {
-    await crashHome();
+    await crashHomeNode();
     const plan = await n2.run("hypercore node lost n1 --yes; hypercore node confirm n1");
     assert.match(plan, /blog loses its home[^]*deploy it again once blog has a new home node/);
     // The gallery cannot move, so the harder case is that its volume has survived on the other node.

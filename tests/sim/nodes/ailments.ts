@@ -201,15 +201,15 @@ function oneAils(role: keyof Roles, ailment: Ailment): Fault["story"] {
 }
 
 /** Asserts that no machine gets another container during `trouble`. */
-async function nothingMoves(world: World, holder: Machine, trouble: () => Promise<void>): Promise<void> {
+async function nothingMoves(world: World, primary: Machine, problem: () => Promise<void>): Promise<void> {
   const placement = () =>
     Promise.all(world.machines.map(async ({ containers }) => (await containers.list()).map(({ id }) => id)));
   await deploySite(world);
   const before = await placement();
   record("world", "* the trouble begins");
-  await trouble();
+  await problem();
   assert.deepEqual(await placement(), before, "a workload is moved");
-  assert(world.database.primary === holder, "the database is moved");
+  assert(world.database.primary === primary, "the database is moved");
   world.afterRound = async () => {
     assert.deepEqual(await placement(), before, "a workload is moved during the recovery");
     await removeSite(world);

@@ -6,9 +6,9 @@ import {
   type BlockCopy,
   type BlockStore,
   HEARTBEAT_MS,
-  type HolderState,
   type PassOptions,
   type Peer,
+  type PrimaryState,
 } from "../../../runtime/mirror/contract.ts";
 import { STEP_MS } from "../../../runtime/mirror/mod.ts";
 import type { MemoryImage } from "../../../runtime/mirror/testing/memory_image.ts";
@@ -154,7 +154,7 @@ export class DataPath extends MemoryBlockStore {
         around: (call) => outside(call as () => Promise<unknown>),
         own: {
           isIdle: () => false,
-          hasCaughtUp: (peerId) => holder.hasCaughtUp(peerId),
+          hasResynced: (peerId) => holder.hasResynced(peerId),
           check: (stallMs?: number) => this.#check(copy, stallMs!),
           unansweredMs: () => Promise.resolve(scheduler.nowMs - flow.heartbeatMs),
           mount: async (peers, identity) => {
@@ -218,7 +218,7 @@ export class DataPath extends MemoryBlockStore {
   }
 
   /** Like the real probes, reports only peers that stay silent for `stallMs`, and none while this machine's own disk hangs. */
-  async #check({ holder }: MemoryCopy, stallMs: number): Promise<HolderState> {
+  async #check({ holder }: MemoryCopy, stallMs: number): Promise<PrimaryState> {
     let silent: string[] | undefined;
     for (let waitedMs = 0;; waitedMs += SAMPLE_MS) {
       const state = await holder.check();

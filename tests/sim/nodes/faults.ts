@@ -9,8 +9,8 @@ import { OF_DAMAGE, removeKeptCopies } from "./damage_faults.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import { interruptDatabaseMoves, interruptWebMoves } from "./interrupted_moves.ts";
 import { OF_DEPENDENCIES } from "./dependency_faults.ts";
-import { OF_FITNESS } from "./fitness_faults.ts";
-import { OF_HOMES } from "./home_faults.ts";
+import { OF_ELIGIBILITY } from "./fitness_faults.ts";
+import { OF_HOME_NODES } from "./home_faults.ts";
 import { FOR_DAYS } from "./long_faults.ts";
 import type { Machine } from "./machine.ts";
 import { between, shuffled } from "./os/random.ts";
@@ -189,11 +189,11 @@ const CATCH_UP = {
   appliesTo: ({ copies, minCopies }) => minCopies < copies,
 } satisfies Partial<Fault>;
 
-const DURING_CATCH_UPS = {
+const DURING_RESYNCS = {
   "a mirror fails while it catches up": {
     ...CATCH_UP,
     async story(world, { holder, mirror }) {
-      using _held = await holdCatchUp(world, { holder, mirror });
+      using _held = await holdResync(world, { holder, mirror });
       shuffled([
         () => mirror.powerOff(),
         () => mirror.killAgent(),
@@ -208,7 +208,7 @@ const DURING_CATCH_UPS = {
     // The only agent that is left has no mirror at which it could see the writes.
     isUnwatched: ({ copies }) => copies === 2,
     async story(world, { holder, mirror }) {
-      using _held = await holdCatchUp(world, { holder, mirror });
+      using _held = await holdResync(world, { holder, mirror });
       holder.killAgent();
       mirror.powerOff();
       await world.pass(AILING_MS);
@@ -219,7 +219,7 @@ const DURING_CATCH_UPS = {
     maxWaitMs: Infinity,
     appliesTo: CATCH_UP.appliesTo,
     async story(world, { holder, mirror }) {
-      using _held = await holdCatchUp(world, { holder, mirror });
+      using _held = await holdResync(world, { holder, mirror });
       holder.powerOff();
       await world.pass(AILING_MS);
       assert(world.database.primary !== mirror, "an incomplete copy has taken over");
@@ -501,15 +501,15 @@ const STORM: Fault = {
 export const FAULTS = {
   ...OF_MACHINES,
   ...WITH_MUCH_DATA,
-  ...DURING_CATCH_UPS,
+  ...DURING_RESYNCS,
   ...OF_AGENTS,
   ...OF_LINKS,
   ...OF_DISKS,
   ...OF_DAMAGE,
   ...OF_AILING_MACHINES,
-  ...OF_FITNESS,
+  ...OF_ELIGIBILITY,
   ...OF_DEPENDENCIES,
-  ...OF_HOMES,
+  ...OF_HOME_NODES,
   ...OF_SNAPSHOTS,
   ...FOR_DAYS,
   ...OPERATIONS,
@@ -529,7 +529,7 @@ function addMuchData({ machines }: World): void {
 }
 
 /** Lets a mirror fall behind and return. Its catch-up waits at a random step until the disposal, while the database writes. */
-async function holdCatchUp(
+async function holdResync(
   world: World,
   { holder, mirror }: Omit<Roles, "third">,
   steps = [1, 2, 3, 4],
@@ -550,7 +550,7 @@ async function holdCatchUp(
     // This catch-up had fewer steps.
     assert(steps.length > 1, "the mirror counts as in sync without a catch-up");
     dataPath.beforeStep = beforeStep;
-    return await holdCatchUp(world, { holder, mirror }, steps.slice(0, -1));
+    return await holdResync(world, { holder, mirror }, steps.slice(0, -1));
   }
   await world.pass(0, 5_000);
   return { [Symbol.dispose]: () => void (dataPath.beforeStep = beforeStep) };

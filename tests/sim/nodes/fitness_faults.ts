@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { FIT_MS, UNFIT_MS } from "../../../agent/storage/mirrors/fit_nodes.ts";
+import { ELIGIBLE_MS, INELIGIBLE_MS } from "../../../agent/storage/mirrors/fit_nodes.ts";
 import { NO_WAIT_MS } from "./database.ts";
 import type { Fault } from "./faults.ts";
 import type { Machine } from "./machine.ts";
@@ -10,7 +10,7 @@ const PASSED_ON = { maxWaitMs: 45_000, maxStarts: 1 } satisfies Partial<Fault>;
 const NO_CGROUP = "the kernel has no memory cgroup";
 
 /** Faults of machines that can store a copy, but cannot run the database. */
-export const OF_FITNESS = {
+export const OF_ELIGIBILITY = {
   "the holder cannot start the database again": {
     ...PASSED_ON,
     async story(_, { holder }) {
@@ -70,7 +70,7 @@ export const OF_FITNESS = {
     ...PASSED_ON,
     async story(world, { holder, mirror, third }) {
       mirror.runtimeCheck.failure = NO_CGROUP;
-      if (world.options.copies === 2) await world.pass(FIT_MS + UNFIT_MS + 30_000);
+      if (world.options.copies === 2) await world.pass(ELIGIBLE_MS + INELIGIBLE_MS + 30_000);
       assert(world.database.copies.includes(third), "the fit machine gets no copy");
       holder.powerOff();
     },
@@ -80,7 +80,7 @@ export const OF_FITNESS = {
     maxStarts: 0,
     async story(world, { holder, mirror, third }) {
       mirror.runtimeCheck.failure = third.runtimeCheck.failure = NO_CGROUP;
-      await world.pass(2 * UNFIT_MS);
+      await world.pass(2 * INELIGIBLE_MS);
       assert(world.database.copies.includes(mirror), "the data is not kept");
       assert.match((await holder.run("check shop --json")).out, /would stay down: no other node can run it/);
       third.runtimeCheck.failure = undefined;

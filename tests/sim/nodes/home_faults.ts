@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { HomeNodeSchema } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { REPLACE_MS } from "../../../agent/storage/mirrors/repairs.ts";
-import { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
+import { HomeNodeRecords } from "../../../agent/storage/volumes/home_records.ts";
 import { TEST_CONFIG } from "../../cluster/nodes.ts";
 import { NO_WAIT_MS, VOLUME } from "./database.ts";
 import type { Fault } from "./faults.ts";
@@ -17,10 +17,10 @@ const [MOVE_MS, FAILOVER_MS] = [10_000, 25_000];
 const PORTS = [{ target: 8080, app_protocol: "http" }];
 
 // These machines have no mounts, so a story publishes the home. No agent may withdraw it for lack of root's consent.
-HomeRecords.prototype.published = () => [];
+HomeNodeRecords.prototype.published = () => [];
 
 /** Faults of a home: the machine on which the database's folder is covered, or on which a project has moved in. */
-export const OF_HOMES = {
+export const OF_HOME_NODES = {
   "the home fails, and gets the database back": {
     maxWaitMs: FAILOVER_MS,
     maxStarts: 2,
@@ -73,7 +73,7 @@ export const OF_HOMES = {
     maxStarts: 4,
     keepsUnsynced: true,
     async story(world, { holder }) {
-      await assignHome(world, holder, { application: "shop", replicas: { db: 1 } });
+      await assignHomeNode(world, holder, { application: "shop", replicas: { db: 1 } });
       await moveIn(world, holder);
       for (const waitMs of [failbackMs, 2 * failbackMs]) {
         await failOver(world, holder);
@@ -209,17 +209,17 @@ export const OF_HOMES = {
       assert.match((await holder.run("check shop --all")).out, /no longer its home.*\n.*checkout shop/);
     },
   },
-  "the home of a stopped database dies, and a mirror becomes the home": idleHomeDies("stop", "mirror"),
-  "the home of a removed database dies, and the third machine becomes the home": idleHomeDies(
+  "the home of a stopped database dies, and a mirror becomes the home": idleHomeNodeDies("stop", "mirror"),
+  "the home of a removed database dies, and the third machine becomes the home": idleHomeNodeDies(
     "down",
     "third",
   ),
-  "the holder of a stopped database dies, and up starts it elsewhere": idleHolderDies("stop", "up --yes"),
-  "the holder of a stopped database dies, and start starts it elsewhere": idleHolderDies(
+  "the holder of a stopped database dies, and up starts it elsewhere": idlePrimaryDies("stop", "up --yes"),
+  "the holder of a stopped database dies, and start starts it elsewhere": idlePrimaryDies(
     "stop",
     "start shop",
   ),
-  "the holder of a removed database dies, and up starts it elsewhere": idleHolderDies("down", "up --yes"),
+  "the holder of a removed database dies, and up starts it elsewhere": idlePrimaryDies("down", "up --yes"),
   "a machine dies during the failback": {
     maxWaitMs: 2 * FAILOVER_MS,
     async story(world, { holder }) {
@@ -258,7 +258,7 @@ function schedulerMoveFails(role: keyof Roles): Fault {
 }
 
 /** No service fails over, so only the new home makes a mirror take over. */
-function idleHomeDies(command: string, role: keyof Roles): Fault {
+function idleHomeNodeDies(command: string, role: keyof Roles): Fault {
   return {
     maxWaitMs: Infinity,
     maxStarts: 2,
@@ -281,7 +281,7 @@ function idleHomeDies(command: string, role: keyof Roles): Fault {
 }
 
 /** The volume belongs to no managed directory, so only the command that needs the volume makes a mirror take over. */
-function idleHolderDies(halt: string, resume: string): Fault {
+function idlePrimaryDies(halt: string, resume: string): Fault {
   return {
     maxWaitMs: Infinity,
     maxStarts: 2,
@@ -318,7 +318,7 @@ async function publishHome(world: World, machine: Machine): Promise<void> {
 }
 
 /** Does what a move from Docker does, for the time of the round. */
-async function assignHome(
+async function assignHomeNode(
   world: World,
   machine: Machine,
   { application, replicas }: { application: string; replicas?: Record<string, number> },
@@ -335,7 +335,7 @@ async function assignHome(
 
 /** Starts a web server without data that has this home. `keys` are those of Compose. */
 async function moveIn(world: World, home: Machine, keys = {}): Promise<void> {
-  await assignHome(world, home, { application: "site" });
+  await assignHomeNode(world, home, { application: "site" });
   await deploySite(world, home, keys);
   assert.equal(siteHost(world).name, home.name);
   afterRound(world, async () => assert(await world.operate(home, "down site"), "the site stays"));

@@ -70,9 +70,9 @@ function restore({ machines }: World, atMs: number): Promise<unknown> {
   const open = () => Promise.resolve({ atMs, content: { workload: "", target: "", fill } });
   for (const machine of machines) machine.withBackups(({ restorer }) => restorer.open = open);
   const [leader] = shuffled(machines), { signal } = new AbortController();
-  const holders = Object.fromEntries(volumesOn(leader).map(({ id, holder }) => [id, holder]));
+  const primaries = Object.fromEntries(volumesOn(leader).map(({ id, holder }) => [id, holder]));
   record("operator", `${leader.name} restores the volumes`);
-  return leader.withBackups(({ inPlace }) => inPlace.lead(holders, { atMs, signal }));
+  return leader.withBackups(({ inPlace }) => inPlace.lead(primaries, { atMs, signal }));
 }
 
 /** Lets a fault last briefly, or until the database serves in spite of it. */

@@ -5,7 +5,7 @@ import { openKeys } from "../../../agent/node/keys.ts";
 import { type NodeOptions, type RunningNode, startNode } from "../../../agent/node/mod.ts";
 import type { Mirrors } from "../../../agent/storage/mirrors/mod.ts";
 import type { Register } from "../../../agent/storage/volumes/core/register.ts";
-import type { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
+import type { HomeNodeRecords } from "../../../agent/storage/volumes/home_records.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { type CliResult, runCli } from "../../../cli/testing/run_cli.ts";
 import { diskFull, reasonOf } from "../../../runtime/lib/errors.ts";
@@ -141,11 +141,11 @@ export class Machine extends Host {
   }
 
   /** Makes its agent believe that a witness has blamed the holder of its copies. */
-  suspect(holder: Machine): void {
-    record(this.name, `* the agent suspects ${holder.name}`);
+  suspect(primary: Machine): void {
+    record(this.name, `* the agent suspects ${primary.name}`);
     const { takeovers } = this.#agent!.node!.features.find((feature) => "takeovers" in feature) as Mirrors;
     this.#agent!.process.run(() =>
-      takeovers.relieve({ holder: holder.#identity.nodeId, witness: this.#identity.nodeId })
+      takeovers.relieve({ holder: primary.#identity.nodeId, witness: this.#identity.nodeId })
     );
   }
 
@@ -156,7 +156,7 @@ export class Machine extends Host {
   }
 
   /** Runs `work` in its agent. */
-  withHomes<T>(work: (homes: HomeRecords) => T): T {
+  withHomes<T>(work: (homes: HomeNodeRecords) => T): T {
     const { process, node } = this.#agent!;
     return process.run(() => work(handlesOf(node!).volumeRecords.homes));
   }
@@ -288,12 +288,12 @@ export class Machine extends Host {
 
   #ballast(): NodeOptions["ballast"] {
     const { disk } = this;
-    const makeRoom = () => Promise.resolve(void (disk.freeBytes = Math.max(disk.freeBytes, BALLAST_BYTES)));
+    const makeSpace = () => Promise.resolve(void (disk.freeBytes = Math.max(disk.freeBytes, BALLAST_BYTES)));
     return {
       isFull: () => Promise.resolve(disk.isFull),
-      makeRoom,
-      makeRoomForWorkloads: makeRoom,
-      requireRoom: (action) => disk.isFull ? Promise.reject(diskFull(action)) : Promise.resolve(),
+      makeSpace,
+      freeSpaceForWorkloads: makeSpace,
+      requireSpace: (action) => disk.isFull ? Promise.reject(diskFull(action)) : Promise.resolve(),
     };
   }
 }

@@ -33,7 +33,7 @@ export async function checkReports(world: World): Promise<void> {
   for (const machine of world.machines.filter(({ isHealthy }) => isHealthy)) {
     for (let waitedMs = 0;; waitedMs += RETRY_MS) {
       const report = await readReport(machine);
-      const hidden = hiddenTrouble(world, report), alarm = falseAlarm(world, report);
+      const hidden = hiddenProblem(world, report), alarm = falseAlarm(world, report);
       assert(hidden === undefined, `${machine.name} does not report that ${hidden}`);
       if (alarm === undefined) break;
       assert(waitedMs < LAG_MS, `${machine.name} does not report that ${alarm}`);
@@ -107,7 +107,7 @@ function falselyInSync({ database, machines }: World, text: string): Machine | u
 }
 
 /** Returns the bad news that a report lacks. */
-function hiddenTrouble(world: World, { isRunning, ready, copies, outcome }: Report): string | undefined {
+function hiddenProblem(world: World, { isRunning, ready, copies, outcome }: Report): string | undefined {
   const { database } = world;
   if (database.waitMs >= NOTICED_MS && (isRunning || ready > 0 || outcome !== "down")) {
     return "the database is down";

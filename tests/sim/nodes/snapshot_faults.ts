@@ -41,7 +41,7 @@ export const OF_SNAPSHOTS = {
 async function takeSnapshot(machine: Machine): Promise<() => Promise<string>> {
   const onMachine = <T>(work: () => Promise<T>) => Process.current.receive(machine.kernel!.run(work));
   const snapshots = await onMachine(() =>
-    prepareSnapshots([VOLUME], { holderOf: () => machine.dataPath.mounted, signals: [], note: () => {} })
+    prepareSnapshots([VOLUME], { primaryOf: () => machine.dataPath.mounted, signals: [], note: () => {} })
   );
   await onMachine(() => snapshots.take(snapshots.broken));
   return () =>

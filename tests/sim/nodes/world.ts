@@ -150,12 +150,12 @@ export class World {
 
   async #untilWhole({ allowsExtraCopy }: { allowsExtraCopy: boolean }): Promise<void> {
     const { machines, database } = this;
-    let troubledMs = scheduler.nowMs;
+    let problemMs = scheduler.nowMs;
     await this.until("the database serves with all its copies", () => {
       const extra = database.copies.length - this.options.copies;
       const isWhole = database.waitMs < NO_WAIT_MS && (allowsExtraCopy ? extra >= 0 : extra === 0);
-      if (!isWhole || !machines.every(({ isReady }) => isReady)) troubledMs = scheduler.nowMs;
-      return scheduler.nowMs - troubledMs >= CALM_MS && database.steadyMs >= CALM_MS;
+      if (!isWhole || !machines.every(({ isReady }) => isReady)) problemMs = scheduler.nowMs;
+      return scheduler.nowMs - problemMs >= CALM_MS && database.steadyMs >= CALM_MS;
     });
   }
 

@@ -32,7 +32,7 @@ import {
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../support/fake.ts";
 import type { Sample } from "./samples.ts";
-import { HomeRecords } from "../../../agent/storage/volumes/home_records.ts";
+import { HomeNodeRecords } from "../../../agent/storage/volumes/home_records.ts";
 
 /** A record file in memory, to which an append costs only its own size. */
 export class PieceDisk implements RecordDisk {
@@ -110,7 +110,7 @@ export class StoreMember {
       view: { liveNodes: () => [] },
       folders: { uses: () => [] },
       volumeRecords: {
-        homes: new HomeRecords({ nodeId, records }),
+        homes: new HomeNodeRecords({ nodeId, records }),
         declaredBy: () => [],
         holders: () => [],
         registers: () => [],

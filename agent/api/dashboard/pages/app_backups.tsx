@@ -44,12 +44,15 @@ export function AppBackups({ application }: { application: string }) {
         </p>
       )}
       <ol class="revisions">
-        {value?.moments.toReversed().map((moment) => (
+        {value?.moments.toReversed().map((restorePoint) => (
           <RestorePoint
-            key={String(moment.atMs)}
+            key={String(restorePoint.atMs)}
             application={application}
-            moment={{ ...moment, volumes: moment.volumes.map((name) => value.coveredFolders[name] ?? name) }}
-            folders={moment.volumes.flatMap((name) => value.coveredFolders[name] ?? [])}
+            moment={{
+              ...restorePoint,
+              volumes: restorePoint.volumes.map((name) => value.coveredFolders[name] ?? name),
+            }}
+            folders={restorePoint.volumes.flatMap((name) => value.coveredFolders[name] ?? [])}
           />
         ))}
       </ol>

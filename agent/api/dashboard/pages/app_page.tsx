@@ -18,7 +18,7 @@ import { formatTime } from "../format.ts";
 import { removalText } from "./removal_text.ts";
 import { linkTo } from "../route.ts";
 import { Status } from "../components/status.tsx";
-import { Troubles } from "./trouble_list.tsx";
+import { ProblemList } from "./trouble_list.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { WorkloadTable } from "./workload_list.tsx";
 
@@ -58,7 +58,7 @@ export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
       </div>
       {app && <Urls urls={app.urls} />}
       {problem && <p class="problem" role="alert">{problem}</p>}
-      {app && <Troubles cluster={cluster} application={app.name} />}
+      {app && <ProblemList cluster={cluster} application={app.name} />}
       {app && (
         <>
           <Incidents cluster={cluster} application={name} onShowLog={showLog} />

@@ -6,7 +6,7 @@ import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { Meter, Status } from "../components/status.tsx";
 import { AppCards } from "./app_list.tsx";
-import { Troubles } from "./trouble_list.tsx";
+import { ProblemList } from "./trouble_list.tsx";
 import { Incidents } from "./incident_list.tsx";
 import { LatestEvents } from "./timeline.tsx";
 
@@ -38,7 +38,7 @@ export function Overview({ cluster }: { cluster: Cluster }) {
   return (
     <>
       <h1>Cluster</h1>
-      <Troubles cluster={cluster} />
+      <ProblemList cluster={cluster} />
       <h2>Applications</h2>
       <AppCards cluster={cluster} limit={SHOWN_APPLICATIONS} />
       <h2>Load</h2>

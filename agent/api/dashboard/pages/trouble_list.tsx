@@ -28,7 +28,7 @@ interface View {
  * Shows the findings of `hypercore check`, grouped by cause, for one application or for the whole cluster.
  * For the cluster, the summary and the forecasts are shown too.
  */
-export function Troubles({ cluster, application }: { cluster: Cluster; application?: string }) {
+export function ProblemList({ cluster, application }: { cluster: Cluster; application?: string }) {
   const [limit, setLimit] = useState(SHOWN);
   const unwell = cluster.workloads.values().filter((each) =>
     ["bad", "warn"].includes(toneOf(statusOf(each)))

@@ -1,4 +1,4 @@
-import { Eviction } from "./eviction.ts";
+import { RangeTombstone } from "./eviction.ts";
 import { MAX_COUNTER_STEP, MERGE_FACTOR } from "./limits.ts";
 import {
   type Amount,
@@ -47,7 +47,7 @@ export class Batch {
   readonly entries: TableEntry[] = [];
   /** Records and tombstones that were dropped because a range tombstone includes them. */
   readonly evicted: SignedRecord[] = [];
-  readonly #evictions: Eviction[] = [];
+  readonly #rangeTombstones: RangeTombstone[] = [];
   readonly #table: RecordTable;
   /** Changed records by key; undefined for records moved to the history. */
   readonly #changed = new Map<string, SignedRecord | undefined>();
@@ -107,7 +107,7 @@ export class Batch {
     const { key, value, version: { counter } } = record;
     const before = this.get(key);
     if (before !== undefined && compareRecords(record, before) <= 0) return { kind: "known" };
-    if (this.#table.isEvicted(record) || this.#evictions.some((each) => each.covers(record))) {
+    if (this.#table.isInRangeTombstone(record) || this.#rangeTombstones.some((each) => each.covers(record))) {
       return { kind: "known" };
     }
     if (value === undefined && key.startsWith(DENIED_PREFIX)) {
@@ -146,11 +146,11 @@ export class Batch {
    * Applies a range tombstone: drops the tombstones that it replaces, and moves the deleted records that this
    * node still has to the history.
    */
-  #evict(eviction: Eviction): void {
-    this.#evictions.push(eviction);
+  #evict(rangeTombstone: RangeTombstone): void {
+    this.#rangeTombstones.push(rangeTombstone);
     for (const { key } of [...this.#table.records, ...this.records]) {
       const record = this.get(key);
-      if (record === undefined || !eviction.covers(record)) continue;
+      if (record === undefined || !rangeTombstone.covers(record)) continue;
       if (record.value === undefined) this.#forget(record);
       else this.demote(record, "the cluster removed it while this node was offline");
       this.evicted.push(record);
@@ -171,8 +171,8 @@ export class Batch {
   #set(record: SignedRecord): void {
     // Apply a range tombstone before appending its record, so that the record comes last in the file. After a
     // torn write, the record is then missing, and this node fetches and applies it again.
-    const eviction = Eviction.in(record);
-    if (eviction !== undefined) this.#evict(eviction);
+    const rangeTombstone = RangeTombstone.in(record);
+    if (rangeTombstone !== undefined) this.#evict(rangeTombstone);
     const before = this.get(record.key);
     if (before !== undefined) addUsage(this.#usage, before, -1);
     addUsage(this.#usage, record, 1);

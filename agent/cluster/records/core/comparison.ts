@@ -88,7 +88,7 @@ function inFetchOrder(a: Pick<ListedVersion, "key" | "version">, b: typeof a): n
 export function wantedOf(table: RecordTable, versions: readonly ListedVersion[]): string[] {
   const isWanted = (theirs: ListedVersion) => {
     const own = table.get(theirs.key);
-    return (own === undefined || !isAtLeast(own, theirs)) && !table.isEvicted(theirs);
+    return (own === undefined || !isAtLeast(own, theirs)) && !table.isInRangeTombstone(theirs);
   };
   return versions.filter(isWanted).sort(inFetchOrder).map(({ key }) => key);
 }

@@ -9,7 +9,7 @@ import { ancestorsOf, isMemberKey, shortened, type SignedRecord } from "./record
  * reused. A node that deletes a superseded range tombstone therefore cannot accidentally delete a newer one
  * from the other side of a partition.
  */
-export const EVICTION_PREFIX = "eviction/";
+export const RANGE_TOMBSTONE_PREFIX = "eviction/";
 
 /** Size of the Bloom filter of removed keys, in bytes. */
 const FILTER_BYTES = 65_536;
@@ -31,7 +31,7 @@ export type Revision = Pick<SignedRecord, "key" | "version">;
  * grow with the number of tombstones. Members drop and reject every revision that the range tombstone
  * includes. The decision does not depend on any clock.
  */
-export class Eviction {
+export class RangeTombstone {
   private constructor(
     readonly kind: string,
     /**
@@ -54,8 +54,8 @@ export class Eviction {
    */
   static of(
     tombstones: readonly SignedRecord[],
-    { others, former }: { others: readonly Revision[]; former: readonly Eviction[] },
-  ): Eviction {
+    { others, former }: { others: readonly Revision[]; former: readonly RangeTombstone[] },
+  ): RangeTombstone {
     const horizon = new Map<string, number>();
     const raise = (counter: number, writer: string) => {
       if (counter > (horizon.get(writer) ?? 0)) horizon.set(writer, counter);
@@ -80,17 +80,17 @@ export class Eviction {
       for (const { counter, writer } of [version, ...replaced]) raise(counter, shortened(writer));
       if (replaced.length >= MAX_ANCESTORS) raise(replaced.at(-1)!.counter, ANY_WRITER);
     }
-    return new Eviction(kindOf(tombstones[0].key), horizon, removed, kept);
+    return new RangeTombstone(kindOf(tombstones[0].key), horizon, removed, kept);
   }
 
   /**
    * Decodes the range tombstone in a record. Returns undefined for ordinary tombstones and for other kinds of
    * records. Throws an Error if the range tombstone is invalid.
    */
-  static in({ key, value, version }: SignedRecord): Eviction | undefined {
-    if (value === undefined || !key.startsWith(EVICTION_PREFIX)) return undefined;
+  static in({ key, value, version }: SignedRecord): RangeTombstone | undefined {
+    if (value === undefined || !key.startsWith(RANGE_TOMBSTONE_PREFIX)) return undefined;
     const [, kind] = key.split("/");
-    if (!isEvictable(`${kind}/`)) {
+    if (!isCompactable(`${kind}/`)) {
       throw new Error("this range tombstone includes records that must never be deleted");
     }
     const bytes = Buffer.from(value);
@@ -101,7 +101,7 @@ export class Eviction {
     if (!horizon.values().every((counter) => Number.isInteger(counter) && counter < version.counter)) {
       throw new Error("this range tombstone includes records that are newer than itself");
     }
-    return new Eviction(kind, horizon, value.subarray(0, FILTER_BYTES), kept);
+    return new RangeTombstone(kind, horizon, value.subarray(0, FILTER_BYTES), kept);
   }
 
   /**
@@ -137,8 +137,8 @@ export class Eviction {
  * `limit`. Otherwise, finds the kind of record with the most tombstones, and returns the older half of them.
  * This way, a large number of deleted image names never displaces the tombstones of a few tokens.
  */
-export function tombstonesToEvict(records: readonly SignedRecord[], limit: number): SignedRecord[] {
-  const all = records.filter(({ key, value }) => value === undefined && isEvictable(key));
+export function tombstonesToCompact(records: readonly SignedRecord[], limit: number): SignedRecord[] {
+  const all = records.filter(({ key, value }) => value === undefined && isCompactable(key));
   if (all.length <= limit) return [];
   const [most] = [...Map.groupBy(all, ({ key }) => kindOf(key)).values()].sort((a, b) => b.length - a.length);
   return most.sort((a, b) => a.version.counter - b.version.counter).slice(0, Math.ceil(most.length / 2));
@@ -148,8 +148,8 @@ export function tombstonesToEvict(records: readonly SignedRecord[], limit: numbe
  * Returns whether the tombstone with this key may be replaced by a range tombstone. The excluded kinds have
  * few tombstones: some per node, and one per deleted range tombstone.
  */
-function isEvictable(key: string): boolean {
-  return !isMemberKey(key) && !key.startsWith(EVICTION_PREFIX);
+function isCompactable(key: string): boolean {
+  return !isMemberKey(key) && !key.startsWith(RANGE_TOMBSTONE_PREFIX);
 }
 
 /**

@@ -103,7 +103,7 @@ export class SyncPlan {
   due(nowMs: number, own: bigint): string[] {
     const due: string[] = [];
     for (const [nodeId, member] of this.#differing) {
-      if (!this.#hasRoom(nowMs)) break;
+      if (!this.#hasCapacity(nowMs)) break;
       if (!member.isPending || member.dueMs > nowMs || this.#running.has(nodeId)) continue;
       // The missing records have already arrived from another member.
       if (member.digest === own || this.#former.has(member.digest)) this.#differing.delete(nodeId);
@@ -144,7 +144,7 @@ export class SyncPlan {
     for (const [nodeId, member] of this.#differing) {
       if (member.isPending && !this.#running.has(nodeId)) nextMs = Math.min(nextMs, member.dueMs);
     }
-    if (nextMs === Infinity || this.#hasRoom(nowMs)) return nextMs;
+    if (nextMs === Infinity || this.#hasCapacity(nowMs)) return nextMs;
     if (this.#running.size >= MAX_PULLS) return Infinity;
     return Math.max(nextMs, Math.max(...this.#running.values()) + SLOW_PULL_MS);
   }
@@ -153,7 +153,7 @@ export class SyncPlan {
    * Reports whether another transfer may start. Usually one transfer fetches all missing records, so a second one starts only if
    * all running transfers are slow.
    */
-  #hasRoom(nowMs: number): boolean {
+  #hasCapacity(nowMs: number): boolean {
     if (this.#running.size >= MAX_PULLS) return false;
     return [...this.#running.values()].every((startMs) => nowMs - startMs >= SLOW_PULL_MS);
   }

@@ -1,5 +1,5 @@
 import { crc32 } from "node:zlib";
-import { Eviction, type Revision } from "./eviction.ts";
+import { RangeTombstone, type Revision } from "./eviction.ts";
 import { BUCKETS, MAX_HISTORY, MAX_HISTORY_BYTES, PARTS } from "./limits.ts";
 import { PrefixIndex } from "./prefix_index.ts";
 import { type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";
@@ -43,7 +43,7 @@ export class RecordTable {
    * Range tombstones by record key. A deleted range tombstone stays in effect until its replacement arrives,
    * because the replacement takes longer to replicate than the deletion.
    */
-  readonly #evictions = new Map<string, Eviction>();
+  readonly #rangeTombstones = new Map<string, RangeTombstone>();
 
   /** Returns the latest revision of a record, which can be a tombstone. */
   get(key: string): SignedRecord | undefined {
@@ -117,16 +117,16 @@ export class RecordTable {
   }
 
   /** Returns the range tombstones that apply to a kind of records. */
-  evictionsOf(kind: string): Eviction[] {
-    return [...this.#evictions.values()].filter((each) => each.kind === kind);
+  rangeTombstonesOf(kind: string): RangeTombstone[] {
+    return [...this.#rangeTombstones.values()].filter((each) => each.kind === kind);
   }
 
   /**
    * Returns whether a range tombstone includes this revision, which means that the revision is an old
    * tombstone or was deleted.
    */
-  isEvicted(revision: Revision): boolean {
-    return this.#evictions.values().some((each) => each.covers(revision));
+  isInRangeTombstone(revision: Revision): boolean {
+    return this.#rangeTombstones.values().some((each) => each.covers(revision));
   }
 
   /** Yields a snapshot of this table as entries, for the compaction of the record file. */
@@ -144,8 +144,8 @@ export class RecordTable {
   }
 
   #set(key: string, record: SignedRecord | undefined): void {
-    const eviction = record && Eviction.in(record);
-    if (eviction !== undefined) this.#addEviction(key, eviction);
+    const rangeTombstone = record && RangeTombstone.in(record);
+    if (rangeTombstone !== undefined) this.#addRangeTombstone(key, rangeTombstone);
     const before = this.get(key);
     if (before !== undefined) {
       this.#records.delete(key);
@@ -159,11 +159,13 @@ export class RecordTable {
     this.#counter = Math.max(this.#counter, record.version.counter);
   }
 
-  #addEviction(key: string, eviction: Eviction): void {
-    for (const [former, { kind }] of this.#evictions) {
-      if (kind === eviction.kind && this.get(former)?.value === undefined) this.#evictions.delete(former);
+  #addRangeTombstone(key: string, rangeTombstone: RangeTombstone): void {
+    for (const [former, { kind }] of this.#rangeTombstones) {
+      if (kind === rangeTombstone.kind && this.get(former)?.value === undefined) {
+        this.#rangeTombstones.delete(former);
+      }
     }
-    this.#evictions.set(key, eviction);
+    this.#rangeTombstones.set(key, rangeTombstone);
   }
 
   /**

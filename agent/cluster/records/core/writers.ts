@@ -121,7 +121,7 @@ export class Writers {
   }
 
   /** Returns the keys of all quarantined records. */
-  suspendedKeys(): Set<string> {
+  quarantinedKeys(): Set<string> {
     const suspended = Iterator.from(this.#table.records).filter((record) => this.isSuspended(record));
     return new Set(suspended.map(({ key }) => key));
   }

@@ -31,7 +31,7 @@ const ROUNDING = 1e-6;
  * for nodes that missed it. A token bucket limits the rate. Changes are sent immediately while the bucket has
  * tokens; otherwise, they are coalesced into one later event.
  */
-export class Announcer {
+export class StateBroadcaster {
   readonly #own: OwnState;
   readonly #random: Random;
   #announced: StateVersion;

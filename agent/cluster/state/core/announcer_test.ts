@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { seededRandom } from "../../../../gossip/random.ts";
 import { HeartbeatSchema, StateUpdateSchema } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { Announcer, clusterEventSubject } from "./announcer.ts";
+import { clusterEventSubject, StateBroadcaster } from "./announcer.ts";
 import { HEARTBEAT_MS, HEARTBEATS_PER_DIGEST, MAX_DELTAS, MAX_EVENT_BYTES, REFUTE_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
 import { GOSSIP } from "./tags.ts";
@@ -10,7 +10,7 @@ import { local, spawnRequest, workload } from "./testing.ts";
 
 function announced() {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
-  const announcer = new Announcer({
+  const broadcaster = new StateBroadcaster({
     own,
     isMixed: () => false,
     random: seededRandom(1),
@@ -18,55 +18,55 @@ function announced() {
   });
   const change = (restarts: number, nowMs: number) => {
     const updates = own.update(local([workload("w", { restarts })]), { steadyMs: nowMs, wallMs: nowMs });
-    return announcer.changed(updates, nowMs);
+    return broadcaster.changed(updates, nowMs);
   };
-  return { own, announcer, change };
+  return { own, broadcaster, change };
 }
 
 Deno.test("rule 2b: a change is announced immediately, and one heartbeat follows it", () => {
-  const { announcer, change } = announced();
-  assert.deepEqual(announcer.tick(0), []);
-  assert.equal(announcer.nextMs(), Infinity);
+  const { broadcaster, change } = announced();
+  assert.deepEqual(broadcaster.tick(0), []);
+  assert.equal(broadcaster.nextMs(), Infinity);
   assert.deepEqual(change(0, 0).map(({ name }) => name), [GOSSIP.stateDelta]);
-  const nextMs = announcer.nextMs();
+  const nextMs = broadcaster.nextMs();
   assert.ok(nextMs >= 0.9 * HEARTBEAT_MS && nextMs <= HEARTBEAT_MS);
-  assert.deepEqual(announcer.tick(nextMs - 1), []);
-  const [beat] = announcer.tick(nextMs);
+  assert.deepEqual(broadcaster.tick(nextMs - 1), []);
+  const [beat] = broadcaster.tick(nextMs);
   assert.equal(beat.name, GOSSIP.heartbeat);
   assert.equal(fromBinary(HeartbeatSchema, beat.payload).version, 1n);
-  assert.equal(announcer.nextMs(), Infinity);
+  assert.equal(broadcaster.nextMs(), Infinity);
 });
 
 Deno.test("a doubt is refuted at once, and further ones together a second later", () => {
-  const { announcer, change } = announced();
+  const { broadcaster, change } = announced();
   change(0, 0);
-  announcer.tick(HEARTBEAT_MS);
-  const refute = (nowMs: number) => (announcer.refute(nowMs), announcer.tick(nowMs).length);
+  broadcaster.tick(HEARTBEAT_MS);
+  const refute = (nowMs: number) => (broadcaster.refute(nowMs), broadcaster.tick(nowMs).length);
   assert.deepEqual([10_000, 10_001, 10_500].map(refute), [1, 0, 0]);
-  assert.equal(announcer.nextMs(), 10_000 + REFUTE_MS);
+  assert.equal(broadcaster.nextMs(), 10_000 + REFUTE_MS);
 });
 
 Deno.test("many consecutive changes are combined", () => {
-  const { own, announcer, change } = announced();
+  const { own, broadcaster, change } = announced();
   let events = 0;
   for (let i = 0; i < 50; i++) events += change(i, i).length;
   assert.equal(events, MAX_DELTAS);
-  const toldMs = announcer.nextMs();
+  const toldMs = broadcaster.nextMs();
   assert.ok(toldMs > 49 && toldMs < 200);
-  const [rest] = announcer.tick(toldMs);
+  const [rest] = broadcaster.tick(toldMs);
   const update = fromBinary(StateUpdateSchema, rest.payload);
   assert.deepEqual([update.baseVersion, update.state!.version], [BigInt(MAX_DELTAS), own.at.version]);
   assert.equal(own.at.version, 50n);
 });
 
 Deno.test("a change too large for events is announced by a heartbeat", () => {
-  const { own, announcer, change } = announced();
+  const { own, broadcaster, change } = announced();
   change(0, 0);
   const large = local([
     workload("w", { sourceRequest: spawnRequest({ constraints: ["x".repeat(MAX_EVENT_BYTES)] }) }),
   ]);
   const updates = own.update(large, { steadyMs: 1, wallMs: 1 });
-  const events = announcer.changed(updates, 1);
+  const events = broadcaster.changed(updates, 1);
   assert.deepEqual(events.map(({ name }) => name), [GOSSIP.heartbeat]);
   for (const { name, payload } of events) assert.ok(name.length + payload.length <= MAX_EVENT_BYTES);
 });
@@ -74,16 +74,16 @@ Deno.test("a change too large for events is announced by a heartbeat", () => {
 Deno.test("a small record is sent at once; large ones and bursts are announced by the records' digest", () => {
   let digest = 0n;
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
-  const announcer = new Announcer({
+  const broadcaster = new StateBroadcaster({
     own,
     isMixed: () => false,
     random: seededRandom(1),
     records: () => digest,
   });
-  announcer.changed(own.update(local([]), { steadyMs: 0, wallMs: 0 }), 0);
+  broadcaster.changed(own.update(local([]), { steadyMs: 0, wallMs: 0 }), 0);
   const write = (bytes: number, nowMs: number) => {
     digest++;
-    return announcer.recordWritten(new Uint8Array(bytes), nowMs);
+    return broadcaster.recordWritten(new Uint8Array(bytes), nowMs);
   };
   assert.deepEqual(write(600, 1_000), [
     { kind: "event", name: GOSSIP.record, payload: new Uint8Array(600), agentsOnly: true },
@@ -92,15 +92,15 @@ Deno.test("a small record is sent at once; large ones and bursts are announced b
   assert.equal(fromBinary(HeartbeatSchema, beat.payload).records, digest);
   const events = Array.from({ length: 20 }, () => write(100, 1_000)).flat();
   assert.deepEqual(events.map(({ name }) => name), Array(MAX_DELTAS - 2).fill(GOSSIP.record));
-  const nextMs = announcer.nextMs();
-  assert.deepEqual(announcer.tick(nextMs).map(({ name }) => name), [GOSSIP.heartbeat]);
+  const nextMs = broadcaster.nextMs();
+  assert.deepEqual(broadcaster.tick(nextMs).map(({ name }) => name), [GOSSIP.heartbeat]);
   assert.ok(nextMs <= 1_100);
 });
 
 Deno.test("heartbeats contain the records' digest after a change, and now and then", () => {
   const own = new OwnState({ node: { id: "a", name: "a", ip: "" }, agentVersion: "1", incarnation: 7n });
   let digest = 5n;
-  const announcer = new Announcer({
+  const broadcaster = new StateBroadcaster({
     own,
     isMixed: () => false,
     random: seededRandom(1),
@@ -109,8 +109,8 @@ Deno.test("heartbeats contain the records' digest after a change, and now and th
   own.update(local([]), { steadyMs: 0, wallMs: 0 });
   const digests = Array.from({ length: 2 * HEARTBEATS_PER_DIGEST + 2 }, (_, i) => {
     if (i === HEARTBEATS_PER_DIGEST + 2) digest = 6n;
-    announcer.refute(i * 60_000);
-    const [event] = announcer.tick(i * 60_000);
+    broadcaster.refute(i * 60_000);
+    const [event] = broadcaster.tick(i * 60_000);
     return (i === 0
       ? fromBinary(StateUpdateSchema, event.payload)
       : fromBinary(HeartbeatSchema, event.payload)).records;

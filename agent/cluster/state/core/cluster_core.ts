@@ -6,16 +6,16 @@ import {
   type StateUpdate,
   StateUpdateSchema,
 } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { Announcer } from "./announcer.ts";
+import { StateBroadcaster } from "./announcer.ts";
 import { type ClusterCoreOptions, CoreContext } from "./context.ts";
 import {
   type ClusterEffect,
   type ClusterMember,
   type Derive,
   deriveAgain,
-  type HolderReport,
   type LocalState,
   type MachineProbe,
+  type PrimaryReport,
   type ProxyProbe,
   type StateVersion,
 } from "./contract.ts";
@@ -27,7 +27,7 @@ import { LoneProxies } from "./liveness/lone_proxies.ts";
 import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
 import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
-import { OriginalStates } from "./original_states.ts";
+import { UpstreamStates } from "./original_states.ts";
 import type { Headcount } from "./rank.ts";
 import { type Found, type ListedInstance, type NodeSummary, Reads } from "./reads.ts";
 import { Rendezvous } from "./rendezvous.ts";
@@ -35,7 +35,7 @@ import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
 import { Serving, type ServingRevision } from "./service_plan.ts";
 import type { NodeView } from "./state_table.ts";
 import { StateTracker } from "./state_tracker.ts";
-import { Switching } from "./switching.ts";
+import { TemporaryUnavailability } from "./switching.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./liveness/witnesses.ts";
@@ -54,7 +54,7 @@ const REFUSAL_REPORT_MS = 60_000;
  */
 export class ClusterCore {
   readonly #context: CoreContext;
-  readonly #announcer: Announcer;
+  readonly #broadcaster: StateBroadcaster;
   readonly #sync: StateTracker;
   readonly #detector: FailureDetector;
   readonly #heartbeats: Heartbeats;
@@ -64,10 +64,10 @@ export class ClusterCore {
   readonly #proxies: LoneProxies;
   readonly #failover: Failover;
   readonly #serving = new Serving();
-  readonly #switching: Switching;
+  readonly #unavailability: TemporaryUnavailability;
   readonly #routes: RoutePlan;
   readonly #networks: NetworkPlan;
-  readonly #originals: OriginalStates;
+  readonly #upstreamStates: UpstreamStates;
   readonly #reads: Reads;
   readonly #derive: Derive;
   readonly #recordsDigest: () => bigint;
@@ -88,7 +88,7 @@ export class ClusterCore {
     const { selfId, own, instances } = context;
     const records = this.#recordsDigest = options.recordsDigest ?? (() => 0n);
     this.#derive = options.derive ?? deriveAgain;
-    this.#announcer = new Announcer({
+    this.#broadcaster = new StateBroadcaster({
       own,
       random,
       isMixed: () => context.isMixed,
@@ -106,7 +106,7 @@ export class ClusterCore {
       ask: (nodeIds) => this.#heartbeats.ask(nodeIds),
       isUnresponsive: (nodeId) => this.#sync.isUnresponsive(nodeId),
       gossipDoubt: (nodeId, silentMs) =>
-        context.emit(this.#announcer.doubt({ nodeId, silentMs, watcherId: selfId })),
+        context.emit(this.#broadcaster.doubt({ nodeId, silentMs, watcherId: selfId })),
       lifeChanged: (view, machine) => {
         proxies.changed(view, machine);
         this.#lifeChanged(view);
@@ -121,7 +121,7 @@ export class ClusterCore {
       hasProxy: (nodeId) => proxies.isUp(nodeId),
       bury: (id, generation) => this.#stopped.stop(id, generation),
     });
-    const switching = this.#switching = new Switching({
+    const unavailability = this.#unavailability = new TemporaryUnavailability({
       instances,
       serving: this.#serving,
       isStopped: (id) => this.isStopped(id),
@@ -132,13 +132,13 @@ export class ClusterCore {
       selfId,
       instances,
       serving: this.#serving,
-      switching,
+      unavailability,
       unattended: (id) => proxies.served(id),
       presumed: (id) => context.absent.presumed(id),
       onInvalid: (id, error) => context.emit({ kind: "message-refused", name: `workload ${id}`, error }),
     });
-    this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving, switching });
-    this.#originals = new OriginalStates(context, node.name);
+    this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving, unavailability });
+    this.#upstreamStates = new UpstreamStates(context, node.name);
     this.#reads = new Reads(context, node);
     if (options.tombstones !== undefined) {
       this.#context.tombstones.load(options.tombstones, options.nowMs);
@@ -170,7 +170,7 @@ export class ClusterCore {
       // a link that drops large packets.
       if (this.hasBadLink !== hadBadLink) {
         this.#heartbeats.ask(this.#context.ring.watchers().map(({ id }) => id));
-        this.#announcer.refute(this.#context.nowMs);
+        this.#broadcaster.refute(this.#context.nowMs);
       }
     });
   }
@@ -195,7 +195,7 @@ export class ClusterCore {
       for (const view of change.forgotten) {
         this.#sync.forgotten(view.id);
         this.#failover.witnesses.forget(view.id);
-        this.#originals.forget(view);
+        this.#upstreamStates.forget(view);
       }
       const changed = [...change.appeared, ...change.disappeared, ...change.forgotten];
       for (const view of changed) this.#proxies.changed(view);
@@ -220,9 +220,9 @@ export class ClusterCore {
           );
         } else if (name === GOSSIP.doubt) {
           const doubt = derive(payload, undefined, () => fromBinary(DoubtSchema, payload));
-          if (doubt.nodeId === this.#context.selfId) this.#announcer.refute(this.#context.nowMs);
+          if (doubt.nodeId === this.#context.selfId) this.#broadcaster.refute(this.#context.nowMs);
           else this.#detector.doubted(doubt);
-        } else if (name === GOSSIP.stateBroadcast) this.#originals.receive(payload);
+        } else if (name === GOSSIP.stateBroadcast) this.#upstreamStates.receive(payload);
       } catch (error) {
         this.#refuse(name, error);
       }
@@ -314,7 +314,7 @@ export class ClusterCore {
   }
 
   /** Handles the result of the effect `ask-mirrors`. */
-  mirrorsAnswered(nowMs: number, nodeId: string, report: HolderReport): ClusterEffect[] {
+  mirrorsAnswered(nowMs: number, nodeId: string, report: PrimaryReport): ClusterEffect[] {
     return this.#input(nowMs, () => this.#failover.unattended.answered(nodeId, report));
   }
 
@@ -346,7 +346,7 @@ export class ClusterCore {
   /** Broadcasts a record that this node has written. */
   recordWritten(nowMs: number, message: Uint8Array): ClusterEffect[] {
     return this.#input(nowMs, () => {
-      this.#context.emit(...this.#announcer.recordWritten(message, this.#context.nowMs));
+      this.#context.emit(...this.#broadcaster.recordWritten(message, this.#context.nowMs));
     });
   }
 
@@ -355,7 +355,7 @@ export class ClusterCore {
     return this.#input(nowMs, () => {
       if (!this.#serving.set(application, revision)) return;
       for (const id of this.#context.replicas.of(application)) this.#failover.check(id);
-      this.#switching.reconsider();
+      this.#unavailability.reconsider();
       this.#routes.servingChanged(application);
       this.#networks.servingChanged(application);
     });
@@ -373,7 +373,7 @@ export class ClusterCore {
    * Records that a request to stop a workload was sent to a node that runs the upstream Go implementation.
    */
   stopAsked(nowMs: number, id: string): ClusterEffect[] {
-    return this.#input(nowMs, () => this.#originals.stopAsked(id));
+    return this.#input(nowMs, () => this.#upstreamStates.stopAsked(id));
   }
 
   /** Performs all work that is due at `nowMs`. */
@@ -385,7 +385,7 @@ export class ClusterCore {
   nextWakeMs(): number {
     const { clock } = this.#context;
     const steadyMs = Math.min(
-      this.#announcer.nextMs(),
+      this.#broadcaster.nextMs(),
       this.#heartbeats.nextMs(),
       this.#detector.nextMs(),
       this.#proxies.nextMs(),
@@ -394,8 +394,8 @@ export class ClusterCore {
       this.#duplicates.nextMs(),
       this.#names.nextMs(),
       this.#failover.nextMs(),
-      this.#switching.nextMs(),
-      this.#originals.nextMs(),
+      this.#unavailability.nextMs(),
+      this.#upstreamStates.nextMs(),
       this.#context.rank.nextMs(),
       this.#context.own.quietDueMs ?? Infinity,
     );
@@ -501,7 +501,7 @@ export class ClusterCore {
    * Returns the lock managers for a key: the `count` highest-ranked live nodes by rendezvous hashing. Can
    * include this node.
    */
-  arbiters(key: string, count: number): readonly string[] {
+  lockManagers(key: string, count: number): readonly string[] {
     return new Rendezvous(this.#context.liveNodes()).first(key, count);
   }
 
@@ -614,7 +614,7 @@ export class ClusterCore {
       absentNodes: this.#context.absent.size,
       duplicates: this.#duplicates.size,
       names: this.#names.size,
-      refused: this.#sync.refused + this.#originals.refused,
+      refused: this.#sync.refused + this.#upstreamStates.refused,
       watchedNodes: this.#detector.size,
       ...this.#sync.sizes,
       ...this.#stopped.sizes,
@@ -624,7 +624,10 @@ export class ClusterCore {
 
   /** Event counters for the metrics. */
   get counters() {
-    return { broadcastsSkipped: this.#announcer.skipped + this.#heartbeats.sent, ...this.#context.counters };
+    return {
+      broadcastsSkipped: this.#broadcaster.skipped + this.#heartbeats.sent,
+      ...this.#context.counters,
+    };
   }
 
   // ---- Processing of an input.
@@ -660,16 +663,16 @@ export class ClusterCore {
     this.#sync.tick();
     this.#stopped.tick();
     this.#failover.tick();
-    this.#originals.tick();
+    this.#upstreamStates.tick();
     for (const lost of this.#duplicates.due(nowMs)) {
       const generation = this.#context.own.workloads.get(lost.id)?.state.generation ?? 0n;
       this.#context.emit({ kind: "end-duplicate", generation, ...lost });
     }
     for (const lost of this.#names.due(nowMs)) this.#context.emit({ kind: "lose-name", ...lost });
-    this.#context.emit(...this.#announcer.tick(nowMs));
+    this.#context.emit(...this.#broadcaster.tick(nowMs));
     this.#heartbeats.tick();
     if (touched.size > 0) this.#checkTouched();
-    for (const id of this.#switching.update(nowMs)) {
+    for (const id of this.#unavailability.update(nowMs)) {
       this.#routes.touch(id);
       this.#networks.touch(id);
     }
@@ -688,7 +691,7 @@ export class ClusterCore {
       this.#stopped.check(id);
       this.#proxies.check(id);
       this.#failover.check(id);
-      this.#switching.touch(id);
+      this.#unavailability.touch(id);
       this.#routes.touch(id);
       this.#networks.touch(id);
       this.#context.replicas.touch(id);
@@ -704,7 +707,7 @@ export class ClusterCore {
   }
 
   #announce(updates: readonly StateUpdate[]): void {
-    this.#context.emit(...this.#announcer.changed(updates, this.#context.nowMs));
+    this.#context.emit(...this.#broadcaster.changed(updates, this.#context.nowMs));
   }
 
   #lifeChanged(view: NodeView): void {
@@ -724,7 +727,7 @@ export class ClusterCore {
     const count = this.#context.headcount();
     const change = rank.counted(count, nowMs);
     if (change === undefined) return;
-    this.#switching.reconsider();
+    this.#unavailability.reconsider();
     if (change === "lost") this.#failover.majorityLost(count);
     else this.#context.absent.restartTimers();
     this.#updateOwn();

@@ -105,14 +105,14 @@ Deno.test("rule 5c: completed workloads and those without restarts or with data 
   const bench = new Bench();
   const [a] = ["a", "b", "c"].map((id) => bench.add(id));
   const volume = create(MountSchema, { type: "volume", source: "pg", target: "/data" });
-  const folder = (fields: { readOnly?: boolean; pinned?: boolean }) =>
+  const directory = (fields: { readOnly?: boolean; pinned?: boolean }) =>
     spawnRequest({
       mounts: [create(MountSchema, { type: "bind", source: "/srv", target: "/data", ...fields })],
     });
   const workloads = [
-    workload("folder000000", { sourceRequest: folder({}) }),
-    workload("reader000000", { sourceRequest: folder({ readOnly: true }) }),
-    workload("shared000000", { sourceRequest: folder({ pinned: false }) }),
+    workload("folder000000", { sourceRequest: directory({}) }),
+    workload("reader000000", { sourceRequest: directory({ readOnly: true }) }),
+    workload("shared000000", { sourceRequest: directory({ pinned: false }) }),
     workload("completed000", { status: "completed" }),
     workload("failed000000", { status: "failed" }),
     workload("once00000000", { sourceRequest: spawnRequest({ restart: "no" }) }),

@@ -169,7 +169,7 @@ export interface MachineProbe {
 }
 
 /** Result of the effect `ask-mirrors`. */
-export interface HolderReport {
+export interface PrimaryReport {
   workloads: readonly MirrorReport[];
   /** Whether the network tunnel to the unreachable node is down. */
   isCutOff?: boolean;

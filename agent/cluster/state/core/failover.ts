@@ -129,7 +129,7 @@ export class Failover implements RescheduleView {
     for (const id of this.#expiring) {
       const best = this.#best(id);
       const overdueMs = this.#overdueMs(id);
-      if (best === undefined || overdueMs < 0 || this.#isGivenUp(best)) continue;
+      if (best === undefined || overdueMs < 0 || this.#isEvicted(best)) continue;
       const turn = this.#context.liveRanking().position(id, selfId, { most: EXPIRY_TURNS });
       if (overdueMs < 2 * REQUEST_SWEEP_MS * turn) continue;
       const { nodeId: from, state: { generation } } = best;
@@ -289,8 +289,8 @@ export class Failover implements RescheduleView {
     // The workloads of an absent node are known only from the records.
     const absent = this.#context.absent.get(best.nodeId);
     const view = this.#context.table.get(best.nodeId);
-    const isGivenUp = this.#isGivenUp(best);
-    const failedMs = isGivenUp ? 0 : (absent ?? view)?.deadMs;
+    const isEvicted = this.#isEvicted(best);
+    const failedMs = isEvicted ? 0 : (absent ?? view)?.deadMs;
     // Assume that writes have ceased, which gives the earliest possible failover. `isAllowed` delays the
     // failover while the node is still writing to its mirrors.
     const failover = this.#decide(best.state, {
@@ -346,7 +346,7 @@ export class Failover implements RescheduleView {
     if (best === undefined) return { service, state };
     if (this.lost(id) === undefined) return undefined;
     // A mirrored workload can keep running while its node's agent is down.
-    const runsOn = !this.#isGivenUp(best) && !this.unattended.isDue(best) &&
+    const runsOn = !this.#isEvicted(best) && !this.unattended.isDue(best) &&
       this.unattended.writtenMs(id) !== undefined;
     return runsOn ? { service, state } : { service };
   }
@@ -357,7 +357,7 @@ export class Failover implements RescheduleView {
 
   isAllowed(lost: LostWorkload): boolean {
     const { rank, probes, nowMs } = this.#context;
-    if (this.#isGivenUp(this.#best(lost.id)!)) {
+    if (this.#isEvicted(this.#best(lost.id)!)) {
       return probes.inDoubt.length === 0 && (this.#quorum === "none" || rank.isSteady(nowMs));
     }
     // Avoid short-circuit evaluation, so that mirrors and witnesses are asked at the same time.
@@ -400,7 +400,7 @@ export class Failover implements RescheduleView {
    * Returns whether a live node has evicted an instance. The eviction is part of the node's signed state, so
    * it needs no witnesses.
    */
-  #isGivenUp({ nodeId, state }: Instance): boolean {
+  #isEvicted({ nodeId, state }: Instance): boolean {
     return state.givenUp !== "" && this.#context.instances.isLive(nodeId);
   }
 
@@ -413,7 +413,7 @@ export class Failover implements RescheduleView {
     const dead: Instance[] = [];
     for (const instance of instances.of(id)) {
       const view = table.get(instance.nodeId);
-      if (instance.nodeId === selfId || (view?.life === "live" && !this.#isGivenUp(instance))) {
+      if (instance.nodeId === selfId || (view?.life === "live" && !this.#isEvicted(instance))) {
         return undefined;
       }
       if (view?.kind === "foreign" || instance.state.status === "stopping") continue;

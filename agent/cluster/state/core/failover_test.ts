@@ -97,8 +97,8 @@ Deno.test("a failed takeover is repeated if the old node returns and gives the w
 Deno.test("a mirrored replica stays if a service of its group has a pinned folder", () => {
   for (const pinned of [true, false]) {
     const bench = cluster([database()]);
-    const folder = create(MountSchema, { type: "bind", source: "/srv", pinned });
-    bench.requests.sharersOf = () => [spawnRequest({ mounts: [...mounts, folder] })];
+    const directory = create(MountSchema, { type: "bind", source: "/srv", pinned });
+    bench.requests.sharersOf = () => [spawnRequest({ mounts: [...mounts, directory] })];
     fail(bench, "a");
     bench.advance(8_000);
     assert.equal(started(bench).length === 0, pinned);

@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/
 import type { MemberInstance, NetworkMember } from "../../../proxy/names/member.ts";
 import { type Instance, type InstanceIndex, isHealthy, isRunning } from "./instances.ts";
 import type { Serving } from "./service_plan.ts";
-import type { SwitchingView } from "./switching.ts";
+import type { UnavailabilityView } from "./switching.ts";
 
 export type { MemberInstance, NetworkMember };
 
@@ -18,7 +18,7 @@ export class NetworkPlan {
   readonly #selfId: string;
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
-  readonly #switching?: SwitchingView;
+  readonly #unavailability?: UnavailabilityView;
   readonly #members = new Map<string, PlannedMember>();
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
   /** The network members that have an instance on this node, by network. */
@@ -32,9 +32,14 @@ export class NetworkPlan {
   #isChanged = false;
 
   constructor(
-    options: { selfId: string; instances: InstanceIndex; serving: Serving; switching?: SwitchingView },
+    options: {
+      selfId: string;
+      instances: InstanceIndex;
+      serving: Serving;
+      unavailability?: UnavailabilityView;
+    },
   ) {
-    this.#switching = options.switching;
+    this.#unavailability = options.unavailability;
     this.#selfId = options.selfId;
     this.#instances = options.instances;
     this.#serving = options.serving;
@@ -114,7 +119,8 @@ export class NetworkPlan {
 
   #plan(id: string): PlannedMember | undefined {
     const instances = this.#instances.ranked(this.#instances.of(id));
-    const state = (this.#instances.live(id)[0] ?? instances[0] ?? this.#switching?.lastServed(id))?.state;
+    const state = (this.#instances.live(id)[0] ?? instances[0] ?? this.#unavailability?.lastServed(id))
+      ?.state;
     const request = state?.sourceRequest;
     if (request === undefined || request.networks.length === 0) return undefined;
     const { name, networks, replica } = request;
@@ -130,7 +136,7 @@ export class NetworkPlan {
       owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
       slot,
       createdAtMs: Number(state.createdAtMs),
-      ...(this.#switching?.availabilityOf(id) ?? "down") !== "down" && { isAwaited: true },
+      ...(this.#unavailability?.availabilityOf(id) ?? "down") !== "down" && { isAwaited: true },
       copies: instances.map(({ nodeId, state }) => (
         { nodeId, address: state.address, status: statusOf(state), isLive: this.#instances.isLive(nodeId) }
       )),

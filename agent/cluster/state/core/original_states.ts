@@ -19,7 +19,7 @@ import { GOSSIP } from "./tags.ts";
  * timeout, the workload counts as stopped even without a new state, because such a node publishes nothing
  * once its last workload has stopped.
  */
-const ORIGINAL_STOP_MS = 15_000;
+const UPSTREAM_STOP_MS = 15_000;
 
 /** Interval at which expired broadcasts are removed, in milliseconds. */
 const SWEEP_MS = 30_000;
@@ -29,7 +29,7 @@ const SWEEP_MS = 30_000;
  * only when something changes, so a node's last state stays valid for as long as the node is a live gossip
  * member.
  */
-export class OriginalStates {
+export class UpstreamStates {
   readonly #context: CoreContext;
   readonly #selfName: string;
   readonly #assembler = new FragmentAssembler();
@@ -81,7 +81,7 @@ export class OriginalStates {
     for (const [id, { nodeId, sinceMs }] of this.#stopping) {
       const view = table.get(nodeId);
       const known = view?.state?.workloads;
-      if (known?.has(id) && view!.heardMs <= sinceMs && nowMs - sinceMs < ORIGINAL_STOP_MS) continue;
+      if (known?.has(id) && view!.heardMs <= sinceMs && nowMs - sinceMs < UPSTREAM_STOP_MS) continue;
       this.#stopping.delete(id);
       if (!known?.has(id) || view!.heardMs > sinceMs) continue;
       const workloads = [...known.values()].map(({ state }) => state).filter((state) => state.id !== id);
@@ -192,21 +192,21 @@ export interface Broadcast {
  */
 export function encodeFragments({ name, uuid, workloads, beacon }: Broadcast): Uint8Array[] {
   const base = create(NodeStateResponseSchema, { node: { id: name, ip: `${uuid}_complete` }, beacon });
-  const room = FRAGMENT_BYTES - toBinary(NodeStateResponseSchema, base).length;
+  const freeSpace = FRAGMENT_BYTES - toBinary(NodeStateResponseSchema, base).length;
   const groups: WorkloadState[][] = [[]];
-  let left = room;
+  let left = freeSpace;
   for (const workload of workloads) {
     let plain = original(workload);
     // Adds 4 bytes for the field's tag and length.
     let bytes = toBinary(WorkloadStateSchema, plain).length + 4;
-    if (plain.proof !== undefined && (bytes > room || workloads.length > MAX_PROVEN_WORKLOADS)) {
+    if (plain.proof !== undefined && (bytes > freeSpace || workloads.length > MAX_PROVEN_WORKLOADS)) {
       plain = create(WorkloadStateSchema, { ...plain, proof: undefined });
       bytes = toBinary(WorkloadStateSchema, plain).length + 4;
     }
-    if (bytes > room) continue;
+    if (bytes > freeSpace) continue;
     if (bytes > left || groups[groups.length - 1].length === FRAGMENT_WORKLOADS) {
       groups.push([]);
-      left = room;
+      left = freeSpace;
     }
     groups[groups.length - 1].push(plain);
     left -= bytes;

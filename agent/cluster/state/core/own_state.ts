@@ -321,15 +321,15 @@ export class OwnState {
   #pack(steps: readonly Step[]): Step[][] {
     const headerBytes = toBinary(NodeStateResponseSchema, this.#header).length;
     const batches: Step[][] = [[]];
-    let room = DELTA_PACKET_BYTES - UPDATE_OVERHEAD_BYTES;
+    let freeSpace = DELTA_PACKET_BYTES - UPDATE_OVERHEAD_BYTES;
     for (const step of steps) {
       const bytes = step.kind === "header" ? headerBytes : sizeOf(step);
-      if (bytes > room && batches[batches.length - 1].length > 0) {
+      if (bytes > freeSpace && batches[batches.length - 1].length > 0) {
         batches.push([]);
-        room = DELTA_PACKET_BYTES - UPDATE_OVERHEAD_BYTES;
+        freeSpace = DELTA_PACKET_BYTES - UPDATE_OVERHEAD_BYTES;
       }
       batches[batches.length - 1].push(step);
-      room -= bytes;
+      freeSpace -= bytes;
     }
     return batches;
   }

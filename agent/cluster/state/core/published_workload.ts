@@ -6,7 +6,7 @@ import {
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isPinned } from "../../../spec/folders.ts";
-import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { withoutRoutes } from "../../../spec/routing.ts";
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
@@ -118,7 +118,7 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     // node with its data. Prefer a managed directory and include a host path, because either one tells other
     // nodes that API tokens may not enter the workload.
     mounts: [
-      volumes.find(({ source }) => isOfCoveredFolder(source)) ?? volumes.at(0),
+      volumes.find(({ source }) => isOfManagedDirectory(source)) ?? volumes.at(0),
       mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),
     ]
       .filter((mount) => mount !== undefined).map((mount) => ({ ...mount, target: "" })),

@@ -13,7 +13,7 @@ import {
   isServing,
 } from "./instances.ts";
 import { type PlannedReplica, planServices, type ServicePlan, type Serving } from "./service_plan.ts";
-import type { SwitchingView } from "./switching.ts";
+import type { UnavailabilityView } from "./switching.ts";
 
 /** Target of requests: the container on this node, or another node that runs the workload. */
 export type RouteTarget = { kind: "local" } | { kind: "node"; nodeId: string };
@@ -123,7 +123,7 @@ export class RoutePlan {
   readonly #selfId: string;
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
-  readonly #switching?: SwitchingView;
+  readonly #unavailability?: UnavailabilityView;
   readonly #unattended?: (id: string) => Instance | undefined;
   readonly #presumed?: (id: string) => Instance | undefined;
   readonly #onInvalid?: (id: string, error: unknown) => void;
@@ -155,14 +155,14 @@ export class RoutePlan {
       selfId: string;
       instances: InstanceIndex;
       serving: Serving;
-      switching?: SwitchingView;
+      unavailability?: UnavailabilityView;
       /** Returns the instance of a workload that gets requests although its node's agent is down. */
       unattended?: (id: string) => Instance | undefined;
       presumed?: (id: string) => Instance | undefined;
       onInvalid?: (id: string, error: unknown) => void;
     },
   ) {
-    this.#switching = options.switching;
+    this.#unavailability = options.unavailability;
     this.#unattended = options.unattended;
     this.#presumed = options.presumed;
     this.#onInvalid = options.onInvalid;
@@ -317,7 +317,7 @@ export class RoutePlan {
     if (unattended !== undefined) return this.#route(id, [unattended]);
     const best = live[0] ??
       this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0] ??
-      this.#presumed?.(id) ?? asReplaced(this.#switching?.lastServed(id));
+      this.#presumed?.(id) ?? asReplaced(this.#unavailability?.lastServed(id));
     if (best === undefined) this.#invalid.delete(id);
     if (best?.state.sourceRequest === undefined) return NOTHING;
     const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
@@ -326,7 +326,7 @@ export class RoutePlan {
       status,
       health,
       isReachable: live.length > 0 || status === "stopping",
-      isSwitching: this.#switching?.availabilityOf(id) === "switching",
+      isSwitching: this.#unavailability?.availabilityOf(id) === "switching",
       exitCode,
       restartAtMs: Number(restartAtMs),
     }));
@@ -410,7 +410,7 @@ export class RoutePlan {
   }
 
   #isAwaited(id: string): boolean {
-    return (this.#switching?.availabilityOf(id) ?? "down") !== "down";
+    return (this.#unavailability?.availabilityOf(id) ?? "down") !== "down";
   }
 
   #report(id: string, error: unknown): void {

@@ -17,7 +17,7 @@ export const CATCH_UP_MS = 30_000;
  */
 export type Availability = "serving" | "switching" | "down";
 
-export interface SwitchingOptions {
+export interface UnavailabilityOptions {
   instances: InstanceIndex;
   serving: Serving;
   /** Reports whether a workload has a tombstone. */
@@ -43,15 +43,15 @@ interface Service {
 }
 
 /** The availability queries that the route plan and the network plan use. */
-export type SwitchingView = Pick<Switching, "availabilityOf" | "lastServed">;
+export type UnavailabilityView = Pick<TemporaryUnavailability, "availabilityOf" | "lastServed">;
 
 /**
  * Decides which services are only temporarily unavailable, so that requests and new connections wait for them
  * (rule 7g in docs/development/rules.md). A service that is down stays down until it serves again. Times are
  * monotonic, in milliseconds.
  */
-export class Switching {
-  readonly #options: SwitchingOptions;
+export class TemporaryUnavailability {
+  readonly #options: UnavailabilityOptions;
   readonly #byKey = new Map<string, Service>();
   readonly #byId = new Map<string, Service>();
   /**
@@ -66,7 +66,7 @@ export class Switching {
   readonly #unknown = new Set<Service>();
   #caughtUpMs?: number;
 
-  constructor(options: SwitchingOptions) {
+  constructor(options: UnavailabilityOptions) {
     this.#options = options;
   }
 

@@ -7,7 +7,7 @@ import {
   judgeWrites,
 } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
-import type { HolderReport } from "./contract.ts";
+import type { PrimaryReport } from "./contract.ts";
 import type { Instance } from "./instances.ts";
 import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "./limits.ts";
 
@@ -76,14 +76,18 @@ export class UnattendedWorkloads {
     this.check(state.id, instance);
     const each = this.#cases.get(state.id)!;
     each.evidence ??= { writes: "arriving" };
-    const absence = { agent: this.#fateOf(nodeId), isProxyGone: !this.hasProxy(nodeId), ...each.evidence };
+    const absence = {
+      agent: this.#predictedOutcomeOf(nodeId),
+      isProxyGone: !this.hasProxy(nodeId),
+      ...each.evidence,
+    };
     const sinceMs = this.#context.table.get(nodeId)?.lastAliveMs ?? each.changedMs;
     const waitMs = this.#waitMs(state, { ...absence, sinceMs });
     return this.#context.nowMs >= each.countedMs + waitMs;
   }
 
   /** Handles the result of the effect `ask-mirrors`. */
-  answered(nodeId: string, { workloads, isCutOff }: HolderReport): void {
+  answered(nodeId: string, { workloads, isCutOff }: PrimaryReport): void {
     const { nowMs, instances } = this.#context;
     this.#asked.delete(nodeId);
     for (const { id, idleMs, hasMajority } of workloads) {
@@ -93,7 +97,10 @@ export class UnattendedWorkloads {
       if (!hasMajority) each.countedMs = nowMs;
       if (idleMs === "unanswered") continue;
       const awayMs = nowMs - each.changedMs;
-      each.evidence = { writes: judgeWrites({ idleMs, awayMs, agent: this.#fateOf(nodeId) }), isCutOff };
+      each.evidence = {
+        writes: judgeWrites({ idleMs, awayMs, agent: this.#predictedOutcomeOf(nodeId) }),
+        isCutOff,
+      };
       if (idleMs !== "unknown" && idleMs < awayMs) each.writtenMs = nowMs - idleMs;
       if (each.isReported || idleMs === "unknown" || idleMs >= awayMs || this.isDue(instance)) continue;
       const text =
@@ -149,7 +156,7 @@ export class UnattendedWorkloads {
     this.#context.emit({ kind: "relieve", nodeId, workload: state });
   }
 
-  #fateOf(nodeId: string): Absence["agent"] {
+  #predictedOutcomeOf(nodeId: string): Absence["agent"] {
     const { absent, table } = this.#context;
     const node = absent.get(nodeId);
     return node?.isAwaited || (node ?? table.get(nodeId))?.deadMs === undefined ? "stopped" : "failed";

@@ -141,16 +141,16 @@ export class AddressCore {
   /** Advances the election and returns the effects to perform. Call this every {@linkcode TICK_MS}. */
   tick(nowMs: number, ballot: ElectionInputs, { link, answers }: LanView): AddressEffect[] {
     if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
-    const obstacle = "problem" in link ? link.problem : this.#failure?.problem;
+    const blocker = "problem" in link ? link.problem : this.#failure?.problem;
     const reach = this.#reach(ballot);
     if ("problem" in link || isPassedOver(reach, ballot)) this.#steadyMs = nowMs + STEADY_LINK_MS;
-    const fitness = obstacle === undefined ? this.#fitness(nowMs, ballot) : FITNESS.unfit;
+    const fitness = blocker === undefined ? this.#fitness(nowMs, ballot) : FITNESS.unfit;
     const hadAddress = this.#term !== undefined || this.#isLeftOver;
     // If this agent has stalled for longer than the address's lifetime, the kernel has removed the address,
     // and the agent's view of the other nodes is outdated.
     const hasExpired = nowMs - this.#renewal.atMs >= this.#renewal.lifetimeS * 1_000;
-    if (obstacle !== undefined || hasExpired || isDisplaced(ballot, answers)) this.#term = undefined;
-    if (this.#isLeftOver && obstacle === undefined && holderAmong(ballot.others) === undefined) {
+    if (blocker !== undefined || hasExpired || isDisplaced(ballot, answers)) this.#term = undefined;
+    if (this.#isLeftOver && blocker === undefined && holderAmong(ballot.others) === undefined) {
       this.#term = nextTerm(ballot.others);
     }
     this.#isLeftOver = false;
@@ -174,7 +174,7 @@ export class AddressCore {
     if (role.kind === "holder") effects.push(...this.#hold(nowMs, role, ballot));
     else this.#term = undefined;
     if (hadAddress && this.#term === undefined) effects.unshift({ kind: "remove" });
-    const problem = obstacle ?? (this.#stranger && addressConflictMessage(this.#stranger.mac));
+    const problem = blocker ?? (this.#stranger && addressConflictMessage(this.#stranger.mac));
     this.#standing = {
       router,
       unreached,

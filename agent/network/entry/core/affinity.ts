@@ -6,7 +6,7 @@ const WEB_PORTS = [tcpPort(80), tcpPort(443)];
  * Weight of each criterion in a node's ingress affinity. Each criterion outweighs all later criteria
  * together, because there are fewer than 2 ** 17 ports.
  */
-const WEIGHTS = { webPort: 2 ** 19, homeWithOwnPort: 2 ** 18, port: 2, home: 1 };
+const WEIGHTS = { webPort: 2 ** 19, homeNodeWithOwnPort: 2 ** 18, port: 2, home: 1 };
 
 /** What a node knows about the services behind the published ports. */
 export interface ServiceView {
@@ -42,7 +42,7 @@ export function affinityOf(
   );
   const web = WEB_PORTS.filter((each) => local.some((port) => overlap(port, each)));
   const hasOwnPort = local.some(({ targets }) => targets.every(({ isLocal }) => isLocal));
-  return WEIGHTS.webPort * web.length + WEIGHTS.homeWithOwnPort * Number(isHome && hasOwnPort) +
+  return WEIGHTS.webPort * web.length + WEIGHTS.homeNodeWithOwnPort * Number(isHome && hasOwnPort) +
     WEIGHTS.port * local.length + WEIGHTS.home * Number(isHome);
 }
 

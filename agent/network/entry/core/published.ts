@@ -14,7 +14,7 @@ export const COMMAND = "command";
  * The ingress state that a node publishes as JSON in the tag {@linkcode TAG.entry} of the node's signed
  * state.
  */
-export interface PublishedEntry {
+export interface PublishedIngress {
   /** The node's state in each election, by floating address or {@linkcode COMMAND}. */
   standings: Readonly<Record<string, ElectionState>>;
   /** The node's public addresses, for `--entry-command`. Empty if the node accepts no clients. */
@@ -24,7 +24,7 @@ export interface PublishedEntry {
 }
 
 /** A node that is configured with a floating address or with `--entry-command`. */
-export interface EntryNode extends PublishedEntry {
+export interface IngressNode extends PublishedIngress {
   id: string;
   name: string;
   isSelf: boolean;
@@ -33,16 +33,16 @@ export interface EntryNode extends PublishedEntry {
 }
 
 /** Cache of parsed ingress states, keyed by the header of a node's state. */
-export type ParsedEntries = WeakMap<object, PublishedEntry | undefined>;
+export type ParsedIngresses = WeakMap<object, PublishedIngress | undefined>;
 
 /** Returns the nodes that take part in any ingress election. Malformed published data is ignored. */
-export function entryNodes(
+export function ingressNodes(
   nodes: readonly Pick<NodeSummary, "id" | "name" | "isSelf" | "life" | "header">[],
-  parsed: ParsedEntries = new WeakMap(),
-): EntryNode[] {
+  parsed: ParsedIngresses = new WeakMap(),
+): IngressNode[] {
   return nodes.flatMap(({ id, name, isSelf, life, header }) => {
     if (header === undefined) return [];
-    if (!parsed.has(header)) parsed.set(header, parseEntry(header.tags[TAG.entry]));
+    if (!parsed.has(header)) parsed.set(header, parseIngress(header.tags[TAG.entry]));
     const published = parsed.get(header);
     return published === undefined
       ? []
@@ -53,7 +53,7 @@ export function entryNodes(
 /** Returns the nodes that take part in one election. */
 export function candidatesFor(
   subject: string,
-  nodes: readonly EntryNode[],
+  nodes: readonly IngressNode[],
 ): (Candidate & { name: string })[] {
   return nodes.flatMap(({ id, name, isLive, hasLeft, standings }) =>
     subject in standings ? { id, name, isLive, hasLeft, ...standings[subject] } : []
@@ -61,13 +61,13 @@ export function candidatesFor(
 }
 
 /** Returns the identifiers of all ingress elections (floating addresses and {@linkcode COMMAND}), sorted. */
-export function subjectsOf(nodes: readonly EntryNode[]): string[] {
+export function subjectsOf(nodes: readonly IngressNode[]): string[] {
   return [...new Set(nodes.flatMap(({ standings }) => Object.keys(standings)))].sort();
 }
 
 /** Returns each node's role in each ingress election, by node id; see the message `EntryRole`. */
-export function entryRoles(
-  nodes: readonly EntryNode[],
+export function ingressRoles(
+  nodes: readonly IngressNode[],
 ): Map<string, { subject: string; isHolder: boolean; problem: string }[]> {
   const holders = new Map(
     subjectsOf(nodes).map((each) => [each, holderAmong(candidatesFor(each, nodes))?.id]),
@@ -86,7 +86,7 @@ export function entryRoles(
  * Returns the public addresses of the nodes that should get clients. This node's addresses (`own`) come
  * first, and the rest are sorted.
  */
-export function servingAddresses(own: PublishedEntry, others: readonly EntryNode[]): string[] {
+export function servingAddresses(own: PublishedIngress, others: readonly IngressNode[]): string[] {
   const serving = [own, ...others.filter(({ isLive }) => isLive)].filter(({ addresses }) =>
     addresses.length > 0
   );
@@ -97,7 +97,7 @@ export function servingAddresses(own: PublishedEntry, others: readonly EntryNode
 }
 
 /** Parses the tag {@linkcode TAG.entry}. Returns undefined if it is absent or malformed. */
-export function parseEntry(text: string | undefined): PublishedEntry | undefined {
+export function parseIngress(text: string | undefined): PublishedIngress | undefined {
   if (text === undefined) return undefined;
   try {
     const { standings, addresses, isLastResort } = JSON.parse(text);

@@ -1,17 +1,17 @@
 import assert from "node:assert/strict";
 import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH, MAX_UNREACHED } from "./limits.ts";
 import { publicAddresses } from "./public_addresses.ts";
-import { type EntryNode, parseEntry, servingAddresses } from "./published.ts";
+import { type IngressNode, parseIngress, servingAddresses } from "./published.ts";
 
 Deno.test("a member's standings are limited, and it can name only addresses", () => {
   for (const text of [undefined, "", "null", "{}", '{"standings":{"command":null},"addresses":[]}']) {
-    assert.equal(parseEntry(text), undefined);
+    assert.equal(parseIngress(text), undefined);
   }
   const standing = { fitness: 2, term: 1e300, problem: "x".repeat(1_000), unreached: Array(50).fill("n") };
   const standings = Object.fromEntries(
     ["--yes", ...Array.from({ length: 50 }, (_, at) => `10.0.0.${at}`)].map((key) => [key, standing]),
   );
-  const parsed = parseEntry(
+  const parsed = parseIngress(
     JSON.stringify({ standings, addresses: ["a\nsend", "fe80::1%a", 7, "192.0.2.1"] }),
   )!;
   assert.deepEqual(parsed.addresses, ["192.0.2.1"]);
@@ -26,7 +26,7 @@ Deno.test("a member's standings are limited, and it can name only addresses", ()
 });
 
 Deno.test("the program gets the holder first, and drained nodes only if all are", () => {
-  const node = (address: string, rest: Partial<EntryNode> = {}): EntryNode => (
+  const node = (address: string, rest: Partial<IngressNode> = {}): IngressNode => (
     { id: address, name: address, isSelf: false, isLive: true, standings: {}, addresses: [address], ...rest }
   );
   const [drained, dead] = [node("d", { isLastResort: true }), node("e", { isLive: false })];

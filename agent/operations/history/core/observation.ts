@@ -1,6 +1,6 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StoredIncident } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
-import type { FailoverObstacle } from "../../../spec/failover.ts";
+import type { FailoverBlocker } from "../../../spec/failover.ts";
 import { MAX_HISTORY_TEXT_LENGTH } from "./limits.ts";
 
 /** An application, or a workload that belongs to none, as a node sees it at one moment. */
@@ -91,7 +91,7 @@ export type Outcome =
   | "no-majority"
   /** Its next start has failed or must wait. */
   | "blocked"
-  | FailoverObstacle["reason"];
+  | FailoverBlocker["reason"];
 
 /** Reports whether an incident is the absence of a node. */
 export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {

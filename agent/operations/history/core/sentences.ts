@@ -121,7 +121,7 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
 }
 
 /** Why a service does not fail over, as the end of a sentence. */
-const OBSTACLES: Partial<Record<Outcome, string>> = {
+const BLOCKERS: Partial<Record<Outcome, string>> = {
   "pinned-folder": "its data is in a bind mount on that node",
   "no-mirror": "its data is on that node and has no mirror",
   "global-service": "each node has its own replica",
@@ -177,8 +177,8 @@ function responseText(part: StoredIncident, { who, it }: { who: string; it: stri
       if (kind === "agent-stopped" && outcome === "pending") {
         return `If the agent stays down, the cluster will start ${who} on a node with a mirror of the data.`;
       }
-      return outcome in OBSTACLES
-        ? `The cluster waits for ${node} and does not start ${who} elsewhere, because ${OBSTACLES[outcome]}.`
+      return outcome in BLOCKERS
+        ? `The cluster waits for ${node} and does not start ${who} elsewhere, because ${BLOCKERS[outcome]}.`
         : `The cluster is trying to start ${who} again; "hypercore check" says what may prevent that.`;
   }
 }

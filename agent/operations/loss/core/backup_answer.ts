@@ -1,5 +1,5 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
-import { writtenFolders } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/folders.ts";
 import type { Answer } from "./knowledge.ts";
 import { lateBackups, ownerOf } from "./findings.ts";
 import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";
@@ -80,7 +80,9 @@ function coverages(snapshot: Snapshot): Coverage[] {
     ([volume, users]) => coverageOf(volume, { users: users.map(({ workload }) => workload), snapshot }),
   );
   const ofPaths = snapshot.workloads
-    .filter(({ request, folderOwner }) => folderOwner === undefined && writtenFolders(request).length > 0)
+    .filter(({ request, directoryOwner }) =>
+      directoryOwner === undefined && writtenDirectories(request).length > 0
+    )
     .map((each) => ({ owner: ownerOf(each).subject, atMs: 0, isScheduled: false, hasUnlisted: false }));
   return [...ofVolumes, ...ofPaths];
 }

@@ -1,4 +1,4 @@
-import { writtenFolders } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/folders.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 
@@ -9,7 +9,7 @@ const MIN_NODES = 3;
 export function copiesAdvice({ nodes }: Snapshot, workloads: readonly WorkloadInfo[]): string | undefined {
   const hasOneCopy = workloads.some(({ lacksCopies, request, volumes }) =>
     lacksCopies &&
-    (writtenFolders(request).length > 0 ||
+    (writtenDirectories(request).length > 0 ||
       volumes.some(({ register }) => (register.mirroring ?? PLAIN).wanted === 1))
   );
   if (!hasOneCopy) return undefined;

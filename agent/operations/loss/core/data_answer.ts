@@ -1,7 +1,7 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { divergedFrom, isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
-import { writtenFolders } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/folders.ts";
 import type { Answer, Knowledge } from "./knowledge.ts";
 import { LOSS_REPORTED_MS } from "./backup_damage.ts";
 import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";
@@ -120,11 +120,11 @@ function hasReplacedData({ register }: VolumeInfo, { volumes }: Snapshot): boole
 
 /** Returns a doubt for each writable bind mount on a node that is not live. */
 function unreachablePaths(snapshot: Snapshot): Doubt[] {
-  return snapshot.workloads.flatMap(({ request, folderOwner, folderNodeId }) => {
-    if (folderNodeId === undefined || folderOwner !== undefined) return [];
-    if (snapshot.nodes.get(folderNodeId)?.life === "live") return [];
-    const node = nodeName(snapshot, folderNodeId);
+  return snapshot.workloads.flatMap(({ request, directoryOwner, directoryNodeId }) => {
+    if (directoryNodeId === undefined || directoryOwner !== undefined) return [];
+    if (snapshot.nodes.get(directoryNodeId)?.life === "live") return [];
+    const node = nodeName(snapshot, directoryNodeId);
     const text = (names: string) => `the only current copy of ${names} is on ${node}, which is unreachable`;
-    return writtenFolders(request).map((name): Doubt => ({ state: "unknown", name, text }));
+    return writtenDirectories(request).map((name): Doubt => ({ state: "unknown", name, text }));
   });
 }

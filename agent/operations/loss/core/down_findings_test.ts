@@ -3,7 +3,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppStateSchema, ServiceReleaseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { impairmentOf, type NodeFacts } from "../../../cluster/state/core/liveness/impairment.ts";
-import { observe, troublesOf, unavailableIds } from "../../../scheduling/apps/core/troubles.ts";
+import { observe, problemsOf, unavailableIds } from "../../../scheduling/apps/core/troubles.ts";
 import { downFindings } from "./down_findings.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema>;
@@ -18,7 +18,7 @@ function textsOf(state: State, node: Partial<NodeFacts> = {}): string[] {
   const release = create(ServiceReleaseSchema, { service: { name: "web" }, replicaIds: ["w1"] });
   const observed = observe(instances, undefined);
   const application = create(AppStateSchema, {
-    troubles: troublesOf([release], observed).map(({ text }) => text),
+    troubles: problemsOf([release], observed).map(({ text }) => text),
     services: [{ name: "web", ready: 1 - unavailableIds(release, observed).length }],
   });
   return downFindings([application], instances).map(({ status, text }) => `${status} ${text}`);

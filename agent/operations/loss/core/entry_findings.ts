@@ -2,15 +2,15 @@ import { FITNESS, holderAmong } from "../../../network/entry/core/election.ts";
 import {
   candidatesFor,
   COMMAND,
-  type EntryNode,
-  parseEntry,
+  type IngressNode,
+  parseIngress,
   subjectsOf,
 } from "../../../network/entry/core/published.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, type Snapshot, someOf } from "./snapshot.ts";
 
-const ROUTER_TROUBLES = {
+const ROUTER_PROBLEMS = {
   none: {
     reason: "this LAN has no default route, so clients behind the router would get no answer",
     remedy: "restore the default route there",
@@ -29,12 +29,12 @@ export interface DomainAddresses {
 }
 
 /** Returns the state of each floating address and of the entry command, and the domains that depend on one machine. */
-export function entryFindings(
+export function ingressFindings(
   { nodes }: Pick<Snapshot, "nodes">,
   domains: readonly DomainAddresses[],
 ): Finding[] {
   const members = [...nodes.values()].filter(({ life }) => life !== "revoked");
-  const entries = entryNodes(members);
+  const entries = ingressNodes(members);
   // What only absent nodes have may be a setting that was given up.
   const subjects = subjectsOf(entries.filter(({ isLive }) => isLive));
   const isAlone = members.length === 1;
@@ -46,16 +46,16 @@ export function entryFindings(
 }
 
 /** Returns the nodes that have a floating address or an entry command. */
-export function entryNodes(members: readonly NodeInfo[]): EntryNode[] {
-  return members.flatMap(({ id, name, life, tags }): EntryNode | [] => {
-    const published = parseEntry(tags[TAG.entry]);
+export function ingressNodes(members: readonly NodeInfo[]): IngressNode[] {
+  return members.flatMap(({ id, name, life, tags }): IngressNode | [] => {
+    const published = parseIngress(tags[TAG.entry]);
     return published === undefined ? [] : { ...published, id, name, isSelf: false, isLive: life === "live" };
   });
 }
 
 function electionFinding(
   subject: string,
-  { entries, isAlone }: { entries: EntryNode[]; isAlone: boolean },
+  { entries, isAlone }: { entries: IngressNode[]; isAlone: boolean },
 ): Finding {
   const all = candidatesFor(subject, entries);
   const live = all.filter(({ isLive }) => isLive);
@@ -107,14 +107,14 @@ function electionFinding(
 /** Returns a warning for each reason why nodes could not serve all clients of a floating address. */
 function reachFindings(
   subject: string,
-  { entries, nodes }: Pick<Snapshot, "nodes"> & { entries: EntryNode[] },
+  { entries, nodes }: Pick<Snapshot, "nodes"> & { entries: IngressNode[] },
 ): Finding[] {
   const able = candidatesFor(subject, entries).filter(({ isLive, fitness }) =>
     isLive && fitness > FITNESS.unfit
   );
   const hasRouter = able.some(({ router }) => router === undefined);
-  const troubles = able.flatMap(({ name, router, unreached = [] }) => {
-    if (router === "silent" || (router === "none" && hasRouter)) return { name, ...ROUTER_TROUBLES[router] };
+  const problems = able.flatMap(({ name, router, unreached = [] }) => {
+    if (router === "silent" || (router === "none" && hasRouter)) return { name, ...ROUTER_PROBLEMS[router] };
     // A node that has failed has a finding of its own.
     const missed = unreached.flatMap((id) => nodes.get(id) ?? []).filter(({ life }) => life === "live");
     if (missed.length === 0) return [];
@@ -123,7 +123,7 @@ function reachFindings(
     }`;
     return { name, reason, remedy: "repair the network between these nodes" };
   });
-  return Array.from(Map.groupBy(troubles, ({ reason }) => reason), ([reason, group]): Finding => ({
+  return Array.from(Map.groupBy(problems, ({ reason }) => reason), ([reason, group]): Finding => ({
     topic: "entry",
     subject,
     status: "warning",
@@ -135,7 +135,7 @@ function reachFindings(
 
 function domainFindings(
   { domain, ipv4, ipv6 }: DomainAddresses,
-  { members, entries }: { members: readonly NodeInfo[]; entries: readonly EntryNode[] },
+  { members, entries }: { members: readonly NodeInfo[]; entries: readonly IngressNode[] },
 ): Finding[] {
   const runner = holderAmong(candidatesFor(COMMAND, entries));
   const floating = subjectsOf(entries);

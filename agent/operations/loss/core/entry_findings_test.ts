@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { ElectionState } from "../../../network/entry/core/election.ts";
-import { type DomainAddresses, entryFindings } from "./entry_findings.ts";
+import { type DomainAddresses, ingressFindings } from "./entry_findings.ts";
 import type { NodeInfo } from "./snapshot.ts";
 
 const FLOATING = "10.0.0.100", HOLDER = { fitness: 2, term: 1 }, STANDBY = { fitness: 2 };
@@ -23,7 +23,7 @@ function lines(nodes: Record<string, ElectionState>[], domains: DomainAddresses[
       },
     })
   );
-  return entryFindings({ nodes: new Map(infos.map((each) => [each.id, each])) }, domains)
+  return ingressFindings({ nodes: new Map(infos.map((each) => [each.id, each])) }, domains)
     .map(({ status, subject, text, remedy }) => `${status} ${subject}: ${text}. ${remedy}`.trim());
 }
 

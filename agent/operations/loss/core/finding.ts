@@ -1,5 +1,5 @@
 import type { Finding as FindingMessage } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
-import type { Fate } from "./forecast.ts";
+import type { PredictedOutcome } from "./forecast.ts";
 
 /** Statuses of findings, the least severe first. */
 export const STATUSES = ["ok", "warning", "critical"] as const;
@@ -16,7 +16,7 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   /** Time of the probes that have revealed it, milliseconds since the epoch; absent if it is of this moment. */
   probedAtMs?: number;
   commands?: string[];
-  outcome?: Fate["outcome"] | "down" | "unhealthy";
+  outcome?: PredictedOutcome["outcome"] | "down" | "unhealthy";
   maxLossMs?: number;
   /** Ids of the nodes of which any one explains it, if that node has failed. `withCauses` makes `cause` of them. */
   blamed?: readonly string[];

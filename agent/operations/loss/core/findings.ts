@@ -20,7 +20,7 @@ import { majorityOf } from "../../../storage/volumes/core/register.ts";
 import { damagedBackups } from "./backup_damage.ts";
 import { copiesAdvice } from "./copies_advice.ts";
 import { type Finding, STATUSES } from "./finding.ts";
-import { type Fate, OUTCOMES } from "./forecast.ts";
+import { OUTCOMES, type PredictedOutcome } from "./forecast.ts";
 import { diskFindings, limitFindings } from "./limit_findings.ts";
 import { networkFindings } from "./network_findings.ts";
 import {
@@ -60,9 +60,9 @@ const MAX_CLOCK_OFFSET_MS = 2_000;
 const LATE_INTERVALS = 2;
 
 /** Returns what happens if a node dies, from the fates that this causes. */
-export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
+export function nodeFinding(name: string, predictions: readonly PredictedOutcome[]): Finding {
   const line = { topic: "node", subject: name, isForecast: true };
-  if (fates.length === 0) {
+  if (predictions.length === 0) {
     return {
       ...line,
       status: "ok",
@@ -72,11 +72,11 @@ export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
     };
   }
   const parts = OUTCOMES.toReversed().flatMap((outcome) => {
-    const having = fates.filter((fate) => fate.outcome === outcome);
+    const having = predictions.filter((predicted) => predicted.outcome === outcome);
     if (having.length === 0) return [];
     return `${LABELS[outcome]}: ${someOf(having.map(({ workload }) => workload.name))}${lossText(having)}`;
   });
-  const worst = worstOf(fates);
+  const worst = worstOf(predictions);
   const [{ outcome, remedy, workload }] = worst;
   return {
     ...line,
@@ -90,17 +90,17 @@ export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
 }
 
 /** Returns the worst that one node's death causes to each application, and to each workload of `spawn`. */
-export function ownerFindings(snapshot: Snapshot, fates: readonly Fate[]): Finding[] {
-  const fatesOf = Map.groupBy(fates, ({ workload }) => workload);
+export function ownerFindings(snapshot: Snapshot, predictions: readonly PredictedOutcome[]): Finding[] {
+  const predictedOutcomesOf = Map.groupBy(predictions, ({ workload }) => workload);
   return byOwner(snapshot).map((workloads) => {
     const line = ownerOf(workloads[0]);
     const down = downOf(snapshot, workloads);
     if (down !== undefined) return { ...line, ...down };
-    const worst = worstOf(workloads.flatMap((workload) => fatesOf.get(workload) ?? []));
+    const worst = worstOf(workloads.flatMap((workload) => predictedOutcomesOf.get(workload) ?? []));
     const { outcome = "serves", remedy: own } = worst.at(0) ?? {};
     const remedy = [copiesAdvice(snapshot, workloads), own].filter(Boolean).join("; or ");
-    const text = outcome === "serves" ? RISKS.serves : fateText(snapshot, worst);
-    const summary = { text: fateSummary(worst), remedy };
+    const text = outcome === "serves" ? RISKS.serves : outcomeText(snapshot, worst);
+    const summary = { text: outcomeSummary(worst), remedy };
     const blamed = blamedFor(worst);
     return {
       ...line,
@@ -152,8 +152,8 @@ function downOf(
   const up = new Set(workloads.filter(isUp).map(shortName));
   const down = workloads.filter((workload) => !up.has(shortName(workload)));
   if (down.length === 0) return undefined;
-  const homes = down.flatMap(({ nodeId, folderNodeId, volumes }) =>
-    nodeId ?? folderNodeId ?? volumes.map(({ register }) => register.holder)
+  const homes = down.flatMap(({ nodeId, directoryNodeId, volumes }) =>
+    nodeId ?? directoryNodeId ?? volumes.map(({ register }) => register.holder)
   ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
     .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
   const [home] = homes;
@@ -184,10 +184,10 @@ export function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadIn
   });
 }
 
-function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
+function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): string {
   const [{ outcome, reason, lacksFiles }] = worst;
   // The line gives one reason, which must be true for all that it names.
-  const named = worst.filter((fate) => fate.reason === reason);
+  const named = worst.filter((predicted) => predicted.reason === reason);
   const nodes = new Set(named.map(({ nodeId }) => nodeName(snapshot, nodeId)));
   const services = new Set(named.map(({ workload }) => shortName(workload)));
   const who = someOf(services);
@@ -201,8 +201,8 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   return `${cause}, ${who} would restart automatically`;
 }
 
-/** Like {@linkcode fateText}, in words that are the same for all applications with this fate. */
-function fateSummary(worst: readonly Fate[]): string {
+/** Like {@linkcode outcomeText}, in words that are the same for all applications with this fate. */
+function outcomeSummary(worst: readonly PredictedOutcome[]): string {
   const { outcome = "serves", reason } = worst.at(0) ?? {};
   const loss = maxLossOf(worst) > 0 ? " (restoring a backup would lose the later writes)" : "";
   const why = reason === undefined
@@ -212,27 +212,29 @@ function fateSummary(worst: readonly Fate[]): string {
 }
 
 /** Returns the ids of the nodes that are blamed for each of these fates. */
-function blamedFor([first, ...others]: readonly Fate[]): string[] {
+function blamedFor([first, ...others]: readonly PredictedOutcome[]): string[] {
   return first?.blamed?.filter((id) => others.every(({ blamed }) => blamed?.includes(id))) ?? [];
 }
 
-function lossText(fates: readonly Fate[]): string {
-  const ms = maxLossOf(fates);
+function lossText(predictions: readonly PredictedOutcome[]): string {
+  const ms = maxLossOf(predictions);
   return ms === 0 ? "" : ` (restoring a backup loses at most ${durationText(ms)} of writes)`;
 }
 
-function maxLossOf(fates: readonly Fate[]): number {
-  return fates.reduce((most, { maxLossMs = 0 }) => Math.max(most, maxLossMs), 0);
+function maxLossOf(predictions: readonly PredictedOutcome[]): number {
+  return predictions.reduce((most, { maxLossMs = 0 }) => Math.max(most, maxLossMs), 0);
 }
 
 /** Returns the fates with the worst outcome, those with a reason first. */
-function worstOf(fates: readonly Fate[]): Fate[] {
-  const worst = OUTCOMES.findLast((outcome) => fates.some((fate) => fate.outcome === outcome));
-  return fates.filter(({ outcome }) => outcome === worst)
+function worstOf(predictions: readonly PredictedOutcome[]): PredictedOutcome[] {
+  const worst = OUTCOMES.findLast((outcome) =>
+    predictions.some((predicted) => predicted.outcome === outcome)
+  );
+  return predictions.filter(({ outcome }) => outcome === worst)
     .sort((a, b) => Number(a.reason === undefined) - Number(b.reason === undefined));
 }
 
-function statusOf(worst: readonly Fate[]): Finding["status"] {
+function statusOf(worst: readonly PredictedOutcome[]): Finding["status"] {
   const { outcome = "serves", reason } = worst.at(0) ?? {};
   return outcome === "returns" && reason !== undefined ? "warning" : STATUS_OF[outcome];
 }
@@ -508,7 +510,7 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
 }
 
 /** Returns the operator's choice if no new copy of a volume has replaced one that was set aside, and still takes its room. */
-function roomDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
+function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
   const copies = copiesOf(register);
   // Without any copy, it is a plain folder that awaits its conversion.
   if (copies.length === 0 || copies.length >= register.mirroring!.wanted) return undefined;
@@ -555,7 +557,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
       .filter((copy) => mirrorState(copy, { register: volume.register, reach }) !== "in sync").map((
         { nodeId },
       ) => nodeId);
-    const decision = text === undefined ? undefined : roomDecision(snapshot, volume.register);
+    const decision = text === undefined ? undefined : spaceDecision(snapshot, volume.register);
     if (text !== undefined && isInFirstSync(volume.register, reach)) {
       found.push({
         status: "warning",

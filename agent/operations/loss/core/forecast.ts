@@ -5,7 +5,13 @@ import { exclusionOf } from "../../../cluster/state/constraints.ts";
 import { isVm, needsKvm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import { namedNode, pinnedHome, probedPath, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
+import {
+  namedNode,
+  pinnedHome,
+  probedPath,
+  unpinnedPaths,
+  writtenDirectories,
+} from "../../../spec/folders.ts";
 import {
   copiesOf,
   isInSyncOn,
@@ -45,7 +51,7 @@ import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 export const OUTCOMES = ["serves", "returns", "waits", "lost"] as const;
 
 /** Why a workload does not return by itself, and what would change that. */
-export interface Obstacle {
+export interface Blocker {
   reason: string;
   /** The reason once the node has died; absent if the words are the same. */
   reasonNow?: string;
@@ -55,7 +61,7 @@ export interface Obstacle {
 }
 
 /** The consequence of a node's death for a workload. One that `returns` has a `reason` if it must download its image, or lacks files then. */
-export interface Fate extends Partial<Obstacle> {
+export interface PredictedOutcome extends Partial<Blocker> {
   workload: WorkloadInfo;
   /** Id of the node that dies. */
   nodeId: string;
@@ -82,7 +88,7 @@ export class Forecast {
   /** Ids of the live nodes on which a service has a replica that receives requests. */
   readonly #serving = new Map<string, Set<string>>();
   /** Fates of workloads that need the vote or the copy of another node, by the id of that node. */
-  readonly #dependents: ReadonlyMap<string, Fate[]>;
+  readonly #dependents: ReadonlyMap<string, PredictedOutcome[]>;
 
   constructor(snapshot: Snapshot) {
     this.#snapshot = snapshot;
@@ -101,13 +107,13 @@ export class Forecast {
       this.#serving.set(service, (this.#serving.get(service) ?? new Set<string>()).add(workload.nodeId!));
     }
     this.#dependents = Map.groupBy(
-      running.flatMap((each) => this.#dependentFates(each)),
+      running.flatMap((each) => this.#dependentOutcomes(each)),
       ({ nodeId }) => nodeId,
     );
   }
 
   /** Returns the fates of all workloads that the death of a live node affects. `absence` describes another kind of failure. */
-  ofNode(nodeId: string, absence?: Absence): Fate[] {
+  ofNode(nodeId: string, absence?: Absence): PredictedOutcome[] {
     const taken = new Map<NodeInfo, Resources>();
     // The largest first. The real order is arbitrary, so a cluster without slack can fit less.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
@@ -115,7 +121,7 @@ export class Forecast {
     // A node that is alone lacks other nodes, not their setting.
     const respawns = this.#live.length === 1 ||
       this.#live.some(({ id, tags }) => id !== nodeId && tags[TAG.respawn] === "1");
-    const fates = groups.flatMap((group) => {
+    const predictions = groups.flatMap((group) => {
       const requests = group.map(({ request }) => request);
       const decisions = group.map(({ request, state: { sourceRequest, mirrored, status } }) =>
         // Only the state has the volumes that the image declares.
@@ -128,26 +134,26 @@ export class Forecast {
           absence,
         })
       );
-      const obstacles = group.map((each, at) =>
-        ownObstacle(each, decisions[at]) ?? this.#clusterObstacle(each, nodeId)
+      const blockers = group.map((each, at) =>
+        ownBlocker(each, decisions[at]) ?? this.#clusterBlocker(each, nodeId)
       );
-      const moving = group.filter((_, at) => obstacles[at] === undefined);
+      const moving = group.filter((_, at) => blockers[at] === undefined);
       const refusal = moving.length === 0 ? undefined : this.#place(moving, { nodeId, taken });
       return group.map((each, at) =>
-        this.#fate(each, { obstacle: obstacles[at] ?? refusal, failover: decisions[at] })
+        this.#predicted(each, { obstacle: blockers[at] ?? refusal, failover: decisions[at] })
       );
     });
-    return [...fates, ...this.#dependents.get(nodeId) ?? []];
+    return [...predictions, ...this.#dependents.get(nodeId) ?? []];
   }
 
-  #fate(
+  #predicted(
     workload: WorkloadInfo,
-    { obstacle, failover }: { obstacle?: Obstacle; failover: FailoverDecision },
-  ): Fate {
+    { obstacle, failover }: { obstacle?: Blocker; failover: FailoverDecision },
+  ): PredictedOutcome {
     const { state, request, volumes } = workload;
     const nodeId = workload.nodeId!;
     // The forecast of its owner tells what becomes of a covered folder.
-    const written = workload.folderOwner === undefined ? writtenFolders(request) : [];
+    const written = workload.directoryOwner === undefined ? writtenDirectories(request) : [];
     if (written.length > 0) {
       return { workload, nodeId, outcome: "lost", ...this.#unprotected(workload, written) };
     }
@@ -192,7 +198,7 @@ export class Forecast {
   }
 
   /** Returns why a workload may not find the files of a path on the node that takes it over; undefined if it will. */
-  #lackOfFiles(workload: WorkloadInfo): Obstacle & Pick<Fate, "lacksFiles"> | undefined {
+  #lackOfFiles(workload: WorkloadInfo): Blocker & Pick<PredictedOutcome, "lacksFiles"> | undefined {
     const lacks = (node: NodeInfo | undefined, path: string) =>
       node?.probe?.emptyPaths.includes(probedPath(workload.request, path));
     const paths = unpinnedPaths(workload.request).filter((path) =>
@@ -217,7 +223,7 @@ export class Forecast {
   }
 
   /** Returns why the failover of a mirrored workload would have to pull its image; undefined if it would not. */
-  #needOfDownload({ nodeId, request, volumes }: WorkloadInfo): Obstacle | undefined {
+  #needOfDownload({ nodeId, request, volumes }: WorkloadInfo): Blocker | undefined {
     const isReady = this.#live.some(({ id, probe }) =>
       id !== nodeId && probe?.imageDigests.includes(request.imageDigest) &&
       volumes.every(({ register }) => isInSyncOn(register, id))
@@ -230,7 +236,7 @@ export class Forecast {
   }
 
   /** Returns why the failover of a stateless replica would need the registry although its application has copies; else undefined. */
-  #lackOfSpareImage(workload: WorkloadInfo): Obstacle | undefined {
+  #lackOfSpareImage(workload: WorkloadInfo): Blocker | undefined {
     if (!workload.isProtected || this.#isImageElsewhere(workload)) return undefined;
     return {
       reason: `no other node has its image ${workload.request.imageRef} yet`,
@@ -249,7 +255,7 @@ export class Forecast {
     return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
   }
 
-  #unprotected({ request, lacksCopies }: WorkloadInfo, paths: readonly string[]): Obstacle {
+  #unprotected({ request, lacksCopies }: WorkloadInfo, paths: readonly string[]): Blocker {
     const reason = `its data in ${someOf(paths)} has no mirror and no backup`;
     if (request.replica === undefined) {
       return { reason, remedy: "replace the bind mount with a volume that has backups" };
@@ -262,7 +268,7 @@ export class Forecast {
     return { reason, remedy: `run ${first}"hypercore up ${flag}" as root in the project's directory` };
   }
 
-  #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Obstacle {
+  #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Blocker {
     if (isMirrored(register)) {
       const blamed = copiesOf(register).map(({ nodeId }) => nodeId);
       return {
@@ -284,7 +290,7 @@ export class Forecast {
   }
 
   /** Returns why the other nodes would not try to start a workload. */
-  #clusterObstacle(workload: WorkloadInfo, nodeId: string): Obstacle | undefined {
+  #clusterBlocker(workload: WorkloadInfo, nodeId: string): Blocker | undefined {
     const { alive, known } = this.#snapshot.headcount;
     const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
     if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
@@ -333,7 +339,7 @@ export class Forecast {
   #place(
     group: readonly WorkloadInfo[],
     { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
-  ): Obstacle | undefined {
+  ): Blocker | undefined {
     const sent = group.flatMap(({ request }) => mountedImages(request));
     if (sent.some((request) => !this.#isImageElsewhere({ nodeId, request }))) {
       return {
@@ -352,17 +358,17 @@ export class Forecast {
       nodeCheck(this.#isCovered(each) ? { ...each, judge: undefined } : each)
     );
     let best: { node: NodeInfo; left: Resources } | undefined;
-    let refusal: Obstacle | undefined;
+    let refusal: Blocker | undefined;
     for (const node of this.#live) {
       if (node.id === nodeId) continue;
       if (best !== undefined && node.free.memoryMib - needed.memoryMib <= best.left.memoryMib) break;
       const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
       const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
-      const obstacle = checks.values().map((check) => check(node)).find((each) => each !== undefined);
+      const blocker = checks.values().map((check) => check(node)).find((each) => each !== undefined);
       // The reason of a node with the data says more than that another one lacks it.
       const hasMirror = group[0].volumes.some(({ register }) => isInSyncOn(register, node.id));
-      if (obstacle !== undefined) refusal = hasMirror ? obstacle : refusal ?? obstacle;
-      else if (left.milliCpus < 0 || left.memoryMib < 0) refusal = noRoom(needed);
+      if (blocker !== undefined) refusal = hasMirror ? blocker : refusal ?? blocker;
+      else if (left.milliCpus < 0 || left.memoryMib < 0) refusal = noCapacity(needed);
       else if (best === undefined || left.memoryMib > best.left.memoryMib) best = { node, left };
     }
     if (best === undefined) return refusal;
@@ -370,7 +376,7 @@ export class Forecast {
   }
 
   /** Returns an obstacle if the other live nodes cannot have the copies that a volume's `min_copies` requires. */
-  #shortageWithout(nodeId: string, register: Register): Obstacle | undefined {
+  #shortageWithout(nodeId: string, register: Register): Blocker | undefined {
     const count = minCopiesOf(register);
     const { name } = register;
     if (count === 1) return undefined;
@@ -387,15 +393,16 @@ export class Forecast {
   }
 
   /** Returns a fate for each other node without which a workload's volume lacks `min_copies`, or a majority for its lease. */
-  #dependentFates(workload: WorkloadInfo): Fate[] {
-    const fates = new Map<string, Fate>();
+  #dependentOutcomes(workload: WorkloadInfo): PredictedOutcome[] {
+    const predictions = new Map<string, PredictedOutcome>();
     for (const { register } of workload.volumes) {
       const mirrors = mirrorsInSync(register);
       for (const { nodeId } of mirrors) {
         const shortage = this.#shortageWithout(nodeId, register);
-        if (shortage !== undefined) fates.set(nodeId, { workload, nodeId, outcome: "waits", ...shortage });
-        else if (mirrors.length < minCopiesOf(register) && !fates.has(nodeId)) {
-          fates.set(nodeId, { workload, nodeId, outcome: "returns" });
+        if (shortage !== undefined) {
+          predictions.set(nodeId, { workload, nodeId, outcome: "waits", ...shortage });
+        } else if (mirrors.length < minCopiesOf(register) && !predictions.has(nodeId)) {
+          predictions.set(nodeId, { workload, nodeId, outcome: "returns" });
         }
       }
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
@@ -407,20 +414,20 @@ export class Forecast {
       for (const { nodeId } of live) {
         // Heartbeats renew the lease for as long as all copies in sync answer.
         if (!isInSyncOn(register, nodeId)) continue;
-        fates.set(nodeId, { workload, nodeId, outcome: "waits", ...reasons, remedy: ADD_NODE, blamed });
+        predictions.set(nodeId, { workload, nodeId, outcome: "waits", ...reasons, remedy: ADD_NODE, blamed });
       }
     }
-    fates.delete(workload.nodeId!);
-    return [...fates.values()];
+    predictions.delete(workload.nodeId!);
+    return [...predictions.values()];
   }
 }
 
 /** Puts into words why a workload does not fail over to any of the present nodes; undefined if it does. */
-function ownObstacle(
+function ownBlocker(
   workload: WorkloadInfo,
   failover: FailoverDecision,
-): Obstacle | undefined {
-  const { request, folderOwner } = workload;
+): Blocker | undefined {
+  const { request, directoryOwner } = workload;
   const onlyOn = (node: string) => ({
     reason: `it may run only on ${node}`,
     remedy: "do not restrict it to one node",
@@ -430,8 +437,8 @@ function ownObstacle(
     case "pinned-folder":
       return {
         reason: `the bind mount ${failover.folder} ties it to its node`,
-        remedy: folderOwner !== undefined
-          ? `make it a service of ${folderOwner}, which manages that directory`
+        remedy: directoryOwner !== undefined
+          ? `make it a service of ${directoryOwner}, which manages that directory`
           : pinnedHome(request) !== undefined
           ? `run "hypercore up --copies 2" as root in the project's directory`
           : "copy the directory to other nodes, and set pinned=false on the mount",
@@ -466,7 +473,7 @@ function ownObstacle(
 }
 
 /** Returns the obstacle for a workload whose volumes have one copy. For an application, `copiesAdvice` says how to mirror them. */
-function noMirror({ request }: WorkloadInfo): Obstacle {
+function noMirror({ request }: WorkloadInfo): Blocker {
   const reason = "its volumes have no mirror";
   const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
   if (request.replica !== undefined) return { reason, remedy: lost };
@@ -480,7 +487,7 @@ function noMirror({ request }: WorkloadInfo): Obstacle {
 /** Returns a function that tells why a node does not take a workload, regardless of its capacity. */
 export function nodeCheck(
   { request, volumes, judge, refusals }: Pick<WorkloadInfo, "request" | "volumes" | "judge" | "refusals">,
-): (node: NodeInfo) => Obstacle | undefined {
+): (node: NodeInfo) => Blocker | undefined {
   const exclusion = exclusionOf([request]);
   const policy = judge?.();
   return (node) => {
@@ -519,7 +526,7 @@ export function nodeCheck(
 }
 
 /** Returns the obstacle for workloads that need these resources, and fit on no other node. */
-export function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
+export function noCapacity({ milliCpus, memoryMib }: Resources): Blocker {
   const cpus = milliCpus === 0 ? "" : `${milliCpus / 1000} vCPUs and `;
   return {
     reason: `no other node has ${cpus}${memoryMib} MiB of free memory for it`,
@@ -528,7 +535,7 @@ export function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
 }
 
 /** Words a reason as a forecast, and as a fact. */
-function inBothTenses(reason: (verb: string) => string): Pick<Obstacle, "reason" | "reasonNow"> {
+function inBothTenses(reason: (verb: string) => string): Pick<Blocker, "reason" | "reasonNow"> {
   return { reason: reason("would be"), reasonNow: reason("are") };
 }
 

@@ -16,8 +16,8 @@ const BACKED_UP = { backup: { everySeconds: 900 } };
 /** Returns the lines of all applications and workloads. */
 function linesOf(scene: Scene): string[] {
   const forecast = new Forecast(scene);
-  const fates = [...scene.nodes.keys()].flatMap((id) => forecast.ofNode(id));
-  return ownerFindings(scene, fates).map(({ status, outcome, text, remedy }) => {
+  const predictions = [...scene.nodes.keys()].flatMap((id) => forecast.ofNode(id));
+  return ownerFindings(scene, predictions).map(({ status, outcome, text, remedy }) => {
     assert.equal(remedy === "", status === "ok", text);
     return `${outcome}: ${text}`;
   });

@@ -1,30 +1,33 @@
 import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
-import { homeFolderText } from "../../../spec/home/home_text.ts";
-import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
+import { homeDirectoryText } from "../../../spec/home/home_text.ts";
+import type { ManagingNode } from "../../../storage/volumes/home_records.ts";
 import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
 /** Returns a finding for each covered folder. Nobody reads those of a lost home, so they are no warning. */
-export function homeFindings(application: string, home: AppHome | undefined): Finding[] {
+export function homeNodeFindings(application: string, home: AppHome | undefined): Finding[] {
   if (home === undefined) return [];
   return home.folders.flatMap((state): Finding[] => {
-    const line = { topic: "folder", subject: application, text: homeFolderText(state, home), remedy: "" };
-    const folder = state.folder!;
-    const hasLateChanges = folder.lateChanges.length > 0;
+    const line = { topic: "folder", subject: application, text: homeDirectoryText(state, home), remedy: "" };
+    const directory = state.folder!;
+    const hasLateChanges = directory.lateChanges.length > 0;
     if (home.isLost) return [{ ...line, status: "ok", isNote: true }];
     if (state.absence === "") return [{ ...line, status: "ok", isNote: hasLateChanges }];
     const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
     const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
     if (hasLateChanges) return [warning];
     // The old directory has nothing to do with the problem.
-    const text = homeFolderText({ ...state, folder: { ...folder, original: "" } }, home);
+    const text = homeDirectoryText({ ...state, folder: { ...directory, original: "" } }, home);
     return [{ ...warning, text, summary }];
   });
 }
 
 /** Returns the warning about the failing mounts that a former home keeps. `checkout` is the quoted command that makes it the home again. */
-export function formerHomeFinding({ application, node, folders }: CoveringNode, checkout: string): Finding {
+export function formerHomeNodeFinding(
+  { application, node, folders }: ManagingNode,
+  checkout: string,
+): Finding {
   return {
     status: "warning",
     topic: "folder",

@@ -3,7 +3,7 @@ import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
-import { howToLeave, namedNode, pinnedFolders } from "../../../spec/folders.ts";
+import { howToLeave, namedNode, pinnedDirectories } from "../../../spec/folders.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
 import { isInSyncOn, loweredWarning, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
@@ -179,8 +179,8 @@ function groupPlans(loss: Loss): GroupPlan[] {
   const { snapshot, ids } = loss;
   const isLost = ({ register }: VolumeInfo) => ids.has(register.holder);
   const isLive = (id = "") => snapshot.nodes.get(id)?.life === "live";
-  const affected = snapshot.workloads.filter(({ nodeId, folderNodeId = "", volumes, move }) =>
-    nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(folderNodeId) ||
+  const affected = snapshot.workloads.filter(({ nodeId, directoryNodeId = "", volumes, move }) =>
+    nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(directoryNodeId) ||
       volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
   );
   const plan = (volumes: readonly VolumeInfo[], workloads: readonly WorkloadInfo[]): GroupPlan => {
@@ -213,7 +213,7 @@ function groupPlans(loss: Loss): GroupPlan[] {
         return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
       }),
       workloads: workloads.map((workload) =>
-        moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: obstacleOf(workload) }
+        moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: blockerOf(workload) }
       ),
       nodeId: nodeId ?? [...outdated.values()].at(0)?.mirror.nodeId,
     };
@@ -372,15 +372,17 @@ function groupWarnings({ volumes }: GroupPlan): string[] {
   ];
 }
 
-function obstacleOf({ request, isComplete, folderOwner }: WorkloadInfo): string | undefined {
+function blockerOf({ request, isComplete, directoryOwner }: WorkloadInfo): string | undefined {
   const again = request.replica === undefined ? "spawn it again" : "deploy it again";
-  const [folder] = pinnedFolders(request);
+  const [directory] = pinnedDirectories(request);
   const node = namedNode(request);
   const anonymous = requestedVolumes(request).find(isAnonymous);
-  if (folderOwner !== undefined) {
-    return `it mounts a managed directory of the application ${folderOwner}; ${again} once ${folderOwner} has a new home node`;
+  if (directoryOwner !== undefined) {
+    return `it mounts a managed directory of the application ${directoryOwner}; ${again} once ${directoryOwner} has a new home node`;
   }
-  if (folder !== undefined) return `its bind mount ${folder} was on the lost node; ${howToLeave(request)}`;
+  if (directory !== undefined) {
+    return `its bind mount ${directory} was on the lost node; ${howToLeave(request)}`;
+  }
   if (request.homeTie !== undefined) return `${request.homeTie.reason}; ${again} on its new home node`;
   if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
   if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;

@@ -97,10 +97,10 @@ Deno.test("the plan says which workloads do not start again", () => {
   scene.run("folder", { mounts: [{ type: "bind", source: "/srv" }] });
   scene.run("bound", { node: "n1" });
   scene.run("secret", {}, { isComplete: false });
-  const obstacles = planLoss(scene, ["n1"]).groups.map(({ workloads: [{ obstacle }] }) =>
+  const blockers = planLoss(scene, ["n1"]).groups.map(({ workloads: [{ obstacle }] }) =>
     obstacle?.split(";")[0]
   );
-  assert.deepEqual(obstacles, [
+  assert.deepEqual(blockers, [
     undefined,
     "its bind mount /srv was on the lost node",
     "it may run only on n1",

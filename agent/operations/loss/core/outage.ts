@@ -8,7 +8,7 @@ import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { copiesOf, isMirrored, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import { ownerOf } from "./findings.ts";
-import { type Fate, Forecast } from "./forecast.ts";
+import { Forecast, type PredictedOutcome } from "./forecast.ts";
 import {
   durationText,
   liveMirrors,
@@ -101,10 +101,14 @@ function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
     ...snapshot.volumes.flatMap(({ register }) => [...register.voters, ...copiesOf(register)])
       .map(({ nodeId }) => nodeId),
   ]);
-  const fates = down.filter(({ id }) => used.has(id))
-    .flatMap((node) => fatesOf(node, { snapshot, workloads }));
+  const predictions = down.filter(({ id }) => used.has(id))
+    .flatMap((node) => predictedOutcomesOf(node, { snapshot, workloads }));
   return [
-    ...fates.map((fate) => ({ workload: fate.workload, nodeId: fate.nodeId, ...nextOf(fate, snapshot) })),
+    ...predictions.map((predicted) => ({
+      workload: predicted.workload,
+      nodeId: predicted.nodeId,
+      ...nextOf(predicted, snapshot),
+    })),
     ...workloads.filter(({ formerNodeId = "" }) => isDown(snapshot.nodes.get(formerNodeId))).map((each) => (
       { workload: each, nodeId: each.formerNodeId!, ...starting(snapshot, each.nodeId!) }
     )),
@@ -112,10 +116,10 @@ function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
 }
 
 /** Returns the forecast for the death of a node, from the cluster as it would be if that node were still live. */
-function fatesOf(
+function predictedOutcomesOf(
   node: NodeInfo,
   { snapshot, workloads }: { snapshot: Snapshot; workloads: WorkloadInfo[] },
-): Fate[] {
+): PredictedOutcome[] {
   const nodes = new Map(snapshot.nodes).set(node.id, { ...node, life: "live" });
   const headcount = { ...snapshot.headcount, alive: snapshot.headcount.alive + 1 };
   // Only the mirrors know whether the machine still writes. If it does, the wait is longest.
@@ -124,9 +128,9 @@ function fatesOf(
     .filter(({ workload, outcome }) => workload.nodeId === node.id || outcome === "waits");
 }
 
-function nextOf(fate: Fate, snapshot: Snapshot): Next {
-  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, afterMs = 0 } = fate;
-  const reason = fate.reasonNow ?? fate.reason;
+function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
+  const { workload: { volumes, state, nodeId: home }, nodeId, outcome, afterMs = 0 } = predicted;
+  const reason = predicted.reasonNow ?? predicted.reason;
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
@@ -157,8 +161,8 @@ function starting(snapshot: Snapshot, nodeId: string): Next {
 }
 
 /** Returns the id of the node that runs a workload, or else of the one with its data. */
-export function homeOf({ nodeId, folderNodeId, volumes }: WorkloadInfo): string | undefined {
-  return nodeId ?? folderNodeId ?? volumes.at(0)?.register.holder;
+export function homeOf({ nodeId, directoryNodeId, volumes }: WorkloadInfo): string | undefined {
+  return nodeId ?? directoryNodeId ?? volumes.at(0)?.register.holder;
 }
 
 function copiesLeft({ nodes }: Snapshot, register: Register): number {

@@ -108,9 +108,9 @@ export interface WorkloadInfo {
   /** Its own, and the others of its group on the same node. */
   volumes: readonly VolumeInfo[];
   /** Id of the node with its pinned folders; absent if it has none. */
-  folderNodeId?: string;
+  directoryNodeId?: string;
   /** The application that has covered all its pinned folders. */
-  folderOwner?: string;
+  directoryOwner?: string;
   /** Id of the unreachable node from which it has failed over; only until it has started. */
   formerNodeId?: string;
   /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */

@@ -61,7 +61,7 @@ export function scheduleFindings(
 }
 
 /** Returns a finding for each revoked node that has left something suspended. */
-export function suspensionFindings(unconfirmed: readonly UnconfirmedItem[]): Finding[] {
+export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Finding[] {
   const byNode = Map.groupBy(unconfirmed.filter(({ suspended }) => suspended), ({ node }) => node);
   return Array.from(byNode, ([node, items]) => {
     // A hundred tokens must not hide the one schedule.

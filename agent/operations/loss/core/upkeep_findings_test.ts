@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import type { LastRun, Schedule } from "../../../scheduling/cron/schedule_records.ts";
-import { MAX_NAMED_ITEMS, renewalFindings, scheduleFindings, suspensionFindings } from "./upkeep_findings.ts";
+import { MAX_NAMED_ITEMS, quarantineFindings, renewalFindings, scheduleFindings } from "./upkeep_findings.ts";
 
 const DAY_MS = 86_400_000;
 
@@ -53,7 +53,7 @@ Deno.test("a schedule is reported from its second failure in a row until a run s
 
 Deno.test("what a revocation has suspended is named, the rarest kinds first", () => {
   const item = (subject: string, detail = "") => ({ node: "n1", subject, detail, suspended: true });
-  const [{ text, remedy }, ...others] = suspensionFindings([
+  const [{ text, remedy }, ...others] = quarantineFindings([
     ...Array.from({ length: MAX_NAMED_ITEMS }, (_, at) => item(`api-token/t${at}`, "admin")),
     item("schedule/0a1b", 'report: box:1 at "@daily"'),
     { ...item("secret/db"), node: "n2", suspended: false },

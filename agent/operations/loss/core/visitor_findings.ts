@@ -1,5 +1,5 @@
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
-import { isPrivateAddress, STAND_IN_ADDRESS } from "../../../../runtime/network/private_address.ts";
+import { isPrivateAddress, SNAT_ADDRESS } from "../../../../runtime/network/private_address.ts";
 import { isRoutable } from "../../../cluster/state/core/instances.ts";
 import { holderAmong } from "../../../network/entry/core/election.ts";
 import { candidatesFor, COMMAND, subjectsOf } from "../../../network/entry/core/published.ts";
@@ -7,17 +7,17 @@ import { isInGroup } from "../../../scheduling/moves/core/home_groups.ts";
 import { isPortable } from "../../../spec/folders.ts";
 import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.ts";
 import { checkoutCommand } from "../../../spec/advice.ts";
-import { entryNodes } from "./entry_findings.ts";
+import { ingressNodes } from "./entry_findings.ts";
 import type { Finding } from "./finding.ts";
 import { ownerOf } from "./findings.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
 
-const EFFECT = `all clients from the internet appear as ${STAND_IN_ADDRESS}`;
+const EFFECT = `all clients from the internet appear as ${SNAT_ADDRESS}`;
 
 type Cluster = Pick<Snapshot, "nodes" | "workloads" | "homes">;
 
 /** A floating address, or {@linkcode COMMAND}, and its holder. */
-interface WayIn {
+interface Ingress {
   address: string;
   node: NodeInfo;
 }
@@ -31,7 +31,7 @@ interface Scene {
   workload: WorkloadInfo;
   cluster: Cluster;
   live: readonly NodeInfo[];
-  ways: readonly WayIn[];
+  ways: readonly Ingress[];
 }
 
 /** The text continues "at port 80, ". */
@@ -44,7 +44,7 @@ type Loss = Pick<Finding, "status" | "text" | "remedy" | "isForecast">;
 export function visitorFindings(cluster: Cluster): Finding[] {
   const { nodes, workloads } = cluster;
   const live = [...nodes.values()].filter(({ life }) => life === "live");
-  const entries = entryNodes(live);
+  const entries = ingressNodes(live);
   const ways = subjectsOf(entries).flatMap((address) => {
     const holder = holderAmong(candidatesFor(address, entries));
     return holder === undefined ? [] : { address, node: nodes.get(holder.id)! };
@@ -164,7 +164,7 @@ function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undef
 }
 
 /** Returns where the visitors of a port are known to arrive. */
-function waysTo({ hostAddress }: HostPorts, { live, ways }: Scene): readonly WayIn[] {
+function waysTo({ hostAddress }: HostPorts, { live, ways }: Scene): readonly Ingress[] {
   if (hostAddress === undefined) return ways;
   const node = ways.find(({ address }) => address === hostAddress)?.node ?? soleOwner(hostAddress, live);
   return node === undefined ? [] : [{ address: hostAddress, node }];

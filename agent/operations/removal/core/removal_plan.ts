@@ -9,7 +9,7 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import { howToLeave } from "../../../spec/folders.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
 import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
-import { nodeCheck, noRoom, type Obstacle } from "../../loss/core/forecast.ts";
+import { type Blocker, noCapacity, nodeCheck } from "../../loss/core/forecast.ts";
 import {
   type NodeInfo,
   resourcesOf,
@@ -76,7 +76,7 @@ const ENDINGS = {
 export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
   const self = snapshot.nodes.get(own.nodeId)!;
   const others = remainingNodes(snapshot, own.nodeId);
-  const plan: RemovalPlan = { changes: [], obstacles: memberObstacles(snapshot, self), transfers: [] };
+  const plan: RemovalPlan = { changes: [], obstacles: memberBlockers(snapshot, self), transfers: [] };
   if (plan.obstacles.length > 0) return plan;
   const scene = { snapshot, own, self, others };
   for (const { application, folders, project } of own.homes ?? []) {
@@ -119,8 +119,8 @@ interface Scene {
 }
 
 /** Only its holder can replace the copies and voters of a volume, and one member less could cost a weakened cluster its majority. */
-function memberObstacles(snapshot: Snapshot, self: NodeInfo): string[] {
-  const obstacles = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(
+function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
+  const blockers = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(
     ({ id, name, life, tags }) => {
       if (life === "live") {
         return tags[TAG.removing]
@@ -132,7 +132,7 @@ function memberObstacles(snapshot: Snapshot, self: NodeInfo): string[] {
       return holds ? `the revoked node ${name} still has volumes; ${adviseNodeLost(name)}` : [];
     },
   );
-  if (obstacles.length > 0 || remainingNodes(snapshot, self.id).length > 0) return obstacles;
+  if (blockers.length > 0 || remainingNodes(snapshot, self.id).length > 0) return blockers;
   return [`${self.name} is the only node; add another one, or run "hypercore uninstall" on it`];
 }
 
@@ -153,7 +153,7 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
     const mirrored = snapshot.volumes.map(({ register }) => register)
       .filter((register) => hasImage(register) && volumes.includes(register.name));
     const checks = members.map((user) => nodeCheck({ ...user, volumes: [] }));
-    const refusalOf = (node: NodeInfo): Obstacle | undefined => {
+    const refusalOf = (node: NodeInfo): Blocker | undefined => {
       const lacking = mirrored.every((each) => isInSyncOn(each, node.id))
         ? undefined
         : own.copyRefusals.get(node.id);
@@ -165,7 +165,7 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
         return { reason: `no other node can store its data (${node.name}: ${why})`, remedy: "add a node" };
       }
       if (active.length > 0 && (milliCpus < needed.milliCpus || memoryMib < needed.memoryMib)) {
-        return noRoom(needed);
+        return noCapacity(needed);
       }
     };
     const copiesOn = ({ id }: NodeInfo) => mirrored.filter((each) => isInSyncOn(each, id)).length;
@@ -220,7 +220,7 @@ function groupsOn({ users, volumes }: Belongings, self: NodeInfo): { members: Us
 function tieOf(
   { name, stoppedMember, folder, request, isActive }: User,
   self: NodeInfo,
-): Obstacle | undefined {
+): Blocker | undefined {
   if (folder !== undefined) {
     return { reason: `its data is in the bind mount ${folder} on ${self.name}`, remedy: howToLeave(request) };
   }

@@ -19,14 +19,14 @@ function user(request: Parameters<Scene["run"]>[1], fields: Partial<User> = {}):
 }
 
 Deno.test("a removal is refused for a workload that no other node can run", () => {
-  const obstacle = (...users: User[]) => plan(new Scene(2), { users }).obstacles.join();
-  assert.match(obstacle(user({}, { folder: "/srv/db" })), /bind mount \/srv\/db on n1; .*copy the data/);
-  assert.match(obstacle(user({ constraints: ["node.name=n1"] })), /constraint .* is not met/);
-  assert.match(obstacle(user({}, { stoppedMember: "db2" })), /db2, another member .* is stopped; start/);
-  assert.match(obstacle(user({ memory: 600 }), user({ memory: 600 })), /600 MiB of free memory/);
-  assert.match(obstacle(user({ node: "n1" }, { isActive: false })), /only on n1/);
+  const blocker = (...users: User[]) => plan(new Scene(2), { users }).obstacles.join();
+  assert.match(blocker(user({}, { folder: "/srv/db" })), /bind mount \/srv\/db on n1; .*copy the data/);
+  assert.match(blocker(user({ constraints: ["node.name=n1"] })), /constraint .* is not met/);
+  assert.match(blocker(user({}, { stoppedMember: "db2" })), /db2, another member .* is stopped; start/);
+  assert.match(blocker(user({ memory: 600 }), user({ memory: 600 })), /600 MiB of free memory/);
+  assert.match(blocker(user({ node: "n1" }, { isActive: false })), /only on n1/);
   assert.equal(
-    obstacle(user({ node: "n1" }), user({ constraints: ["node.name=n9"] }, { isActive: false })),
+    blocker(user({ node: "n1" }), user({ constraints: ["node.name=n9"] }, { isActive: false })),
     "",
   );
 });

@@ -13,7 +13,7 @@ import {
 } from "../../../storage/backups/in_place_restores.ts";
 import { checkVolumeRole } from "../../../storage/volumes/covered_access.ts";
 import type { Registers } from "../../../storage/volumes/registers.ts";
-import type { VolumeHolder } from "../../../storage/volumes/volume_records.ts";
+import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
 import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
@@ -28,7 +28,7 @@ import { readRegisters, requireNoSharers, requireUsable } from "./usable_volumes
 
 export interface AppRestoresOptions
   extends
-    Pick<StoppedServicesOptions, "watcher" | "suspensions">,
+    Pick<StoppedServicesOptions, "watcher" | "replicaStops">,
     Pick<DeletedVolumesOptions, "nodeId" | "recreate"> {
   store: AppStore;
   locks: Pick<AppLocks, "take">;
@@ -74,7 +74,7 @@ interface RestorePlan {
    * The existing volumes whose data is replaced. `sourceId` is the id in the backup. It differs from `id` if
    * the backed-up volume was deleted and a new volume has its name.
    */
-  replaced: (VolumeHolder & { sourceId: string })[];
+  replaced: (VolumePrimary & { sourceId: string })[];
   deleted: AppRestorePoint["volumes"];
   stopped: StoppedServices;
   /** The images that the restore point records. Empty if they are unknown. */
@@ -108,11 +108,11 @@ export class AppRestores {
       };
       const { keptAs, problems } = await this.#carryOut(plan, run);
       const { restorePoint: { atMs, volumes }, deleted, stopped } = plan;
-      const holders = volumes.flatMap(({ name }) => this.#options.registers.records.holders(name));
-      await readRegisters(holders, this.#options.registers);
+      const primaries = volumes.flatMap(({ name }) => this.#options.registers.records.holders(name));
+      await readRegisters(primaries, this.#options.registers);
       return {
         atMs,
-        volumes: holders.map(({ name, nodeName }) => ({
+        volumes: primaries.map(({ name, nodeName }) => ({
           name,
           node: nodeName,
           keptAs: keptAs[name] ?? "",
@@ -122,7 +122,7 @@ export class AppRestores {
           .filter((name) => !volumes.some((each) => each.name === name)),
         problems: [
           ...this.#missingVolumes(plan),
-          ...this.#unavailablePaths(holders, { ...run, deleted }),
+          ...this.#unavailablePaths(primaries, { ...run, deleted }),
           ...problems,
         ],
         stoppedServices: stopped.images().map(({ service }) => service),
@@ -149,7 +149,7 @@ export class AppRestores {
     const { restorePoint, earlier } = await this.#choose(run);
     const names = restorePoint.volumes.map(({ name }) => name);
     for (const name of names) checkVolumeRole(name, { verb: "restore", client });
-    const replaced = restorePoint.volumes.flatMap((source) => this.#holdersFor(source, run));
+    const replaced = restorePoint.volumes.flatMap((source) => this.#primariesFor(source, run));
     requireUsable(replaced, check);
     requireNoSharers(names, check);
     const contexts = await restorePoint.readContexts();
@@ -193,15 +193,15 @@ export class AppRestores {
    * Returns the existing volumes that have the same name as a backed-up volume. Throws `precondition` if that
    * name now belongs to another owner.
    */
-  #holdersFor({ id: sourceId, name }: { id: string; name: string }, { application, action }: Run) {
+  #primariesFor({ id: sourceId, name }: { id: string; name: string }, { application, action }: Run) {
     const { registers, inventory } = this.#options;
-    const holders = registers.records.holders(name);
-    const isOwn = ({ id }: VolumeHolder) =>
+    const primaries = registers.records.holders(name);
+    const isOwn = ({ id }: VolumePrimary) =>
       id === sourceId ||
       inventory.volumes(application).some((each) =>
         each.id === id && (each.isOwned || each.state === "used")
       );
-    if (holders.every(isOwn)) return holders.map((holder) => ({ ...holder, sourceId }));
+    if (primaries.every(isOwn)) return primaries.map((primary) => ({ ...primary, sourceId }));
     const reason = `its volume "${name}" was deleted, and a volume that it does not own has that name now; ` +
       `deploy "${application}" first if it should use that volume`;
     throw refusal(action, "precondition", reason);
@@ -221,8 +221,8 @@ export class AppRestores {
       if (replaced.length === 0) {
         return await prepare().then(() => ({ keptAs: {}, problems: deleted.problems }));
       }
-      const holders = Object.fromEntries(replaced.map(({ id, nodeId }) => [id, nodeId]));
-      const { keptAs, problems } = await this.#options.inPlace.lead(holders, {
+      const primaries = Object.fromEntries(replaced.map(({ id, nodeId }) => [id, nodeId]));
+      const { keptAs, problems } = await this.#options.inPlace.lead(primaries, {
         atMs,
         isOffsite,
         sources: Object.fromEntries(replaced.map(({ id, sourceId }) => [id, sourceId])),
@@ -267,7 +267,7 @@ export class AppRestores {
    * node checks the remaining paths itself.
    */
   #unavailablePaths(
-    restored: readonly VolumeHolder[],
+    restored: readonly VolumePrimary[],
     { application, deleted }: Run & Pick<RestorePlan, "deleted">,
   ): string[] {
     const { store, registers } = this.#options;

@@ -3,12 +3,12 @@ import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import type { NodeBackups } from "../../../storage/backups/mod.ts";
 import type { Registers } from "../../../storage/volumes/registers.ts";
-import type { VolumeHolder } from "../../../storage/volumes/volume_records.ts";
+import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../app_store.ts";
 
 export interface DeletedVolumesOptions {
   nodeId: string;
-  store: Pick<AppStore, "folders" | "putFolders" | "groupWith">;
+  store: Pick<AppStore, "folders" | "putDirectories" | "groupWith">;
   core: Pick<ClusterCore, "nodes">;
   registers: Pick<Registers, "records">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -20,7 +20,7 @@ export interface DeletedVolumesOptions {
   /**
    * The volumes of the restore point that still exist. `sourceId` is the volume's id in the restore point.
    */
-  replaced: readonly (VolumeHolder & { sourceId: string })[];
+  replaced: readonly (VolumePrimary & { sourceId: string })[];
 }
 
 /** Recreates the deleted volumes of one restore point. The caller must hold the application's lock. */
@@ -81,11 +81,11 @@ export class DeletedVolumes {
    */
   async #register(name: string): Promise<void> {
     const { store, registers } = this.#options;
-    const folders = store.folders(this.#application);
+    const directories = store.folders(this.#application);
     const ids = registers.records.holders(name).map(({ id }) => id);
-    const { keptBackup, outdated, origins } = folders;
-    await store.putFolders(this.#application, {
-      ...folders,
+    const { keptBackup, outdated, origins } = directories;
+    await store.putDirectories(this.#application, {
+      ...directories,
       keptBackup: keptBackup && { ...keptBackup, volumeIds: [...new Set([...keptBackup.volumeIds, ...ids])] },
       outdated: Object.fromEntries(Object.entries(outdated).filter(([volume]) => volume !== name)),
       origins: origins.filter(({ volume, isIncomplete }) => volume !== name || !isIncomplete),

@@ -4,7 +4,7 @@
  */
 
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
-import { writtenFolders } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/folders.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import type { Backups } from "../../../storage/backups/backups.ts";
 import type { RestorePoint } from "../../../storage/backups/catalog.ts";
@@ -77,14 +77,16 @@ export class AppBackups {
     });
     // Fetch the records in which the volumes' primaries noted where the backups are, because the user's next
     // command may ask this node for them.
-    const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId));
-    await Promise.all(Array.from(holders, (id) => this.#options.recordSync.catchUpAll(id)));
+    const primaries = new Set(
+      volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId),
+    );
+    await Promise.all(Array.from(primaries, (id) => this.#options.recordSync.catchUpAll(id)));
     return {
       atMs,
       nodes: nodes.sort(),
       warnings,
       volumes: volumes.map(({ name }) => name),
-      folders: this.#folders(name),
+      folders: this.#directories(name),
     };
   }
 
@@ -97,7 +99,7 @@ export class AppBackups {
   async restore(name: string, request: RestoreRequest): Promise<AppRestore> {
     this.#requireKnown(name);
     const restored = await this.#restores.restore(name, request);
-    return { ...restored, unchanged: [...restored.unchanged, ...this.#folders(name)] };
+    return { ...restored, unchanged: [...restored.unchanged, ...this.#directories(name)] };
   }
 
   /**
@@ -129,10 +131,10 @@ export class AppBackups {
     if (!store.isKnown(name) && inventory.volumes(name).length === 0) throw notFound(name);
   }
 
-  #folders(name: string): string[] {
+  #directories(name: string): string[] {
     return [
       ...new Set(
-        this.#options.store.releases(name).flatMap(({ service }) => writtenFolders(service!.template!)),
+        this.#options.store.releases(name).flatMap(({ service }) => writtenDirectories(service!.template!)),
       ),
     ];
   }

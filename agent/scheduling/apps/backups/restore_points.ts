@@ -84,9 +84,9 @@ export class RestorePoints {
   currentVolumes(application: string): UsedVolume[] {
     const { store, appVolumes, inventory, volumeRecords } = this.#options;
     if (store.record(application) !== undefined) return appVolumes.used(application);
-    const holders = volumeRecords.holders();
+    const primaries = volumeRecords.holders();
     return inventory.volumes(application).filter(({ state }) => state === "unused")
-      .flatMap(({ id }) => holders.filter((holder) => holder.id === id));
+      .flatMap(({ id }) => primaries.filter((primary) => primary.id === id));
   }
 
   /**

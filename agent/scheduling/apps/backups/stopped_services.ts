@@ -7,7 +7,7 @@ import type { AppWatcher } from "../app_watcher.ts";
 import { refusal } from "../check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
 import { POLL_MS } from "../rollout_stream.ts";
-import type { Suspensions } from "../suspensions.ts";
+import type { ReplicaStops } from "../suspensions.ts";
 import type { DataImages, ReplicaImage } from "./data_images.ts";
 import { WAY_OUT } from "./restore_points.ts";
 
@@ -24,7 +24,7 @@ export interface StoppedServicesOptions extends OnBehalf {
   store: Pick<AppStore, "rollout">;
   core: Pick<ClusterCore, "hasMajority" | "replicas">;
   watcher: Pick<AppWatcher, "next">;
-  suspensions: Pick<Suspensions, "control">;
+  replicaStops: Pick<ReplicaStops, "control">;
   dataImages: Pick<DataImages, "differing" | "noteRestore">;
 }
 
@@ -70,7 +70,7 @@ export class StoppedServices {
    * replica has not stopped in time.
    */
   async stop(signal: AbortSignal): Promise<void> {
-    const { suspensions, dataImages, watcher, recorded, action, by } = this.#options;
+    const { replicaStops, dataImages, watcher, recorded, action, by } = this.#options;
     let endMs: number | undefined;
     for (;;) {
       signal.throwIfAborted();
@@ -86,7 +86,7 @@ export class StoppedServices {
         .filter(({ workload }) => !["stopped", "stopping"].includes(workload.status));
       for (const { workload } of running) this.#stoppedIds.add(workload.id);
       await allDone(
-        running.map((instance) => suspensions.control(instance, { verb: "suspend", by, signal })),
+        running.map((instance) => replicaStops.control(instance, { verb: "suspend", by, signal })),
       );
       endMs ??= performance.now() + SETTLE_MS;
       await watcher.next(this.#application, { signal, timeoutMs: POLL_MS });
@@ -96,13 +96,13 @@ export class StoppedServices {
 
   /** Restarts the stopped replicas after a restore that failed before it replaced any data. */
   async undo(): Promise<void> {
-    const { core, suspensions, by } = this.#options;
+    const { core, replicaStops, by } = this.#options;
     const { signal } = new AbortController();
     await this.#undoNote?.();
     const stopped = core.replicas(this.#application).filter(({ workload }) =>
       this.#stoppedIds.has(workload.id)
     );
-    await allDone(stopped.map((instance) => suspensions.control(instance, { verb: "resume", by, signal })));
+    await allDone(stopped.map((instance) => replicaStops.control(instance, { verb: "resume", by, signal })));
   }
 
   #differing(): ReplicaImage[] {

@@ -2,13 +2,13 @@
 
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
-import { commonFolder, dataPaths } from "../../../spec/folders.ts";
+import { commonDirectory, dataPaths } from "../../../spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../../spec/mounts.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import type { Registers } from "../../../storage/volumes/registers.ts";
-import type { VolumeHolder } from "../../../storage/volumes/volume_records.ts";
-import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
+import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "../app_folders.ts";
 import { refusal } from "../check_application.ts";
 import { outdatedProblem } from "../origins/mount_rules.ts";
 import { WAY_OUT } from "./restore_points.ts";
@@ -16,7 +16,7 @@ import { WAY_OUT } from "./restore_points.ts";
 interface Check {
   application: string;
   action: string;
-  store: AppFoldersOptions["store"];
+  store: AppDirectoriesOptions["store"];
   core: Pick<ClusterCore, "unreachable" | "list">;
   registers: Pick<Registers, "records">;
 }
@@ -26,13 +26,13 @@ interface Check {
  * is in the volumes rather than in Docker.
  */
 export function requireUsable(
-  volumes: readonly VolumeHolder[],
+  volumes: readonly VolumePrimary[],
   { application, action, store, core, registers }: Check,
 ): void {
-  const folders = new AppFolders({ store, volumeRecords: registers.records }).of(application);
-  const outdated = outdatedProblem(folders);
+  const directories = new AppDirectories({ store, volumeRecords: registers.records }).of(application);
+  const outdated = outdatedProblem(directories);
   if (outdated !== undefined) throw refusal(action, "precondition", outdated);
-  const incomplete = folders.origins.find(({ volume, isIncomplete }) =>
+  const incomplete = directories.origins.find(({ volume, isIncomplete }) =>
     isIncomplete && volumes.some(({ name }) => name === volume)
   );
   if (incomplete !== undefined) {
@@ -64,18 +64,18 @@ export function requireNoSharers(
   { application, action, core, registers }: Check,
 ): void {
   const home = registers.records.homes.of(application);
-  const folders = (home?.folders ?? []).filter(({ volume }) => volumes.includes(volume));
+  const directories = (home?.folders ?? []).filter(({ volume }) => volumes.includes(volume));
   for (const { nodeId, workload, workload: { sourceRequest: request } } of core.list()) {
     if (request === undefined || workload.status === "stopped" || hasEnded(workload)) continue;
     const owner = owningApplication(request) || workload.id;
     const binds = (path: string) =>
       request.mounts.some(({ type, source }) => type === "bind" && isWithin(source, path)) ||
-      commonFolder([path], dataPaths(request)) !== undefined;
+      commonDirectory([path], dataPaths(request)) !== undefined;
     const mounted = requestedVolumes(request).filter((name) => volumes.includes(name));
-    const folder = folders.find(({ path, volume }) =>
+    const directory = directories.find(({ path, volume }) =>
       mounted.includes(volume) || (nodeId === home!.nodeId && binds(path))
     );
-    const used = folder?.path ?? mounted.at(0);
+    const used = directory?.path ?? mounted.at(0);
     if (used === undefined || owner === application) continue;
     const ways = `first run "hypercore stop ${owner}", or fetch single files with "hypercore cp --at"`;
     throw refusal(

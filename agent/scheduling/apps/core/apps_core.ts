@@ -47,8 +47,8 @@ export interface AppsView {
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
   liveNodes: Situation["liveNodes"];
-  holdersOf: Situation["holdersOf"];
-  absentHolder: Situation["absentHolder"];
+  primariesOf: Situation["primariesOf"];
+  absentPrimary: Situation["absentPrimary"];
   declaredBy: Situation["declaredBy"];
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
   rank(application: string): number;
@@ -108,10 +108,10 @@ export class AppsCore {
    * be due.
    */
   downloads({ application, key }: AppEffect, layerBytes: number): boolean {
-    const hasMadeRoom = layerBytes >= LARGE_LAYER_BYTES &&
+    const hasFreedCapacity = layerBytes >= LARGE_LAYER_BYTES &&
       this.#memories.get(application)?.release(key) === true;
-    if (hasMadeRoom) this.changed(application);
-    return hasMadeRoom;
+    if (hasFreedCapacity) this.changed(application);
+    return hasFreedCapacity;
   }
 
   /** Returns the steps that are due. */
@@ -229,8 +229,8 @@ export class AppsCore {
       isCordoned: (nodeId) => view.isCordoned(nodeId),
       isLive: (nodeId) => view.isLive(nodeId),
       liveNodes: () => view.liveNodes(),
-      holdersOf: (volumes) => view.holdersOf(volumes),
-      absentHolder: (volumes) => view.absentHolder(volumes),
+      primariesOf: (volumes) => view.primariesOf(volumes),
+      absentPrimary: (volumes) => view.absentPrimary(volumes),
       declaredBy: (slotId) => view.declaredBy(slotId),
       memory,
     };

@@ -5,14 +5,14 @@
 
 import { posix } from "node:path";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { pinnedFolders, unpinnedPaths } from "../../../spec/folders.ts";
+import { pinnedDirectories, unpinnedPaths } from "../../../spec/folders.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
 
 /**
  * A project whose directory is a mirrored volume, and the services that fail over together with that volume.
  */
-export interface CoveredProject {
+export interface ManagedProject {
   folder: string;
   volume: string;
   services: readonly Service[];
@@ -25,7 +25,7 @@ export interface CoveredProject {
 export function mirroredProject(
   services: readonly Service[],
   { home, volumes }: AppFolders,
-): CoveredProject | undefined {
+): ManagedProject | undefined {
   const whole = volumes.find(({ path }) => path === home?.folder);
   if (whole === undefined) return undefined;
   const active = services.filter(({ isDisabled }) => !isDisabled);
@@ -45,7 +45,7 @@ export function needsOfNode({ template }: Service): string[] {
  * directory is not a managed directory yet.
  */
 export function failoverProblem(
-  { folder, volume, services }: CoveredProject,
+  { folder, volume, services }: ManagedProject,
   { refusals, isNew }: { refusals: readonly (readonly string[])[]; isNew: boolean },
 ): string | undefined {
   const problem = ({ name, template }: Service, { need, remedy }: { need: string; remedy: string }) => {
@@ -57,7 +57,7 @@ export function failoverProblem(
     return `${name} needs ${need} of this node, which would keep all of ${folder} from failing over; ${remedy}; or ${otherwise}`;
   };
   for (const service of services) {
-    const [need] = pinnedFolders(service.template!);
+    const [need] = pinnedDirectories(service.template!);
     if (need === undefined) continue;
     const remedy =
       "move that into the project, make its directory a managed directory with --include-folder, " +

@@ -1,5 +1,5 @@
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { absenceOf, isAvailable, type Observed, type Trouble, unhealthyTrouble } from "./troubles.ts";
+import { absenceOf, isAvailable, type Observed, type Problem, unhealthyProblem } from "./troubles.ts";
 
 /**
  * How long a rollout may leave a service without a serving replica before this is reported as a problem, in
@@ -35,7 +35,7 @@ export class Downtimes {
       stoppedForUpdate?: readonly string[];
       nowMs: number;
     },
-  ): Trouble[] {
+  ): Problem[] {
     const before = this.#sinceMs.get(application);
     const after = new Map<string, number>();
     if (services.length === 0) this.#sinceMs.delete(application);
@@ -44,7 +44,7 @@ export class Downtimes {
       observed.instances.values(),
       ({ workload }) => workload.sourceRequest?.replica?.service,
     );
-    return services.flatMap(({ service, replicaIds }): Trouble | [] => {
+    return services.flatMap(({ service, replicaIds }): Problem | [] => {
       const { name } = service!;
       const instances = present.get(name) ?? [];
       const ids = [...replicaIds, ...instances.map(({ workload }) => workload.id)];
@@ -57,7 +57,7 @@ export class Downtimes {
       const stalled = instances.find(({ impairment }) => impairment?.status === "stalled");
       if (stalled === undefined && nowMs - after.get(name)! < BRIEF_UPDATE_MS) return [];
       const successor = instances.find(({ workload }) => !replicaIds.includes(workload.id));
-      return unhealthyTrouble(name, instances) ?? {
+      return unhealthyProblem(name, instances) ?? {
         status: "down",
         text: `"${name}" is down during a rollout: ${absenceOf(stalled ?? successor ?? instances.at(0))}`,
       };

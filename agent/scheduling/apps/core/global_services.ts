@@ -12,7 +12,7 @@ import {
   type NodeAttributes,
   parseConstraints,
 } from "../../../cluster/state/constraints.ts";
-import { writtenFolders } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/folders.ts";
 
 /** A reachable node. */
 export interface LiveNode extends NodeAttributes {
@@ -66,7 +66,7 @@ export function onNode(service: Service, { id }: Pick<ReplicaNode, "id">): Servi
   });
   return {
     ...service,
-    stopFirst: service.stopFirst || writtenFolders(template).length > 0,
+    stopFirst: service.stopFirst || writtenDirectories(template).length > 0,
     externalVolumes: service.externalVolumes.map(own),
     template: { ...template, mounts, node: id },
   };

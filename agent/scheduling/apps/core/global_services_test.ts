@@ -53,8 +53,8 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       isStopped: () => false,
       isKnown: () => true,
       isCordoned: () => false,
-      holdersOf: () => [],
-      absentHolder: () => undefined,
+      primariesOf: () => [],
+      absentPrimary: () => undefined,
       declaredBy: () => [],
     });
 }

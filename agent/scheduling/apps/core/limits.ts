@@ -27,12 +27,12 @@ export const MAX_REVISIONS = 10;
  * Fraction of the quotas for revisions and file contents above which old revisions are deleted early. It is
  * lower than the fraction at which `check` warns.
  */
-export const EVICTION_START = 0.75;
+export const RANGE_TOMBSTONE_START = 0.75;
 /**
  * Fraction of the quotas at which the early deletion of old revisions stops. The gap to {@linkcode
- * EVICTION_START} keeps every rollout from having to search for revisions to delete.
+ * RANGE_TOMBSTONE_START} keeps every rollout from having to search for revisions to delete.
  */
-export const EVICTION_END = 0.7;
+export const RANGE_TOMBSTONE_END = 0.7;
 /**
  * Age after which an unreferenced revision or file content can no longer belong to a change in progress, and
  * may be deleted, in milliseconds.

@@ -31,32 +31,36 @@ export interface Bundle {
 }
 
 /** The free capacity of a node. */
-export interface Room extends Usage {
+export interface FreeCapacity extends Usage {
   /** Advice on how an operator can give the node more IP addresses. */
   addressRemedy?: string;
 }
 
 /** The free capacity of each node, by node id. */
-export type Rooms = ReadonlyMap<string, Room>;
+export type FreeCapacities = ReadonlyMap<string, FreeCapacity>;
 
 /**
  * Assigns a node id to each bundle so that all bundles fit, or returns undefined if it finds no such
  * assignment. This is bin packing by backtracking. The first search spreads the bundles, and the second fills
  * one node after another.
  */
-export function pack(bundles: readonly Bundle[], rooms: Rooms): Map<Bundle, string> | undefined {
+export function pack(
+  bundles: readonly Bundle[],
+  freeCapacities: FreeCapacities,
+): Map<Bundle, string> | undefined {
   const hardestFirst = bundles.toSorted((a, b) =>
     a.nodeIds.length - b.nodeIds.length || b.needs.memoryBytes - a.needs.memoryBytes ||
     b.needs.milliCpus - a.needs.milliCpus
   );
-  return search(hardestFirst, { rooms, spreads: true }) ?? search(hardestFirst, { rooms, spreads: false });
+  return search(hardestFirst, { freeCapacities, spreads: true }) ??
+    search(hardestFirst, { freeCapacities, spreads: false });
 }
 
 function search(
   bundles: readonly Bundle[],
-  { rooms, spreads }: { rooms: Rooms; spreads: boolean },
+  { freeCapacities, spreads }: { freeCapacities: FreeCapacities; spreads: boolean },
 ): Map<Bundle, string> | undefined {
-  const left = new Map(rooms);
+  const left = new Map(freeCapacities);
   const chosen = new Map<Bundle, string>();
   let tries = 0;
   const assign = (at: number): boolean => {
@@ -83,11 +87,11 @@ function search(
       );
     for (const id of nodeIds) {
       if (++tries > MAX_PACKING_TRIES) return false;
-      const room = left.get(id)!;
-      left.set(id, minus(room, bundle.needs));
+      const capacity = left.get(id)!;
+      left.set(id, minus(capacity, bundle.needs));
       chosen.set(bundle, id);
       if (assign(at + 1)) return true;
-      left.set(id, room);
+      left.set(id, capacity);
       chosen.delete(bundle);
     }
     return false;
@@ -99,12 +103,11 @@ function search(
  * Returns whether every bundle will fit no matter where the others are placed, because the others are too
  * small to fill all of its eligible nodes.
  */
-export function fitInAnyOrder(bundles: readonly Bundle[], rooms: Rooms): boolean {
+export function fitInAnyOrder(bundles: readonly Bundle[], freeCapacities: FreeCapacities): boolean {
   const all = total(bundles.map(({ needs }) => needs));
   return bundles.every(({ needs, nodeIds }) => {
-    const slacks = nodeIds.map((id) => rooms.get(id)!).filter((room) => fits(needs, room)).map((room) =>
-      minus(room, needs)
-    );
+    const slacks = nodeIds.map((id) => freeCapacities.get(id)!).filter((capacity) => fits(needs, capacity))
+      .map((capacity) => minus(capacity, needs));
     let filled = 0;
     for (const resource of RESOURCES) {
       let others = all[resource] - needs[resource];
@@ -117,8 +120,8 @@ export function fitInAnyOrder(bundles: readonly Bundle[], rooms: Rooms): boolean
   });
 }
 
-export function fits(needs: Usage, room: Usage): boolean {
-  return RESOURCES.every((resource) => needs[resource] <= room[resource]);
+export function fits(needs: Usage, capacity: Usage): boolean {
+  return RESOURCES.every((resource) => needs[resource] <= capacity[resource]);
 }
 
 export function total(usages: readonly Usage[]): Usage {

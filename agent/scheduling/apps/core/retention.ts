@@ -11,7 +11,7 @@ import { MAX_REVISIONS, ORPHAN_MS } from "./limits.ts";
 export const EVICTED_QUOTAS = ["revisions", "contents"] as const;
 
 /** An amount of space in each quota of {@linkcode EVICTED_QUOTAS}. */
-export type Room = Record<typeof EVICTED_QUOTAS[number], Amount>;
+export type QuotaSpace = Record<typeof EVICTED_QUOTAS[number], Amount>;
 
 /** A record of a revision or of a file content. */
 export interface StoredPart {
@@ -97,7 +97,7 @@ export function garbageOf(
 
 export interface EvictionOptions {
   /** The amount of space to free. */
-  lack: Room;
+  lack: QuotaSpace;
   /** Keys of additional revisions and file contents that must not be deleted. */
   needed: ReadonlySet<string>;
   /** How many rollback targets older than the serving revision must be kept. */
@@ -110,7 +110,7 @@ export interface EvictionOptions {
  * still missing afterwards. Never returns the desired or the serving revision, a recent revision that may be
  * about to become the desired one, or the file contents of any of these.
  */
-export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: Room } {
+export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: QuotaSpace } {
   const { revisions, contents, desired, serving, failed } = holdings;
   const { needed, nowMs } = options;
   const previous = revisions.filter(({ key, isIncidental }) =>
@@ -123,7 +123,7 @@ export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbag
   const users = Map.groupBy(revisions.flatMap((each) => each.contents), (key) => key);
   const result = { revisions: [] as string[], contents: [] as string[], lack: structuredClone(options.lack) };
   /** Subtracts a record from the missing space. Returns whether space was still missing in that quota. */
-  const free = (quota: keyof Room, { bytes }: StoredPart) => {
+  const free = (quota: keyof QuotaSpace, { bytes }: StoredPart) => {
     const lack = result.lack[quota];
     const helps = lack.size > 0 || lack.bytes > 0;
     result.lack[quota] = { size: lack.size - 1, bytes: lack.bytes - bytes };
@@ -150,8 +150,8 @@ export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbag
  * Returns how far each quota's usage exceeds the fraction `share` of its limits. For the number of records,
  * only half that fraction is allowed, because deleted records leave tombstones that also count.
  */
-export function excessOf(level: (quota: keyof Room) => QuotaLevel, share: number): Room {
-  return roomOf((quota) => {
+export function excessOf(level: (quota: keyof QuotaSpace) => QuotaLevel, share: number): QuotaSpace {
+  return quotaSpaceOf((quota) => {
     const { used, limit } = level(quota);
     return {
       size: used.size - used.tombstones - share * limit.size / 2,
@@ -160,11 +160,11 @@ export function excessOf(level: (quota: keyof Room) => QuotaLevel, share: number
   });
 }
 
-export function roomOf(amountOf: (quota: keyof Room) => Amount): Room {
+export function quotaSpaceOf(amountOf: (quota: keyof QuotaSpace) => Amount): QuotaSpace {
   return { revisions: amountOf("revisions"), contents: amountOf("contents") };
 }
 
-export function isLacking(lack: Room): boolean {
+export function isLacking(lack: QuotaSpace): boolean {
   return EVICTED_QUOTAS.some((quota) => lack[quota].size > 0 || lack[quota].bytes > 0);
 }
 

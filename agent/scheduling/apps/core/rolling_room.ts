@@ -1,6 +1,6 @@
 import type { Usage } from "../../../workloads/admission.ts";
-import { fits, minus, type Rooms, total } from "./packing.ts";
-import { type NewReplica, planRoom, type RoomPlan } from "./room_plan.ts";
+import { fits, type FreeCapacities, minus, total } from "./packing.ts";
+import { type CapacityPlan, type NewReplica, planCapacity } from "./room_plan.ts";
 import { laneOf, paceOf } from "./update_pace.ts";
 
 /**
@@ -24,7 +24,7 @@ export interface Predecessor {
  * A placement of new replicas, in which some services may have to be replaced one replica at a time in order
  * to fit.
  */
-export interface RollingRoomPlan extends RoomPlan {
+export interface RollingCapacityPlan extends CapacityPlan {
   /**
    * The update order ("stop-first" or "start-first") forced on services by a lack of capacity, by service
    * name. See `AppRevision.forced_orders`.
@@ -34,21 +34,21 @@ export interface RollingRoomPlan extends RoomPlan {
 
 interface Cluster {
   /** The free capacity of each node while the old replicas are still running. */
-  rooms: Rooms;
+  freeCapacities: FreeCapacities;
   predecessors: readonly Predecessor[];
   nameOf: (nodeId: string) => string;
 }
 
 /**
- * Plans where new replicas fit, like {@linkcode planRoom}, but also counts the capacity that rolling updates
+ * Plans where new replicas fit, like {@linkcode planCapacity}, but also counts the capacity that rolling updates
  * free. If that is not enough, forces as few services as possible to update one replica at a time, starting
  * the new replica first where it fits.
  */
-export function planRollingRoom(
+export function planRollingCapacity(
   replicas: readonly Successor[],
   cluster: Cluster,
-): { problem: string } | RollingRoomPlan {
-  const together = planRoom(replicas, cluster);
+): { problem: string } | RollingCapacityPlan {
+  const together = planCapacity(replicas, cluster);
   if (!("problem" in together)) return { ...together, forcedOrders: {} };
   // Never force a rolling update on a `stopFirst` service, which must not run in two versions at once.
   const names = new Set(
@@ -74,17 +74,17 @@ export function planRollingRoom(
 }
 
 /**
- * Like {@linkcode planRollingRoom}, but keeps each service on its home node, or on the node whose directories
+ * Like {@linkcode planRollingCapacity}, but keeps each service on its home node, or on the node whose directories
  * are about to be copied into its volumes. `sourceNodes` maps service names to those node names. Returns
  * undefined if the services do not fit there.
  */
 export function planAtSources(
   replicas: readonly Successor[],
   { sourceNodes, ...cluster }: Cluster & { sourceNodes?: ReadonlyMap<string, string> },
-): RollingRoomPlan | undefined {
+): RollingCapacityPlan | undefined {
   if (!sourceNodes?.size) return undefined;
   const near = atSources(replicas, { ...cluster, sourceNodes });
-  const plan = planRollingRoom(near, cluster);
+  const plan = planRollingCapacity(near, cluster);
   if ("problem" in plan) return undefined;
   // Record the node explicitly. A volume that starts empty does not exist yet, so nothing else would place
   // the replica on that node.
@@ -113,9 +113,9 @@ export function atSources(
  */
 function planInTurns(
   replicas: readonly Successor[],
-  { rooms, predecessors, nameOf, orders }: Cluster & { orders: ReadonlyMap<string, string> },
-): RollingRoomPlan | undefined {
-  const left = new Map(rooms);
+  { freeCapacities, predecessors, nameOf, orders }: Cluster & { orders: ReadonlyMap<string, string> },
+): RollingCapacityPlan | undefined {
+  const left = new Map(freeCapacities);
   const heirs = new Map<string, NewReplica>();
   const services = Map.groupBy(replicas, ({ service }) => service.name);
   for (const [name, own] of services) {
@@ -145,8 +145,8 @@ function planInTurns(
     }
   }
   if (heirs.size === 0) return undefined;
-  const plan = planRoom(replicas.map((replica) => heirs.get(replica.id) ?? replica), {
-    rooms,
+  const plan = planCapacity(replicas.map((replica) => heirs.get(replica.id) ?? replica), {
+    freeCapacities,
     nameOf,
     plansAll: services.size > 1,
   });

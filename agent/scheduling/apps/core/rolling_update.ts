@@ -210,7 +210,7 @@ export class RollingUpdate {
       const receiving = obsolete.filter((each) => receivers.has(each));
       // If an old replica fails to start again, it probably needs the capacity that the new replica uses. So
       // stop the new one first.
-      const lacksRoom = wanted.some(({ id }) =>
+      const lacksCapacity = wanted.some(({ id }) =>
         this.#drained.has(id) && memory.failureOf(`start ${id}`)?.count
       );
       return {
@@ -222,7 +222,7 @@ export class RollingUpdate {
         isReady: wanted.filter((replica) => !this.#isReady(replica)).length === 0,
         isOpen: !obsolete.some((each) => receivers.has(each) || selected.has(each.workload.id)) ||
           wanted.some(({ id }) => instances.has(id) || memory.isBusy(`start ${id}`)),
-        stopFirst: stopFirst || lacksRoom,
+        stopFirst: stopFirst || lacksCapacity,
       };
     });
   }

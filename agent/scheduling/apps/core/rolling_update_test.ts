@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { READY_MS } from "./limits.ts";
-import { planRollingRoom } from "./rolling_room.ts";
+import { planRollingCapacity } from "./rolling_room.ts";
 import { AppBench, servicesOf } from "./testing.ts";
-import { observe, troublesOf, unavailableIds } from "./troubles.ts";
+import { observe, problemsOf, unavailableIds } from "./troubles.ts";
 
 const web = (tag: string, more: object = {}) => ({ web: { image: `web:${tag}`, replicas: 4, ...more } });
 const all = (tag: string, length = 4) => Array.from({ length }, (_, at) => `web.${at + 1} ${tag}`);
@@ -107,7 +107,7 @@ Deno.test("new replicas count as ready during a rolling update and its rollback"
   const bench = deployed({ least: 4, room: 6 }), [{ services }] = bench.revisions.values();
   bench.check = () => {
     const observed = observe(bench.replicas(), bench.latest!.value);
-    assert.deepEqual([unavailableIds(services[0], observed), troublesOf(services, observed)], [[], []]);
+    assert.deepEqual([unavailableIds(services[0], observed), problemsOf(services, observed)], [[], []]);
   };
   bench.deploy({ ...web("v2", { updateParallelism: 1 }), last: FAILING });
   bench.advance(30_000);
@@ -168,10 +168,10 @@ Deno.test("without room for all new replicas, only the services that need it are
       [1, 2, 3, 4].map((slot) => ({ service, slot, share: Number(service.name === "web") }))
     );
     const common = { lanes: 4, nodeIds: ["n1"], preferenceOf: () => 0 };
-    const plan = planRollingRoom(
+    const plan = planRollingCapacity(
       slots.map((each, at) => ({ ...common, ...each, id: `id${at}`, needs: usage(each.share * size) })),
       {
-        rooms: new Map([["n1", usage(free, 100)]]),
+        freeCapacities: new Map([["n1", usage(free, 100)]]),
         predecessors: slots.map(({ service, slot, share }) => ({
           service: service.name,
           slot,

@@ -321,21 +321,21 @@ Deno.test("a replica with volumes stops before its successor starts, and returns
 
 Deno.test("a failed update does not pin a service to the node that once had its volumes", () => {
   const volume = "data";
-  for (const fate of ["missing", "updated", "moved"]) {
+  for (const outcome of ["missing", "updated", "moved"]) {
     const bench = deployed({ db: { image: "db:v1", volume } });
     bench.controller = "n2";
     bench.deploy({ db: { image: "db:exit", volume } });
     bench.advance(SETTLED_MS);
     const [[id, instance]] = bench.instances;
     assert.deepEqual([bench.phase, instance.nodeId], ["failed", "n1"]);
-    if (fate === "moved") bench.instances.set(id, { ...instance, nodeId: "n3" });
-    bench.kill(fate === "moved" ? "n3" : "n1");
-    if (fate === "missing") bench.instances.clear();
+    if (outcome === "moved") bench.instances.set(id, { ...instance, nodeId: "n3" });
+    bench.kill(outcome === "moved" ? "n3" : "n1");
+    if (outcome === "missing") bench.instances.clear();
     else bench.deploy({ db: { image: "db:v2", volume } });
     // The operator has restored the volume on n2.
     bench.dataOn = "n2";
     bench.advance(SETTLED_MS);
-    assert.deepEqual([...bench.instances.values()].map(({ nodeId }) => nodeId), ["n2"], fate);
+    assert.deepEqual([...bench.instances.values()].map(({ nodeId }) => nodeId), ["n2"], outcome);
   }
 });
 

@@ -1,5 +1,5 @@
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commonFolder, pinnedFolders } from "../../../spec/folders.ts";
+import { commonDirectory, pinnedDirectories } from "../../../spec/folders.ts";
 import { REMEDIES } from "../../../spec/limits.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
@@ -10,11 +10,11 @@ import {
   type Bundle,
   fitInAnyOrder,
   fits,
+  type FreeCapacities,
+  type FreeCapacity,
   minus,
   pack,
   RESOURCES,
-  type Room,
-  type Rooms,
   total,
 } from "./packing.ts";
 
@@ -33,7 +33,7 @@ export interface NewReplica {
 }
 
 /** A placement in which all new replicas fit at the same time. */
-export interface RoomPlan {
+export interface CapacityPlan {
   /**
    * The node that the rollout must use for each replica, by workload id. Usually empty, because the replicas
    * fit wherever they are placed.
@@ -47,10 +47,14 @@ export interface RoomPlan {
  * Returns a placement in which all new replicas fit at the same time, or the reason why there is none. With
  * `plansAll`, the result fixes the node of every replica.
  */
-export function planRoom(
+export function planCapacity(
   replicas: readonly NewReplica[],
-  { rooms, nameOf, plansAll }: { rooms: Rooms; nameOf: (nodeId: string) => string; plansAll?: boolean },
-): { problem: string } | RoomPlan {
+  { freeCapacities, nameOf, plansAll }: {
+    freeCapacities: FreeCapacities;
+    nameOf: (nodeId: string) => string;
+    plansAll?: boolean;
+  },
+): { problem: string } | CapacityPlan {
   const bundles = bundlesOf(replicas);
   const torn = bundles.find(({ nodeIds }) => nodeIds.length === 0);
   if (torn !== undefined) {
@@ -73,15 +77,17 @@ export function planRoom(
       };
     }
   }
-  const chosen = pack(bundles, rooms);
-  if (chosen === undefined) return { problem: lackOfRoom(bundles, { rooms, nameOf }) };
+  const chosen = pack(bundles, freeCapacities);
+  if (chosen === undefined) return { problem: lackOfCapacity(bundles, { freeCapacities, nameOf }) };
   // Fix the node of a bundle if its first replica could otherwise pick a node on which the other replicas do
   // not fit.
   const choices = new Map(replicas.map(({ id, nodeIds }) => [id, nodeIds.length]));
   const canStray = ({ ids, needs, nodeIds }: Bundle) =>
     ids.length > 1 &&
-    ids.some((id) => choices.get(id)! > nodeIds.filter((node) => fits(needs, rooms.get(node)!)).length);
-  const planned = !plansAll && fitInAnyOrder(bundles, rooms) ? bundles.filter(canStray) : bundles;
+    ids.some((id) =>
+      choices.get(id)! > nodeIds.filter((node) => fits(needs, freeCapacities.get(node)!)).length
+    );
+  const planned = !plansAll && fitInAnyOrder(bundles, freeCapacities) ? bundles.filter(canStray) : bundles;
   const nodesOf = (some: Bundle[]) =>
     Object.fromEntries(some.flatMap((bundle) => bundle.ids.map((id) => [id, chosen.get(bundle)!])));
   const nodes = nodesOf(bundles);
@@ -102,7 +108,7 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
     ids: members.map(({ id }) => id),
     services: [...new Set(members.map(({ service }) => service.name))],
     isOnePerNode: members.some(({ service: { template } }) =>
-      template!.onePerNode && pinnedFolders(template!).length > 0
+      template!.onePerNode && pinnedDirectories(template!).length > 0
     ),
     images: members.flatMap(({ service }) =>
       requestedVolumes(service.template!).length > 0 ? imageKeys(service) : []
@@ -118,13 +124,13 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
  * common must run on the same node.
  */
 function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
-  const foldersOf = ({ service: { template } }: NewReplica) =>
-    template!.onePerNode ? [] : pinnedFolders(template!);
+  const directoriesOf = ({ service: { template } }: NewReplica) =>
+    template!.onePerNode ? [] : pinnedDirectories(template!);
   const owner = joinedWorkload(replica.service.template!);
   // If no node admits both services, the same path refers to different directories on different nodes, so
   // they are not tied.
   const sharers = all.filter((other) =>
-    commonFolder(foldersOf(replica), foldersOf(other)) !== undefined &&
+    commonDirectory(directoriesOf(replica), directoriesOf(other)) !== undefined &&
     other.nodeIds.some((id) => replica.nodeIds.includes(id))
   );
   return [
@@ -145,14 +151,18 @@ function lastingNeeds({ service: { name }, needs }: NewReplica, all: readonly Ne
   return minus(needs, { ...total(heirs.map((heir) => heir.needs)), workloads: 0 });
 }
 
-function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof planRoom>[1]): string {
-  const tooLarge = all.find((bundle) => pack([bundle], rooms) === undefined);
+function lackOfCapacity(
+  all: readonly Bundle[],
+  { freeCapacities, nameOf }: Parameters<typeof planCapacity>[1],
+): string {
+  const tooLarge = all.find((bundle) => pack([bundle], freeCapacities) === undefined);
   const bundles = tooLarge === undefined ? all : [tooLarge];
   const needs = total(bundles.map((bundle) => bundle.needs));
   const nodeIds = [...new Set(bundles.flatMap(({ nodeIds }) => nodeIds))];
-  const left = nodeIds.map((id) => `${nameOf(id)} has ${roomText(rooms.get(id)!, needs)}`).sort();
+  const left = nodeIds.map((id) => `${nameOf(id)} has ${capacityText(freeCapacities.get(id)!, needs)}`)
+    .sort();
   const listed = left.slice(0, LISTED_NODES).join(", ") + (left.length > LISTED_NODES ? ", …" : "");
-  const remedies = [...new Set(nodeIds.flatMap((id) => remediesOf(rooms.get(id)!, needs)))].slice(
+  const remedies = [...new Set(nodeIds.flatMap((id) => remediesOf(freeCapacities.get(id)!, needs)))].slice(
     0,
     LISTED_NODES,
   );
@@ -167,16 +177,18 @@ function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof
  * Describes a node's free capacity. Mentions the number of workloads or IP addresses only if the node has too
  * few.
  */
-function roomText(room: Room, needs: Usage): string {
-  if (room.workloads < needs.workloads) return `${amounts(room)} left for ${room.workloads} workloads`;
-  const addresses = `, but only ${room.addresses} of the ${needs.addresses} addresses that they need`;
-  return `${amounts(room)} left${room.addresses < needs.addresses ? addresses : ""}`;
+function capacityText(capacity: FreeCapacity, needs: Usage): string {
+  if (capacity.workloads < needs.workloads) {
+    return `${amounts(capacity)} left for ${capacity.workloads} workloads`;
+  }
+  const addresses = `, but only ${capacity.addresses} of the ${needs.addresses} addresses that they need`;
+  return `${amounts(capacity)} left${capacity.addresses < needs.addresses ? addresses : ""}`;
 }
 
 /** Returns advice for each resource that a node is short of. */
-function remediesOf(room: Room, needs: Usage): string[] {
-  const remedies = { ...REMEDIES, addresses: room.addressRemedy || REMEDIES.workloads };
-  return RESOURCES.filter((resource) => room[resource] < needs[resource]).map((resource) =>
+function remediesOf(capacity: FreeCapacity, needs: Usage): string[] {
+  const remedies = { ...REMEDIES, addresses: capacity.addressRemedy || REMEDIES.workloads };
+  return RESOURCES.filter((resource) => capacity[resource] < needs[resource]).map((resource) =>
     remedies[resource]
   );
 }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { type NewReplica, planRoom } from "./room_plan.ts";
+import { type NewReplica, planCapacity } from "./room_plan.ts";
 import { type Services, servicesOf } from "./testing.ts";
 
 const usage = (mib: number, workloads = 1) => ({
@@ -21,8 +21,8 @@ function replica(
 
 /** Plans for two nodes with 100 MiB each. Throws the problem. */
 function plan(...replicas: NewReplica[]) {
-  const result = planRoom(replicas, {
-    rooms: new Map(["n1", "n2"].map((id) => [id, usage(100, 100)])),
+  const result = planCapacity(replicas, {
+    freeCapacities: new Map(["n1", "n2"].map((id) => [id, usage(100, 100)])),
     nameOf: (id) => id,
   });
   if ("problem" in result) throw new Error(result.problem);
@@ -53,11 +53,15 @@ Deno.test("the search for room goes back on choices, and gives up on hopeless ca
 });
 
 Deno.test("a lack of room is reported with the remedy of what is missing", () => {
-  const problem = (room: object) => {
-    const rooms = new Map([["n1", { ...usage(100, 100), addressRemedy: "enlarge the pool", ...room }]]);
+  const problem = (capacity: object) => {
+    const freeCapacities = new Map([["n1", {
+      ...usage(100, 100),
+      addressRemedy: "enlarge the pool",
+      ...capacity,
+    }]]);
     const needs = { ...usage(1), milliCpus: 1000 };
     const replicas = ["a", "b"].map((name) => ({ ...replica(name, 1, { on: ["n1"] }), needs }));
-    return Object.values(planRoom(replicas, { rooms, nameOf: (id) => id })).join();
+    return Object.values(planCapacity(replicas, { freeCapacities, nameOf: (id) => id })).join();
   };
   assert.match(
     problem({ milliCpus: 1000 }),

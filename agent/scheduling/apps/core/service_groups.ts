@@ -5,7 +5,7 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isSamePolicy, parseBackup } from "../../../spec/backup_plan.ts";
-import { pinnedFolders } from "../../../spec/folders.ts";
+import { pinnedDirectories } from "../../../spec/folders.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import { groupsOf, type ServiceGroup } from "../../../spec/service_groups.ts";
@@ -115,7 +115,7 @@ export function joinProblem(
 
 /** Returns whether a bind-mounted host directory pins a service, and thus its whole group, to its node. */
 function isTied({ template }: Service): boolean {
-  return pinnedFolders(template!).length > 0;
+  return pinnedDirectories(template!).length > 0;
 }
 
 function volumesOf({ template }: Service): string[] {

@@ -114,7 +114,7 @@ export class SetTurns {
   #waitMs(replica: DesiredReplica, { obsolete }: MemberState): number {
     const { id, release: { service } } = replica;
     const situation = this.#situation;
-    const { application, instances, rollout, memory, nowMs, absentHolder, declaredBy } = situation;
+    const { application, instances, rollout, memory, nowMs, absentPrimary, declaredBy } = situation;
     const instance = instances.get(id);
     if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
       if (instance === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
@@ -127,7 +127,7 @@ export class SetTurns {
       // Wait indefinitely for an unreachable node. This rollback is automatic, and stopping more members
       // would not bring the node back.
       if (
-        instance?.isLive === false || absentHolder([...requestedVolumes(service!.template!), ...declared])
+        instance?.isLive === false || absentPrimary([...requestedVolumes(service!.template!), ...declared])
       ) {
         memory.wakeAt(nowMs + SWEEP_MS);
         return Infinity;

@@ -33,9 +33,9 @@ export interface Situation {
   isLive(nodeId: string): boolean;
   liveNodes(): readonly LiveNode[];
   /** Returns the ids of the nodes that have one of these volumes. */
-  holdersOf(volumes: readonly string[]): string[];
+  primariesOf(volumes: readonly string[]): string[];
   /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
-  absentHolder(volumes: readonly string[]): AbsentHolder | undefined;
+  absentPrimary(volumes: readonly string[]): AbsentPrimary | undefined;
   /** Returns the names of the volumes that were declared by the images of a replica slot. */
   declaredBy(slotId: string): string[];
   memory: AppMemory;
@@ -45,7 +45,7 @@ export interface Situation {
  * A node that has a replica's volumes but cannot run it: the node is unreachable, or the volumes are mirrored
  * and its disk or runtime is failing.
  */
-export interface AbsentHolder {
+export interface AbsentPrimary {
   nodeId: string;
   /**
    * Whether the node is known to have failed or was revoked. If false, its agent may have been stopped on

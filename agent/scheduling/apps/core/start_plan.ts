@@ -12,14 +12,14 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import {
-  commonFolder,
+  commonDirectory,
   hasData,
   howToLeave,
   namedNode,
-  pinnedFolders,
-  writtenFolders,
+  pinnedDirectories,
+  writtenDirectories,
 } from "../../../spec/folders.ts";
-import { asRealPaths } from "../../../spec/folder_volumes.ts";
+import { asBindMounts } from "../../../spec/folder_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
@@ -112,12 +112,12 @@ export class StartPlan {
    * an update, this start makes the volumes fail over to their mirrors.
    */
   resume(replica: DesiredReplica): void {
-    const { application, nowMs, memory, instances, absentHolder, declaredBy } = this.#situation;
+    const { application, nowMs, memory, instances, absentPrimary, declaredBy } = this.#situation;
     const template = replica.release.service!.template!;
     const ownSlot = slotIdOf(application, replica);
     const declared = declaredBy(ownSlot);
-    const holder = absentHolder([...requestedVolumes(template), ...declared]);
-    if (holder === undefined) return this.start(replica);
+    const primary = absentPrimary([...requestedVolumes(template), ...declared]);
+    if (primary === undefined) return this.start(replica);
     // Poll, because a node that comes back without replicas does not trigger an evaluation of the
     // application.
     memory.wakeAt(nowMs + SWEEP_MS);
@@ -128,24 +128,24 @@ export class StartPlan {
     );
     const failover = decideFailover(template, {
       hasVolumes: true,
-      isMirrored: holder.hasMirrors === true,
+      isMirrored: primary.hasMirrors === true,
       absence: {
-        agent: holder.hasFailed ? "failed" : "stopped",
-        writes: holder.hasUnmounted ? "ceased" : "unknown",
+        agent: primary.hasFailed ? "failed" : "stopped",
+        writes: primary.hasUnmounted ? "ceased" : "unknown",
       },
       group,
     });
     const isRescheduled = instances.values().some(({ nodeId, workload }) =>
-      nodeId === holder.nodeId && failoverOf(workload).failsOver &&
+      nodeId === primary.nodeId && failoverOf(workload).failsOver &&
       (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
-    if (holder.lacksMajority || !failover.failsOver || isRescheduled) return;
+    if (primary.lacksMajority || !failover.failsOver || isRescheduled) return;
     // There is no need to wait for a live node, because it has itself reported that it cannot start the
     // replica.
-    const waitMs = this.#situation.isLive(holder.nodeId) ? 0 : MISSING_MS + failover.afterMs;
-    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, waitMs, nowMs)) {
-      this.start(replica, holder.nodeId);
+    const waitMs = this.#situation.isLive(primary.nodeId) ? 0 : MISSING_MS + failover.afterMs;
+    if (memory.hasHeld(`lost ${replica.id} ${primary.nodeId}`, waitMs, nowMs)) {
+      this.start(replica, primary.nodeId);
     }
   }
 
@@ -154,12 +154,12 @@ export class StartPlan {
    * cannot start workloads, the volumes fail over to a mirror.
    */
   rollOut(replica: DesiredReplica): void {
-    const holder = ailingHolder(replica.release.service!.template!, {
+    const primary = ailingPrimary(replica.release.service!.template!, {
       view: this.#situation,
       instances: this.#situation.instances.values(),
       templates: this.#templates.values(),
     });
-    this.start(replica, holder && this.#predecessor(replica) === undefined ? holder : undefined);
+    this.start(replica, primary && this.#predecessor(replica) === undefined ? primary : undefined);
   }
 
   /**
@@ -210,14 +210,14 @@ export class StartPlan {
     const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
     if (closed === undefined) return undefined;
     const request = this.#request(replica);
-    const [folder] = pinnedFolders(request);
-    if (folder === undefined || requestedVolumes(request).length > 0) {
+    const [directory] = pinnedDirectories(request);
+    if (directory === undefined || requestedVolumes(request).length > 0) {
       return `node "${closed.nodeName}" has its volumes and is cordoned`;
     }
     // Allow the stop if the new replica names another node. This is the only way to move a service with
     // pinned directories off a drained node.
     if (![undefined, closed.nodeId, closed.nodeName].includes(namedNode(request))) return undefined;
-    return `node "${closed.nodeName}" has its directory "${folder}" and is cordoned; uncordon it or, ${
+    return `node "${closed.nodeName}" has its directory "${directory}" and is cordoned; uncordon it or, ${
       howToLeave(request)
     }`;
   }
@@ -228,7 +228,7 @@ export class StartPlan {
    */
   #nodeWithData(replica: DesiredReplica): string | undefined {
     const template = replica.release.service!.template!;
-    const { rollout: { halted }, instances, isLive, holdersOf } = this.#situation;
+    const { rollout: { halted }, instances, isLive, primariesOf } = this.#situation;
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
@@ -240,15 +240,15 @@ export class StartPlan {
     if (requestedVolumes(template).length > 0) {
       const earlier = this.#templates.get(before)!;
       // A volume that replaces a host directory may have been seeded on another node.
-      if (pinnedFolders(earlier).length > 0 && !shareData(template, earlier)) return undefined;
+      if (pinnedDirectories(earlier).length > 0 && !shareData(template, earlier)) return undefined;
       // Leave an unreachable node to the placer, which knows whether the volumes are still there, or were
       // restored or discarded.
       if (!haltedOn || !isLive(haltedOn)) return undefined;
       // The volumes may have failed over to a mirror since the halt, even though the node is live.
-      const holders = holdersOf(requestedVolumes(template));
-      return holders.length === 0 || holders.includes(haltedOn) ? haltedOn : undefined;
+      const primaries = primariesOf(requestedVolumes(template));
+      return primaries.length === 0 || primaries.includes(haltedOn) ? haltedOn : undefined;
     }
-    return followsFolders(replica, this.#templates.get(before)!)
+    return followsDirectories(replica, this.#templates.get(before)!)
       ? haltedOn ?? instances.get(before)?.nodeId
       : undefined;
   }
@@ -318,7 +318,7 @@ export class StartPlan {
     const needsVersion = replica.release.service!.name === other.release.service!.name &&
       this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
-    const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
+    const needsNode = [own, theirs].every((each) => pinnedDirectories(each).length > 0) &&
       this.#nodeWithData(replica) === undefined;
     return needsVersion || needsNode || shareData(own, theirs) || this.#isSameGroup(own, theirs);
   }
@@ -380,24 +380,24 @@ export class StartPlan {
  * workload. Returns undefined if a replica still uses the volumes, or if they may not fail over. `instances`
  * and `templates` belong to the replica's application.
  */
-export function ailingHolder(
+export function ailingPrimary(
   template: VmSpawnRequest,
   { view, instances, templates }: {
-    view: Pick<Situation, "absentHolder" | "isLive">;
+    view: Pick<Situation, "absentPrimary" | "isLive">;
     instances: Iterable<ListedInstance>;
     templates: Iterable<VmSpawnRequest>;
   },
 ): string | undefined {
   const volumes = requestedVolumes(template);
-  const holder = volumes.length > 0 ? view.absentHolder(volumes) : undefined;
-  if (!holder?.hasMirrors || holder.lacksMajority || !view.isLive(holder.nodeId)) return undefined;
+  const primary = volumes.length > 0 ? view.absentPrimary(volumes) : undefined;
+  if (!primary?.hasMirrors || primary.lacksMajority || !view.isLive(primary.nodeId)) return undefined;
   const { members: group } = groupWith(volumes, new Set(templates), requestedVolumes);
   const isUsed = [...instances].some(({ workload: { status, sourceRequest } }) =>
     !["stopping", "completed", "failed"].includes(status) &&
     group.some((each) => shareData(each, sourceRequest!))
   );
   return !isUsed && decideFailover(template, { isMirrored: true, group }).failsOver
-    ? holder.nodeId
+    ? primary.nodeId
     : undefined;
 }
 
@@ -405,9 +405,9 @@ export function ailingHolder(
  * Returns whether pinned directories keep a replica on the node of its predecessor. `earlier` is the
  * predecessor's template.
  */
-export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
+export function followsDirectories({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
   const template = release.service!.template!;
-  const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
+  const stays = [template, earlier].every((each) => pinnedDirectories(each).length > 0) &&
     namedNode(template) === undefined;
   // Only the first replica is tied to its predecessor's node, and the others follow it. With `onePerNode`,
   // each replica stays on its own node.
@@ -487,7 +487,7 @@ export function inTheWay(
     // Replicas in the same slot share the anonymous volumes that their image declares. Also, a changed host
     // path can still resolve to the same directory.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
-      [sourceRequest, theirs!].map(asRealPaths).some(hasData);
+      [sourceRequest, theirs!].map(asBindMounts).some(hasData);
     const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);
     return isReplaced || isPredecessor || hasSameMounts ||
       (theirs !== undefined && shareFiles(service!.template!, theirs));
@@ -510,7 +510,7 @@ export function sharesMounts(
  */
 export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
   return requestedVolumes(a).some((volume) => requestedVolumes(b).includes(volume)) ||
-    commonFolder(writtenFolders(a), writtenFolders(b)) !== undefined;
+    commonDirectory(writtenDirectories(a), writtenDirectories(b)) !== undefined;
 }
 
 /**
@@ -518,5 +518,5 @@ export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
  * same paths in it.
  */
 export function shareFiles(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
-  return shareData(asRealPaths(a), asRealPaths(b));
+  return shareData(asBindMounts(a), asBindMounts(b));
 }

@@ -8,10 +8,10 @@ import type { Application, Service, TakeOver } from "../../../../proto/gen/hyper
 import { isDigest } from "../../../../runtime/image/manifest.ts";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { httpPortsOf } from "../../../spec/routing.ts";
-import type { Rooms } from "./packing.ts";
+import type { FreeCapacities } from "./packing.ts";
 import { replicaCount } from "./releases.ts";
 import type { Successor } from "./rolling_room.ts";
-import { planRoom } from "./room_plan.ts";
+import { planCapacity } from "./room_plan.ts";
 
 /**
  * Returns why the host names and image digests of a migration from Docker do not fit the application, or
@@ -82,10 +82,10 @@ export function withoutPorts(request: VmSpawnRequest, ports: readonly number[]):
  */
 export function takeOverNodes(
   replicas: readonly Successor[],
-  { application, nodeId, rooms, nameOf }: {
+  { application, nodeId, freeCapacities, nameOf }: {
     application: string;
     nodeId: string;
-    rooms: Rooms;
+    freeCapacities: FreeCapacities;
     nameOf: (nodeId: string) => string;
   },
 ): Record<string, string> | undefined {
@@ -93,7 +93,7 @@ export function takeOverNodes(
     ...replica,
     preferenceOf: (id: string) => Number(id === nodeId),
   }));
-  const plan = planRoom(near, { rooms, nameOf, plansAll: true });
+  const plan = planCapacity(near, { freeCapacities, nameOf, plansAll: true });
   if ("problem" in plan) return undefined;
   const slots = replicas.map(({ id, service, slot }) => [
     slotId({ application, service: service.name, slot }),

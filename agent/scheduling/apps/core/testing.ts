@@ -186,9 +186,9 @@ export class AppBench implements AppsView {
   isLive = (nodeId: string) => !this.down.has(nodeId);
   rank = () => 0;
   declaredBy = (_slotId: string): string[] => [];
-  holdersOf = () => this.dataOn === undefined ? [] : [this.dataOn];
+  primariesOf = () => this.dataOn === undefined ? [] : [this.dataOn];
 
-  absentHolder(volumes: readonly string[]) {
+  absentPrimary(volumes: readonly string[]) {
     const nodeId = volumes.length > 0 ? this.dataOn : undefined;
     if (nodeId !== undefined && this.down.has(nodeId)) {
       return { nodeId, hasFailed: !this.left.has(nodeId), hasMirrors: this.hasMirrors };

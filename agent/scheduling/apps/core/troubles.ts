@@ -6,11 +6,11 @@ import { hasReason } from "../../../spec/state_reasons.ts";
 import { endOf } from "./readiness.ts";
 
 /** The statuses of a service that has a problem, worst first. */
-export const TROUBLES = ["down", "degraded", "unhealthy"] as const;
+export const PROBLEMS = ["down", "degraded", "unhealthy"] as const;
 
 /** A current problem of a service. `text` is a sentence that includes the service's name. */
-export interface Trouble {
-  status: typeof TROUBLES[number];
+export interface Problem {
+  status: typeof PROBLEMS[number];
   text: string;
   /** Set if no replica of the service works: each is missing, or fails a required health check. */
   isTotal?: boolean;
@@ -32,8 +32,8 @@ export interface Observed {
 }
 
 /** Returns the current problems of these services, at most one per service. */
-export function troublesOf(services: readonly ServiceRelease[], observed: Observed): Trouble[] {
-  return services.flatMap(({ service, replicaIds, nodes }): Trouble | [] => {
+export function problemsOf(services: readonly ServiceRelease[], observed: Observed): Problem[] {
+  return services.flatMap(({ service, replicaIds, nodes }): Problem | [] => {
     const { name } = service!;
     if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
       return {
@@ -47,7 +47,7 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
     if (absent.length > 0) {
       const isTotal = unavailable.length === replicaIds.length;
       const lastResort = isTotal &&
-        unhealthyTrouble(name, absent.flatMap((id) => observed.instances.get(id) ?? []));
+        unhealthyProblem(name, absent.flatMap((id) => observed.instances.get(id) ?? []));
       if (lastResort) return lastResort;
       const instance = observed.instances.get(absent[0]);
       const node = nodes.at(replicaIds.indexOf(absent[0]));
@@ -78,7 +78,7 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
  * For a service without a healthy replica, returns an "unhealthy" problem if one of these instances still
  * receives requests.
  */
-export function unhealthyTrouble(service: string, instances: readonly ListedInstance[]): Trouble | undefined {
+export function unhealthyProblem(service: string, instances: readonly ListedInstance[]): Problem | undefined {
   const instance = instances.find(isOnlyUnhealthy);
   return instance &&
     {

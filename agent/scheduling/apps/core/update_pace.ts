@@ -1,7 +1,7 @@
 /** Which services are updated a few replicas at a time. See docs/explanations/applications.md. */
 
 import type { AppRevision, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { writtenFolders } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/folders.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 
@@ -74,6 +74,6 @@ export function paceNotes(
  */
 function canRoll(service: Service): boolean {
   const template = service.template!;
-  return !service.isGlobal && requestedVolumes(template).length + writtenFolders(template).length === 0 &&
+  return !service.isGlobal && requestedVolumes(template).length + writtenDirectories(template).length === 0 &&
     template.networkMode !== "host" && (joinedService(template) ?? joinedWorkload(template)) === undefined;
 }

@@ -12,7 +12,7 @@ import { replicaCount } from "../core/releases.ts";
 import { stayingServices } from "./staying_services.ts";
 
 /** A change of an application that is made on the node with the id `nodeId` and the name `node`. */
-export interface HomeChange extends Pick<HomeNode, "node" | "nodeId"> {
+export interface HomeNodeChange extends Pick<HomeNode, "node" | "nodeId"> {
   /** The application as the client sent it. Set only if the change is a deployment. */
   deployed?: Pick<Application, "home">;
   takeOver?: Pick<TakeOver, "isLocal">;
@@ -30,9 +30,9 @@ export interface HomeChange extends Pick<HomeNode, "node" | "nodeId"> {
 }
 
 /** Returns the home node of an application after a change, or undefined if it has none. */
-export function homeAfter(before: HomeNode | undefined, change: HomeChange): HomeNode | undefined {
+export function homeNodeAfter(before: HomeNode | undefined, change: HomeNodeChange): HomeNode | undefined {
   const kept = change.leavesPlace ? undefined : before;
-  const chosen = settlesHere(kept, change) ? homeAt(kept, change) : kept;
+  const chosen = settlesHere(kept, change) ? homeNodeAt(kept, change) : kept;
   if (chosen === undefined) return undefined;
   const home = { ...chosen, isMovedIn: chosen.isMovedIn || change.takeOver?.isLocal === true };
   const counts = stayingServices(change.services, home).map((each) => [each.name, replicaCount(each)]);
@@ -41,9 +41,9 @@ export function homeAfter(before: HomeNode | undefined, change: HomeChange): Hom
 }
 
 /** Returns the home node record `before`, updated to name this node. */
-export function homeAt(
+export function homeNodeAt(
   before: HomeNode | undefined,
-  { node, nodeId, nowMs }: Pick<HomeChange, "node" | "nodeId" | "nowMs">,
+  { node, nodeId, nowMs }: Pick<HomeNodeChange, "node" | "nodeId" | "nowMs">,
 ): HomeNode {
   const askedAtMs = before?.nodeId === nodeId ? before.askedAtMs : nowMs;
   return { ...before ?? create(HomeNodeSchema), node, nodeId, askedAtMs };
@@ -53,7 +53,7 @@ export function homeAt(
  * Returns whether a change makes this node the home node. Running `up` on a different node does not move the
  * services or their data to it, unless the services mount that node's paths.
  */
-function settlesHere(before: HomeNode | undefined, change: HomeChange): boolean {
+function settlesHere(before: HomeNode | undefined, change: HomeNodeChange): boolean {
   const { node, deployed, takeOver, isNew, folders, services } = change;
   if (takeOver?.isLocal) return true;
   if (deployed?.home === undefined) return false;

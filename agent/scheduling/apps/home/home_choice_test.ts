@@ -6,7 +6,7 @@ import {
   ApplicationSchema,
   ServiceSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { homeAfter, type HomeChange } from "./home_choice.ts";
+import { homeNodeAfter, type HomeNodeChange } from "./home_choice.ts";
 import { withHomeTies } from "./staying_services.ts";
 
 function service(name: string, template: MessageInitShape<typeof VmSpawnRequestSchema> = {}, more = {}) {
@@ -21,7 +21,7 @@ const mounting = (source: string) => ({ mounts: [{ type: "volume", source, targe
 const GATEWAY = { extraHosts: ["host=host-gateway"] };
 
 /** The first `up` of root on n1. */
-const UP: HomeChange = {
+const UP: HomeNodeChange = {
   node: "n1",
   nodeId: "id1",
   deployed: create(ApplicationSchema, { home: {} }),
@@ -41,26 +41,26 @@ const UP: HomeChange = {
   isElsewhere: () => false,
   nowMs: 1,
 };
-const MOVED_IN = homeAfter(undefined, { ...UP, takeOver: { isLocal: true } })!;
+const MIGRATED = homeNodeAfter(undefined, { ...UP, takeOver: { isLocal: true } })!;
 
 Deno.test("only its Compose file spreads a project that has moved in", () => {
-  assert.deepEqual(MOVED_IN.replicas, { web: 1, db: 1, etcd1: 1, etcd2: 1, scaled: 3 });
+  assert.deepEqual(MIGRATED.replicas, { web: 1, db: 1, etcd1: 1, etcd2: 1, scaled: 3 });
 });
 
 Deno.test("of other projects, only what has something on root's node stays there", () => {
-  assert.deepEqual(homeAfter(undefined, UP)!.replicas, { db: 1 });
+  assert.deepEqual(homeNodeAfter(undefined, UP)!.replicas, { db: 1 });
   for (const other of [{ services: [service("web")] }, { deployed: {} }, { isElsewhere: () => true }]) {
-    assert.equal(homeAfter(undefined, { ...UP, ...other }), undefined);
+    assert.equal(homeNodeAfter(undefined, { ...UP, ...other }), undefined);
   }
 });
 
 Deno.test("a later up on another node keeps the home, unless services get its paths", () => {
   const later = { ...UP, node: "n2", nodeId: "id2", isNew: false, nowMs: 2 };
-  assert.deepEqual(homeAfter(MOVED_IN, later), MOVED_IN);
-  assert.deepEqual(homeAfter(MOVED_IN, { ...later, isNew: true, isElsewhere: () => true }), MOVED_IN);
+  assert.deepEqual(homeNodeAfter(MIGRATED, later), MIGRATED);
+  assert.deepEqual(homeNodeAfter(MIGRATED, { ...later, isNew: true, isElsewhere: () => true }), MIGRATED);
   const folders = create(AppFoldersSchema, { home: { node: "n2" } });
-  assert.equal(homeAfter(MOVED_IN, { ...later, folders })!.node, "n2");
-  assert.equal(homeAfter(MOVED_IN, { ...later, deployed: {}, leavesPlace: true }), undefined);
+  assert.equal(homeNodeAfter(MIGRATED, { ...later, folders })!.node, "n2");
+  assert.equal(homeNodeAfter(MIGRATED, { ...later, deployed: {}, leavesPlace: true }), undefined);
 });
 
 Deno.test("a service that depends on its machine is tied to it, with its group", () => {
@@ -70,7 +70,7 @@ Deno.test("a service that depends on its machine is tied to it, with its group",
     service("dns", { networkMode: "host" }),
     service("placed", { ...GATEWAY, constraints: ["mail=yes"] }),
     service("forged", { homeTie: { node: "n2", reason: "none" } }),
-  ], MOVED_IN);
+  ], MIGRATED);
   assert.deepEqual(services.map(({ template }) => template!.homeTie?.reason), [
     "it uses host-gateway",
     "it runs together with web, which uses host-gateway",

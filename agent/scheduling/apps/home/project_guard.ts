@@ -25,7 +25,7 @@ import { checkMountRole, checkMounts, isOfNode } from "./token_mounts.ts";
 export interface ProjectGuardOptions {
   nodeId: string;
   nodeName: string;
-  store: Pick<AppStore, "allFolders" | "record">;
+  store: Pick<AppStore, "allDirectories" | "record">;
 }
 
 /** The context in which a change of an application is checked. */
@@ -73,7 +73,7 @@ export class ProjectGuard {
     }
     // Reject a directory that was checked out for another application. Deploying under the directory's
     // default name would start a second application without the data.
-    for (const [owner, other] of folders.home === undefined ? store.allFolders() : []) {
+    for (const [owner, other] of folders.home === undefined ? store.allDirectories() : []) {
       const isHere = other.home?.nodeId === nodeId && other.home.folder === home?.folder;
       if (isHere && other.rootMounts.some(({ leftAt }) => leftAt !== "")) {
         throw refusal(
@@ -140,8 +140,8 @@ export class ProjectGuard {
     const { mounts } = services[0].template!;
     if (!isRoot(client)) checkMounts(services, { ...this.#options, folders, action });
     checkMountRole({ mounts }, { ...this.#options, folders, client });
-    const hasRealPaths = home !== undefined && mounts.some((mount) => isOfNode(mount, folders));
-    return { ...folders, hadRealPaths: folders.hadRealPaths || hasRealPaths };
+    const hasBindMounts = home !== undefined && mounts.some((mount) => isOfNode(mount, folders));
+    return { ...folders, hadRealPaths: folders.hadRealPaths || hasBindMounts };
   }
 
   /**

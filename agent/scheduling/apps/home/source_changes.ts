@@ -50,18 +50,18 @@ export async function changeSources(
       await manager.changeSources(workload, { changes, isDryRun: true });
     }
     const { added } = store.growthOf(name, { key, value }, keyed.contents);
-    using _room = await garbage.reserve(name, { added, contents: [] }, { ...options, action });
+    using _capacity = await garbage.reserve(name, { added, contents: [] }, { ...options, action });
     await store.addContents(name, keyed.contents);
     for (const stored of store.revisions(name)) {
       const changed = withChangedServices(stored.value, changesOf);
       if (changed !== stored.value) await store.replaceRevision(name, { key: stored.key, value: changed });
     }
-    const folders = store.folders(name);
-    const rootMounts = folders.rootMounts.map((each) => ({
+    const directories = store.folders(name);
+    const rootMounts = directories.rootMounts.map((each) => ({
       ...each,
       mount: withSource(each.mount!, changesOf(each.service)),
     }));
-    await store.putFolders(name, { ...folders, rootMounts });
+    await store.putDirectories(name, { ...directories, rootMounts });
     // Update the replicas last, because the client inspects them to find out what an interrupted call has
     // left undone.
     for (const { workload, changes } of replicas) await manager.changeSources(workload, { changes });

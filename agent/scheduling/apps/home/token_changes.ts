@@ -5,7 +5,7 @@
 
 import type { AppRecord, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { MountSources } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 import { isRoot, type Principal } from "../../../rpc/principal.ts";
 import { tokenProblem } from "../../../spec/home/project_home.ts";
 import { refusal } from "../check_application.ts";
@@ -81,9 +81,11 @@ export function checkTokenSources(
 ): void {
   const { copies = [], declared = [] } = sources ?? {};
   const needsRoot =
-    copies.some(({ kind, volume, isShared }) => kind === "node" || isShared || isOfCoveredFolder(volume)) ||
+    copies.some(({ kind, volume, isShared }) =>
+      kind === "node" || isShared || isOfManagedDirectory(volume)
+    ) ||
     declared.some(({ mount }) =>
-      mount !== undefined && (mount.type !== "volume" || isOfCoveredFolder(mount.source))
+      mount !== undefined && (mount.type !== "volume" || isOfManagedDirectory(mount.source))
     );
   if (needsRoot) requireRoot(client, action);
 }

@@ -8,12 +8,12 @@ import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppFolders, Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
-import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 import { isPublicPath } from "../../../../runtime/volumes/names.ts";
 import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
 import { overlaps } from "../../../spec/folders.ts";
 import { mountName } from "../../../spec/home/mount_sources.ts";
-import { controlsProject, limitsTokens, realPathOf } from "../../../spec/home/project_home.ts";
+import { controlsProject, hostPathOf, limitsTokens } from "../../../spec/home/project_home.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import { refusal } from "../check_application.ts";
 
@@ -26,11 +26,11 @@ const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
  */
 export interface StoredMounts {
   folders(name: string): AppFolders;
-  allFolders(): Map<string, AppFolders>;
+  allDirectories(): Map<string, AppFolders>;
   releases(name: string): ServiceRelease[];
 }
 
-type Store = Pick<StoredMounts, "allFolders">;
+type Store = Pick<StoredMounts, "allDirectories">;
 
 interface Asking {
   store: Store;
@@ -46,7 +46,7 @@ export function checkMounts(
   services: readonly Service[],
   { store, folders, action }: { store: Store; folders: AppFolders; action: string },
 ): void {
-  const byName = store.allFolders();
+  const byName = store.allDirectories();
   const all = [folders, ...byName.values()];
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
@@ -74,7 +74,7 @@ export function checkSpawn(
   { store, client }: Asking,
 ): void {
   if (isRoot(client) || mounts.length + files.length === 0) return;
-  const byName = store.allFolders();
+  const byName = store.allDirectories();
   const all = [...byName.values()];
   const found = mounts.find((mount) => reachesProject(mount, all))?.source ??
     files.find(({ record }) => isCopyOfHome(record, byName))?.record;
@@ -95,11 +95,11 @@ export function checkMountRole(
   { store, folders, client }: Asking & { folders: AppFolders },
 ): void {
   if (isAdmin(client) || folders.trustsTokens) return;
-  const all = [folders, ...store.allFolders().values()];
+  const all = [folders, ...store.allDirectories().values()];
   const found = mounts.find((mount) => {
     if (mount.readOnly || !isOfNode(mount, folders)) return false;
     if (mount.type === "bind") return folders.hadRealPaths || reachesProject(mount, all);
-    return all.some(({ home }) => home !== undefined && controlsProject(realPathOf(mount, folders)!, home));
+    return all.some(({ home }) => home !== undefined && controlsProject(hostPathOf(mount, folders)!, home));
   });
   if (found === undefined) return;
   throw new RuntimeError(
@@ -160,8 +160,8 @@ function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredM
 /**
  * Returns whether a mount is inside a managed directory, or is a host path that not every workload may mount.
  */
-export function isOfNode(mount: Mount, folders: AppFolders): boolean {
-  const path = realPathOf(mount, folders);
+export function isOfNode(mount: Mount, directories: AppFolders): boolean {
+  const path = hostPathOf(mount, directories);
   return path !== undefined && !isPublicPath(path);
 }
 
@@ -170,10 +170,10 @@ export function isOfNode(mount: Mount, folders: AppFolders): boolean {
  * of these applications.
  */
 function reachesProject(mount: Mount, all: readonly AppFolders[]): boolean {
-  if (mount.type !== "bind") return isOfCoveredFolder(mount.source);
+  if (mount.type !== "bind") return isOfManagedDirectory(mount.source);
   const path = posix.resolve("/", mount.source);
   return all.flatMap(({ volumes, home }) => volumes.map(({ path }) => path).concat(home?.folder ?? []))
-    .some((folder) => overlaps(path, folder) || PROCESS_LINK.test(path));
+    .some((directory) => overlaps(path, directory) || PROCESS_LINK.test(path));
 }
 
 /**
@@ -190,8 +190,8 @@ function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boo
  * subdirectory could be one that root's deployment hides.
  */
 function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
-  const path = realPathOf(mount, folders);
-  return path !== undefined && path === realPathOf(granted, folders) && (mount.readOnly || !granted.readOnly);
+  const path = hostPathOf(mount, folders);
+  return path !== undefined && path === hostPathOf(granted, folders) && (mount.readOnly || !granted.readOnly);
 }
 
 /**

@@ -15,7 +15,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { isNamedAfter } from "../../../../runtime/volumes/names.ts";
 import { requestedSecrets } from "../../../cluster/secrets/requested_secrets.ts";
-import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../app_store.ts";
@@ -69,7 +69,7 @@ export function claimsToStore(application: string, sources: ClaimSources): AppCl
   const existing = new Set(sources.volumeRecords.registers().map(({ name }) => name));
   const volumes = claims.volumes.filter((name) => existing.has(name));
   const externalVolumes = claims.externalVolumes.filter((name) => existing.has(name));
-  const convertedPaths = claims.convertedPaths.slice(-MAX_FOLDERS);
+  const convertedPaths = claims.convertedPaths.slice(-MAX_DIRECTORIES);
   const count = volumes.length + externalVolumes.length + claims.secrets.length + convertedPaths.length;
   if (count === 0 && !sources.store.hasRecordsForRedeploy(application)) return undefined;
   return { ...claims, volumes, externalVolumes, convertedPaths };

@@ -29,10 +29,10 @@ import { isPurgeable } from "../../../spec/purge.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import { copiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
-import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
+import type { ManagingNode } from "../../../storage/volumes/home_records.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { ScheduleRecords } from "../../cron/schedule_records.ts";
-import type { FolderRecords } from "../../placement/folder_records.ts";
+import type { DirectoryRecords } from "../../placement/folder_records.ts";
 import type { AppStore } from "../app_store.ts";
 import type { AppVolumes } from "../app_volumes.ts";
 import { claimsOf, type ClaimSources, convertedPathsOf } from "./claims.ts";
@@ -47,7 +47,7 @@ export interface AppInventoryOptions {
   appVolumes: Pick<AppVolumes, "used">;
   volumeRecords: Pick<VolumeRecords, "registers" | "homes">;
   backupRecords: Pick<BackupRecords, "places" | "hasKey" | "hasOffsiteTarget">;
-  folders: Pick<FolderRecords, "uses">;
+  folders: Pick<DirectoryRecords, "uses">;
   secrets: Pick<SecretRecords, "list">;
   schedules: Pick<ScheduleRecords, "list">;
 }
@@ -74,7 +74,7 @@ export class AppInventory {
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
     // Check the records of all applications, because another one that mounts the same volume may have
     // migrated the data back to Docker.
-    const records = [...store.allFolders()];
+    const records = [...store.allDirectories()];
     const outdatedIds = new Set(records.flatMap(([, { outdated }]) => Object.values(outdated)));
     const volumes = this.volumes(application).map((each) => ({
       ...each,
@@ -113,7 +113,7 @@ export class AppInventory {
     const registers = volumeRecords.registers();
     const byId = new Map(registers.map((each) => [each.id, each]));
     const byStem = Map.groupBy(registers, ({ name }) => stemOf(name));
-    const names = [...new Set([...byStem.keys(), ...store.allFolders().keys()])]
+    const names = [...new Set([...byStem.keys(), ...store.allDirectories().keys()])]
       .filter((name) => !store.names.has(name) && store.isKnown(name));
     const down = new Map<string, InventoryVolume[]>();
     let others: OtherUsers | undefined;
@@ -229,10 +229,10 @@ export class AppInventory {
   }
 
   /** Returns the managed directories on the home node and on former home nodes, without those of nodes that were declared lost. */
-  #managedDirectories(application: string, formerHomes: readonly CoveringNode[]): ManagedDirectory[] {
+  #managedDirectories(application: string, formerHomeNodes: readonly ManagingNode[]): ManagedDirectory[] {
     const { homes } = this.#options.volumeRecords;
     const home = homes.of(application);
-    const former = formerHomes.filter((each) => each.application === application);
+    const former = formerHomeNodes.filter((each) => each.application === application);
     return [...home?.isLost === false ? [home] : [], ...former].flatMap((each) =>
       each.folders.map(({ path, volume, original }) =>
         create(ManagedDirectorySchema, {
@@ -269,8 +269,8 @@ export class AppInventory {
     const { store, enrolled } = this.#options;
     const byName = Map.groupBy(enrolled.everyone, ({ name }) => name);
     const isLost = (node: string) => byName.get(node)?.every(({ id }) => enrolled.isDenied(id));
-    const ofOthers = [...store.allFolders()].flatMap(([name, folders]) =>
-      name === application ? [] : convertedPathsOf(folders)
+    const ofOthers = [...store.allDirectories()].flatMap(([name, directories]) =>
+      name === application ? [] : convertedPathsOf(directories)
     );
     return convertedPathsOf(store.folders(application))
       .filter(({ node }) => !isLost(node))

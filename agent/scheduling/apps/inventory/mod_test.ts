@@ -9,7 +9,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Fake, fake } from "../../../../tests/support/fake.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
-import type { CoveringNode } from "../../../storage/volumes/home_records.ts";
+import type { ManagingNode } from "../../../storage/volumes/home_records.ts";
 import { claimsToStore } from "./claims.ts";
 import { AppInventory, type AppInventoryOptions } from "./mod.ts";
 
@@ -26,7 +26,7 @@ class Records {
   readonly backedUp = new Set<string>();
   readonly secrets: string[] = [];
   readonly schedules: Request[] = [];
-  readonly homes = new Map<string, Fake<CoveringNode>>();
+  readonly homes = new Map<string, Fake<ManagingNode>>();
   /** How often all volumes or all applications were listed. */
   listings = 0;
   readonly options = fake<AppInventoryOptions>({
@@ -41,7 +41,7 @@ class Records {
       revisions: (name: string) => this.revisions.has(name) ? [{ value: this.revisions.get(name) }] : [],
       releases: (name: string) => this.revisions.get(name)?.services ?? [],
       folders: (name: string) => this.folders.get(name) ?? create(AppFoldersSchema),
-      allFolders: () => this.#listed(this.folders),
+      allDirectories: () => this.#listed(this.folders),
     },
     core: { list: () => [], unreachable: () => [] },
     enrolled: { isDenied: (id: string) => id === "lost", everyone: [{ id: "lost", name: "n9" }] },

@@ -22,7 +22,7 @@ import type { AppStore } from "../app_store.ts";
 import { variantsOf } from "../app_volumes.ts";
 
 export interface UserSources {
-  store: Pick<AppStore, "names" | "allFolders" | "releases">;
+  store: Pick<AppStore, "names" | "allDirectories" | "releases">;
   core: Pick<ClusterCore, "list">;
 }
 
@@ -57,8 +57,8 @@ export class OtherUsers {
         owner: name,
       }))
     );
-    const records = store.allFolders();
-    const recorded = [...records].map(([name, folders]) => recordedUse(name, folders));
+    const records = store.allDirectories();
+    const recorded = [...records].map(([name, directories]) => recordedUse(name, directories));
     const ownerOfSchedule = (request: VmSpawnRequest) => {
       const application = ownerByName(namesUsedBy(request).at(0) ?? "");
       const externalVolumes = records.get(application)?.claims?.externalVolumes ?? [];

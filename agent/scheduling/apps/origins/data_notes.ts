@@ -1,13 +1,13 @@
 import type { Plan, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../../spec/folders.ts";
-import type { FolderUse } from "../../placement/folder_choice.ts";
+import { commonDirectory, namedNode, pinnedDirectories, writtenDirectories } from "../../../spec/folders.ts";
+import type { DirectoryUse } from "../../placement/folder_choice.ts";
 import { replicaCount } from "../core/releases.ts";
 import { tiedGroups } from "../core/service_groups.ts";
 
 export interface DataNotesOptions {
   changes: readonly ServiceChange[];
   /** The nodes on which the application has used pinned directories. */
-  uses: readonly FolderUse[];
+  uses: readonly DirectoryUse[];
   isReachable: (nodeId: string) => boolean;
   /**
    * Returns whether a path on a node is inside a managed directory, whose files follow the application to any
@@ -29,11 +29,11 @@ export function dataNotes(
     replicaCount(service) > 0 && !service.isGlobal &&
     !["keep", "configure"].includes(actions.get(service.name)!)
   );
-  const folders = changed.flatMap((service) =>
-    folderNote(service, { ...options, action: actions.get(service.name)! })
+  const directories = changed.flatMap((service) =>
+    directoryNote(service, { ...options, action: actions.get(service.name)! })
   );
   const textsOf = (isRisk: boolean) =>
-    folders.filter((each) => each.isRisk === isRisk).map(({ text }) => text);
+    directories.filter((each) => each.isRisk === isRisk).map(({ text }) => text);
   return {
     details: textsOf(false),
     notes: changed.length > 0 ? tiedGroups(services) : [],
@@ -51,31 +51,31 @@ export function dataNotes(
  * Returns a note on which node a service's bind-mounted directories are. `isRisk` means that the data is on a
  * different or an unreachable node.
  */
-function folderNote(
+function directoryNote(
   { name, template }: Service,
   { uses, isReachable, isInPlace, action }: DataNotesOptions & { action: string },
 ): { text: string; isRisk: boolean }[] {
-  const paths = pinnedFolders(template!);
+  const paths = pinnedDirectories(template!);
   if (paths.length === 0) return [];
   const own = uses.filter(({ service }) => service === name);
-  const known = own.length > 0 ? own : uses.filter((use) => commonFolder(paths, use.paths) !== undefined);
+  const known = own.length > 0 ? own : uses.filter((use) => commonDirectory(paths, use.paths) !== undefined);
   const nodes = new Set(
     known.map(({ nodeId, nodeName }) => isReachable(nodeId) ? nodeName : `${nodeName} (unreachable)`),
   );
-  const folders = paths.join(", ");
+  const directories = paths.join(", ");
   const named = namedNode(template!);
   const hasFollowed = named !== undefined && paths.every((path) => isInPlace(path, named));
   const left = hasFollowed
     ? undefined
     : known.find(({ nodeId, nodeName }) => nodeId !== named && nodeName !== named);
   const place = named !== undefined
-    ? `uses ${folders} of ${named}${
+    ? `uses ${directories} of ${named}${
       left === undefined ? "" : `; what it wrote on ${left.nodeName} is not copied`
     }`
     : nodes.size === 0
-    ? `will stay on the node on which it first uses ${folders}`
-    : `stays on ${[...nodes].join(" and ")}, where its data in ${folders} is`;
-  const stopsFirst = ["update", "recreate"].includes(action) && writtenFolders(template!).length > 0;
+    ? `will stay on the node on which it first uses ${directories}`
+    : `stays on ${[...nodes].join(" and ")}, where its data in ${directories} is`;
+  const stopsFirst = ["update", "recreate"].includes(action) && writtenDirectories(template!).length > 0;
   const isRisk = named === undefined ? known.some(({ nodeId }) => !isReachable(nodeId)) : left !== undefined;
   return [{
     text: `${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`,
@@ -86,8 +86,8 @@ function folderNote(
 function sharingWarning(service: Service): string[] {
   const template = service.template!;
   const volume = template.mounts.find(({ type, readOnly }) => type === "volume" && !readOnly);
-  const [folder] = template.onePerNode ? [] : writtenFolders(template);
-  const data = folder !== undefined ? `folder ${folder}` : volume && `volume ${volume.source}`;
+  const [directory] = template.onePerNode ? [] : writtenDirectories(template);
+  const data = directory !== undefined ? `folder ${directory}` : volume && `volume ${volume.source}`;
   const count = replicaCount(service);
   if (count < 2 || data === undefined) return [];
   return [
@@ -102,18 +102,18 @@ function sharingWarning(service: Service): string[] {
  */
 function partingWarnings(
   { name, template }: Service,
-  { services, uses }: { services: readonly Service[]; uses: readonly FolderUse[] },
+  { services, uses }: { services: readonly Service[]; uses: readonly DirectoryUse[] },
 ): string[] {
   const named = namedNode(template!);
   if (named === undefined) return [];
   return services.flatMap((other) => {
-    const folder = commonFolder(pinnedFolders(other.template!), pinnedFolders(template!));
+    const directory = commonDirectory(pinnedDirectories(other.template!), pinnedDirectories(template!));
     const homes = uses.filter(({ service }) => service === other.name);
     const isApart = homes.length > 0 &&
       !homes.some(({ nodeId, nodeName }) => [nodeId, nodeName].includes(named));
-    if (folder === undefined || !isApart || namedNode(other.template!) !== undefined) return [];
+    if (directory === undefined || !isApart || namedNode(other.template!) !== undefined) return [];
     return `${other.name} stays on ${
       homes[0].nodeName
-    }, so its ${folder} is not that of ${name}; give both the same node`;
+    }, so its ${directory} is not that of ${name}; give both the same node`;
   });
 }

@@ -5,7 +5,7 @@
 
 import { FilledFileService } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { inspectSeededFile } from "../../../../runtime/volumes/fill.ts";
-import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 import type { PeerNetwork } from "../../../cluster/peer/network.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import { notFound } from "../../../storage/volumes/volume_service.ts";
@@ -17,7 +17,7 @@ import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { refusal } from "../check_application.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 
-export interface FilledFilesOptions {
+export interface SeededFilesOptions {
   nodeId: string;
   network: Pick<PeerNetwork, "client">;
   manager: Pick<WorkloadManager, "volumes">;
@@ -25,12 +25,12 @@ export interface FilledFilesOptions {
 }
 
 /** A small file, and the volume that was seeded with it. */
-interface FilledFile {
+interface SeededFile {
   volume: string;
   path: string;
 }
 
-type Call = FilledFilesOptions & { signal?: AbortSignal };
+type Call = SeededFilesOptions & { signal?: AbortSignal };
 
 /**
  * Returns the directory record without the guarded mounts of small files that the proposal no longer mounts
@@ -93,12 +93,12 @@ export async function checkEditedFiles(
  * Asks the node that stores a seeded file whether a service has modified it. Throws if that node cannot tell.
  */
 async function inspectFile(
-  file: FilledFile,
+  file: SeededFile,
   { nodeId, network, manager, volumeRecords, signal }: Call,
 ): Promise<{ isWritten: boolean; digests: string[] }> {
-  const [holder] = volumeRecords.holders(file.volume);
-  if (holder === undefined || holder.nodeId === nodeId) return await inspectOwnFile(file, manager);
-  return await network.client(FilledFileService, holder.nodeId).inspect(file, {
+  const [primary] = volumeRecords.holders(file.volume);
+  if (primary === undefined || primary.nodeId === nodeId) return await inspectOwnFile(file, manager);
+  return await network.client(FilledFileService, primary.nodeId).inspect(file, {
     signal,
     timeoutMs: CALL_WAIT_MS,
   });
@@ -109,12 +109,14 @@ async function inspectFile(
  * `denied` for a managed directory.
  */
 export async function inspectOwnFile(
-  { volume, path }: FilledFile,
-  manager: FilledFilesOptions["manager"],
+  { volume, path }: SeededFile,
+  manager: SeededFilesOptions["manager"],
 ): Promise<{ isWritten: boolean; digests: string[] }> {
   // Never compare files in a managed directory. Any token could name such a file in a deployment, and use the
   // answer to test guesses about its content.
-  if (isOfCoveredFolder(volume)) throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
+  if (isOfManagedDirectory(volume)) {
+    throw refusal(`compare "${path}"`, "denied", "it is in a managed directory");
+  }
   const root = (await manager.volumes()).find(({ name }) => name === volume)?.path;
   if (root === undefined) throw notFound(volume);
   return await inspectSeededFile(root, path);

@@ -6,13 +6,13 @@
  */
 
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
 import { guardsOf } from "../../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { requireCompleteVolumes, requireCurrentVolumes } from "../app_folders.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
-import { checkEditedFiles, type FilledFilesOptions, withoutUnwrittenFiles } from "./filled_files.ts";
+import { checkEditedFiles, type SeededFilesOptions, withoutUnwrittenFiles } from "./filled_files.ts";
 import {
   outdatedProblem,
   type Proposal,
@@ -23,7 +23,7 @@ import {
 } from "./mount_rules.ts";
 import { checkSources, nextRecord } from "./next_record.ts";
 
-export interface DataGuardOptions extends FilledFilesOptions {
+export interface DataGuardOptions extends SeededFilesOptions {
   store: AppStore;
 }
 
@@ -73,11 +73,11 @@ export class DataGuard {
     requireCompleteVolumes(volumes, { ...call, own: application });
     requireCurrentVolumes(volumes, { ...call, own: application });
     const folders = nextRecord(proposal, present);
-    if (Math.max(folders.origins.length, folders.mounts.length) > MAX_FOLDERS) {
+    if (Math.max(folders.origins.length, folders.mounts.length) > MAX_DIRECTORIES) {
       throw refusal(
         action,
         "exhausted",
-        `it has more than ${MAX_FOLDERS} guarded mounts; remove its unused volumes`,
+        `it has more than ${MAX_DIRECTORIES} guarded mounts; remove its unused volumes`,
       );
     }
     return { services, folders, warnings: await checkEditedFiles(proposal, call) };

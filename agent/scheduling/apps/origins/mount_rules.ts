@@ -17,7 +17,7 @@ import {
   entryFor,
   flagsFor,
   guardFor,
-  isFilledVolume,
+  isSeededVolume,
   type MountKey,
   mountName,
   mountsOf,
@@ -27,7 +27,7 @@ import {
   withKeptSources,
 } from "../../../spec/home/mount_sources.ts";
 import { refusal } from "../check_application.ts";
-import { realPathOf } from "../../../spec/home/project_home.ts";
+import { hostPathOf } from "../../../spec/home/project_home.ts";
 
 /**
  * A proposed deployment, rollback or job, together with what the cluster knows about the application's data.
@@ -62,7 +62,7 @@ function isSwitched(place: MountKey, { choices }: MountSources): boolean {
 export function withChosenSources(proposal: Proposal, present: readonly Service[]): Service[] {
   const { services, scope, action } = proposal;
   const changes = services.map((service) => guardedChanges(service, { ...proposal, present }));
-  requireRestingFolders(changes.flat(), { ...proposal, present });
+  requireRestingDirectories(changes.flat(), { ...proposal, present });
   const open = changes.flat().filter(({ choice }) => choice === undefined);
   if (open.length > 0) {
     throw refusal(
@@ -94,8 +94,8 @@ export function withChosenSources(proposal: Proposal, present: readonly Service[
  * Returns an error text if the application's volumes are outdated because it was migrated back to Docker.
  * Otherwise returns undefined.
  */
-export function outdatedProblem(folders: AppFolders | undefined): string | undefined {
-  const names = Object.keys(folders?.outdated ?? {}).sort();
+export function outdatedProblem(directories: AppFolders | undefined): string | undefined {
+  const names = Object.keys(directories?.outdated ?? {}).sort();
   if (names.length === 0) return undefined;
   const commands = names.map((name) => `hypercore volume remove ${name}`).join("; ");
   return 'it was migrated back to Docker, so its volumes here are outdated; repeat "down --to-docker" if that was interrupted, ' +
@@ -207,12 +207,12 @@ function guardedChanges(
   service: Service,
   { application, folders, sources: { choices }, present }: Change,
 ): SourceChange[] {
-  const written = placedMounts(present).filter(({ mount }) => !mount.readOnly && realPathOf(mount, folders));
+  const written = placedMounts(present).filter(({ mount }) => !mount.readOnly && hostPathOf(mount, folders));
   const guards = [...folders.mounts, ...written.map((each) => create(GuardedMountSchema, each))];
   return sourceChanges(service, { guards, choices }).filter(({ guard, given }) => {
-    if (realPathOf(guard.mount!, folders) === undefined) return guard.mount!.type === "volume";
+    if (hostPathOf(guard.mount!, folders) === undefined) return guard.mount!.type === "volume";
     return given.type === "volume" &&
-      (given.source === guard.volume || isFilledVolume(given.source, { ...folders, application }));
+      (given.source === guard.volume || isSeededVolume(given.source, { ...folders, application }));
   });
 }
 
@@ -220,12 +220,12 @@ function guardedChanges(
  * Throws if a volume would be seeded from a host path that a deployed service writes to. The user cannot
  * override this, because the copy would be inconsistent and lack the last writes.
  */
-function requireRestingFolders(
+function requireRestingDirectories(
   changes: readonly SourceChange[],
   { application, folders, sources, present, action }: Change,
 ): void {
   const busy = changes.filter(({ service, guard: { mount }, given }) =>
-    !mount!.readOnly && realPathOf(mount!, folders) && present.some(({ name }) => name === service) &&
+    !mount!.readOnly && hostPathOf(mount!, folders) && present.some(({ name }) => name === service) &&
     sources.copies.some(({ volume }) => volume === given.source)
   );
   if (busy.length === 0) return;
@@ -233,7 +233,7 @@ function requireRestingFolders(
     action,
     "precondition",
     `${mountName(busy[0])} writes to ${
-      realPathOf(busy[0].guard.mount!, folders)
+      hostPathOf(busy[0].guard.mount!, folders)
     }, and would get a copy instead; ` +
       `to take the data along, run "hypercore down ${application}", and then deploy from the directory that has it, ` +
       `with --no-in-place ${flagsFor(busy, "switch")}`,
@@ -245,7 +245,7 @@ function requireRestingFolders(
  * no change is of that kind.
  */
 function procedureText(changes: readonly SourceChange[], { application, folders }: Proposal): string {
-  const leaving = changes.filter(({ given }) => realPathOf(given, folders) !== undefined);
+  const leaving = changes.filter(({ given }) => hostPathOf(given, folders) !== undefined);
   if (leaving.length === 0) return "";
   const commands = Array.from(
     new Set(leaving.map(({ guard }) => guard.mount!.source)),
@@ -260,7 +260,7 @@ function procedureText(changes: readonly SourceChange[], { application, folders 
 function changeText(change: SourceChange, { folders, sources }: Proposal): string {
   const textOf = (mount: Mount) => {
     const { type, source, subpath } = mount;
-    const path = realPathOf(mount, folders);
+    const path = hostPathOf(mount, folders);
     if (path !== undefined) return `the node's path ${path}`;
     if (type !== "volume") return type === "tmpfs" ? "a tmpfs" : "a read-only copy";
     const origin = [...folders.origins, ...sources.copies].find(({ volume }) => volume === source);

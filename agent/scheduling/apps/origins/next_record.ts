@@ -12,8 +12,8 @@ import {
   VolumeOriginSchema,
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isVolumeName } from "../../../../runtime/volumes/names.ts";
-import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
-import { entryFor, isFilledVolume, isFolderVolume, mountName } from "../../../spec/home/mount_sources.ts";
+import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
+import { entryFor, isDirectoryVolume, isSeededVolume, mountName } from "../../../spec/home/mount_sources.ts";
 import { refusal } from "../check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";
 import { guardsWith, nameOf } from "./present_data.ts";
@@ -33,8 +33,8 @@ export function checkSources(
     if (!isValid) throw refusal(action, "invalid", reason);
   };
   require(
-    [localMounts, copies, declared, choices].every(({ length }) => length <= MAX_FOLDERS),
-    `it has more than ${MAX_FOLDERS} directories`,
+    [localMounts, copies, declared, choices].every(({ length }) => length <= MAX_DIRECTORIES),
+    `it has more than ${MAX_DIRECTORIES} directories`,
   );
   require(declared.every(({ mount }) => mount !== undefined), "a declared volume needs a mount");
   const texts = [
@@ -45,7 +45,7 @@ export function checkSources(
   require(texts.every(({ length }) => length <= MAX_PATH), "the source of a mount is too long");
   for (const { volume, kind } of copies) {
     const isOwn = kind === "docker" ||
-      (["project", "node"].includes(kind) && isFolderVolume(volume, application));
+      (["project", "node"].includes(kind) && isDirectoryVolume(volume, application));
     require(
       isVolumeName(volume) && isOwn,
       `the copy "${volume.slice(0, 128)}" needs a volume of the application`,
@@ -85,7 +85,7 @@ function nextOrigins({ application, services, sources, folders }: Proposal): Vol
   for (const local of sources.localMounts) {
     const { source: volume = "", subpath } = entryFor(local, mounts)?.mount ?? {};
     const isWhole = subpath === "" || volume === projectVolumeName(application, local.path);
-    if (!isWhole || !isFilledVolume(volume, { ...folders, application })) continue;
+    if (!isWhole || !isSeededVolume(volume, { ...folders, application })) continue;
     const origin = origins.get(volume) ?? create(VolumeOriginSchema, { volume, kind: "project" });
     origins.set(volume, { ...origin, path: local.path });
   }

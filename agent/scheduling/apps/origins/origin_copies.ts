@@ -1,6 +1,6 @@
 import { once } from "node:events";
 import { create } from "@bufbuild/protobuf";
-import type { AppFolders as Folders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { AppFolders as Directories } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import {
   type CopyRequest,
   type MarkOutdatedRequest,
@@ -11,9 +11,9 @@ import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../../cluster/state/locks.ts";
 import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
-import { MAX_FOLDERS } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
 import type { WorkloadCalls } from "../app_controller.ts";
-import { AppFolders, type AppFoldersOptions } from "../app_folders.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "../app_folders.ts";
 import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";
 import { checkAppName, refusal } from "../check_application.ts";
@@ -21,9 +21,9 @@ import { checkAuthor, checkTokenSources } from "../home/token_changes.ts";
 import { isReplaced } from "./mount_rules.ts";
 import { checkSources } from "./next_record.ts";
 
-export interface OriginCopiesOptions extends AppFoldersOptions {
+export interface OriginCopiesOptions extends AppDirectoriesOptions {
   nodeId: string;
-  store: AppFoldersOptions["store"] & Pick<AppStore, "putFolders" | "record">;
+  store: AppDirectoriesOptions["store"] & Pick<AppStore, "putDirectories" | "record">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
   recordSync: Pick<RecordSync, "catchUpAll">;
@@ -81,8 +81,8 @@ export class OriginCopies {
         isIncomplete: true,
       }));
       const origins = [...await this.#discard(before, { ...call, sources, action }), ...added];
-      if (origins.length > MAX_FOLDERS) {
-        throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} directories`);
+      if (origins.length > MAX_DIRECTORIES) {
+        throw refusal(action, "exhausted", `it has more than ${MAX_DIRECTORIES} directories`);
       }
       return { ...before, origins, copyId };
     });
@@ -133,13 +133,13 @@ export class OriginCopies {
   async #update(
     application: string,
     call: Call & { action: string },
-    next: (before: Folders) => Promise<Folders | undefined>,
+    next: (before: Directories) => Promise<Directories | undefined>,
   ): Promise<void> {
     const { store, appLocks, nodeId } = this.#options;
     const lock = await appLocks.take(application, call);
     try {
-      const folders = await next(new AppFolders(this.#options).of(application));
-      if (folders !== undefined) await store.putFolders(application, folders);
+      const directories = await next(new AppDirectories(this.#options).of(application));
+      if (directories !== undefined) await store.putDirectories(application, directories);
     } finally {
       await lock.release(nodeId);
     }
@@ -147,22 +147,22 @@ export class OriginCopies {
 
   /** Deletes the incomplete copies that `sources` replaces. Returns the remaining volume origins. */
   async #discard(
-    { origins }: Folders,
+    { origins }: Directories,
     { sources, action, by }: Call & { sources: MountSources; action: string },
   ) {
     const { volumeRecords, calls, recordSync, nodeId } = this.#options;
     const replaced = origins.filter((each) => each.isIncomplete && isReplaced(each, sources));
     const volumes = [...new Set(replaced.map(({ volume }) => volume))];
-    for (const holder of volumes.flatMap((volume) => volumeRecords.holders(volume))) {
-      await calls.removeVolume(holder, { by }).catch((error) => {
+    for (const primary of volumes.flatMap((volume) => volumeRecords.holders(volume))) {
+      await calls.removeVolume(primary, { by }).catch((error) => {
         if (error instanceof RuntimeError && error.code === "not-found") return;
         throw refusal(
           action,
           "precondition",
-          `the unfinished copy ${holder.name} on ${holder.nodeName} cannot be deleted: ${reasonOf(error)}`,
+          `the unfinished copy ${primary.name} on ${primary.nodeName} cannot be deleted: ${reasonOf(error)}`,
         );
       });
-      if (holder.nodeId !== nodeId) await recordSync.catchUpAll(holder.nodeId);
+      if (primary.nodeId !== nodeId) await recordSync.catchUpAll(primary.nodeId);
     }
     return origins.filter((each) => !replaced.includes(each));
   }

@@ -6,7 +6,7 @@
 import { create } from "@bufbuild/protobuf";
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type GuardedMount, GuardedMountSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
-import { isFilledVolume, mountName, mountsOf, sourceKey } from "../../../spec/home/mount_sources.ts";
+import { isSeededVolume, mountName, mountsOf, sourceKey } from "../../../spec/home/mount_sources.ts";
 
 /**
  * Returns the guarded mounts that apply once these services run. If several services have the same name, the
@@ -14,13 +14,13 @@ import { isFilledVolume, mountName, mountsOf, sourceKey } from "../../../spec/ho
  */
 export function guardsWith(
   services: readonly Service[],
-  folders: Pick<AppFolders, "mounts" | "origins" | "volumes"> & { application: string },
+  directories: Pick<AppFolders, "mounts" | "origins" | "volumes"> & { application: string },
 ): GuardedMount[] {
-  const stored = new Map(folders.mounts.map((guard) => [nameOf(guard), guard]));
+  const stored = new Map(directories.mounts.map((guard) => [nameOf(guard), guard]));
   const guards = new Map(stored);
   const isGuarded = (volume: string) =>
-    isFilledVolume(volume, folders) ||
-    folders.origins.some((each) => each.volume === volume && each.kind === "docker");
+    isSeededVolume(volume, directories) ||
+    directories.origins.some((each) => each.volume === volume && each.kind === "docker");
   for (const each of services) {
     for (const mount of mountsOf(each)) {
       const service = each.name;

@@ -71,9 +71,9 @@ export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: Whereabouts): string
  * is `firstMs` after one failure, and grows with further failures.
  */
 export function waitMs({ arrivedAtMs, failures }: HomeGroup, firstMs: number): number {
-  const isNewHome = arrivedAtMs === 0;
-  if (isNewHome && failures === 0) return 0;
-  return backoffMs(Math.max(0, failures - 1), { firstMs: isNewHome ? RETRY_MS : firstMs, maxMs: DAY_MS });
+  const isNewHomeNode = arrivedAtMs === 0;
+  if (isNewHomeNode && failures === 0) return 0;
+  return backoffMs(Math.max(0, failures - 1), { firstMs: isNewHomeNode ? RETRY_MS : firstMs, maxMs: DAY_MS });
 }
 
 /**

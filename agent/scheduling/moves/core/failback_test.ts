@@ -60,11 +60,11 @@ Deno.test("the wait begins only at a home that is wanted, well and in sync", () 
   const group = after(HOME, AWAY);
   assert.equal(awaitedBy(group, AWAY), undefined);
   for (
-    const obstacle of [{ isMovedAway: true }, { isCordoned: true }, { isWell: false }, { isInSync: false }, {
+    const blocker of [{ isMovedAway: true }, { isCordoned: true }, { isWell: false }, { isInSync: false }, {
       isIdle: true,
     }]
   ) {
-    assert(awaitedBy(group, { ...AWAY, ...obstacle }), Object.keys(obstacle)[0]);
+    assert(awaitedBy(group, { ...AWAY, ...blocker }), Object.keys(blocker)[0]);
   }
 });
 

@@ -29,7 +29,7 @@ export class HomeGroups {
    */
   of(home: Home, nowMs: number): HomeGroup[] {
     const { application } = home;
-    const groups = this.#covered(home);
+    const groups = this.#managed(home);
     const grouped = new Set(groups.flatMap(({ slotIds }) => slotIds));
     for (const service of Object.keys(home.replicas).sort()) {
       for (let slot = 1; slot <= home.replicas[service]; slot++) {
@@ -52,7 +52,7 @@ export class HomeGroups {
    * Returns the groups that contain a managed directory. Volumes that no service uses any more stay in their
    * last group, because the next `up` needs them together.
    */
-  #covered(home: Home): HomeGroup[] {
+  #managed(home: Home): HomeGroup[] {
     const groups: HomeGroup[] = [];
     for (const { volume } of home.folders) {
       const hasIt = ({ volumes, isCovered }: HomeGroup) => isCovered && volumes.includes(volume);

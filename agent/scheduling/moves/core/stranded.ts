@@ -46,12 +46,12 @@ export function nextRescue({ holder, successor, group, canTakeBack, strandedMs }
   if (holder === "silent") return "wait";
   // Once the new instance has started, a failure of its node is handled by the ordinary failover.
   if (successor === "started") return "remove";
-  const wayBack = canTakeBack ? "take-back" : "fail-over";
-  if (holder === "failed") return wayBack;
+  const failbackMethod = canTakeBack ? "take-back" : "fail-over";
+  if (holder === "failed") return failbackMethod;
   // The rest of the group fails over without this workload, and the application's controller then starts it.
   if (holder === "down" && group === "started") return "remove";
   const isLate = strandedMs >= TAKE_BACK_MS;
-  if (holder === "down") return isLate ? wayBack : "wait";
+  if (holder === "down") return isLate ? failbackMethod : "wait";
   if (successor === "starting" || group === "starting") return "wait";
   return isLate && canTakeBack && group === "none" ? "take-back" : "start-on-holder";
 }

@@ -13,7 +13,7 @@ const STALLED_MS = 2_000;
 const [PERIOD_MS, SLICE_MS] = [5_000, 1_000];
 
 /** Decides which catch-ups may send. All times are of a monotonic clock, in milliseconds. */
-export class CatchUpOrder {
+export class ResyncOrder {
   readonly #entries = new Map<string, { leftBytes: number; askedMs: number; ranMs: number }>();
   #slice = { id: "", startMs: -Infinity };
 

@@ -22,7 +22,7 @@ export interface Candidate {
   /** Whether the volume's workloads could run there now. */
   isEligible: boolean;
   /** Whether it has been ineligible for so long that an eligible node should get its copy. */
-  isUnfit?: boolean;
+  isIneligible?: boolean;
   /** Whether it is the home of the group, or has a copy of the volume that this one follows; see {@linkcode leaderOf}. */
   hasGroup: boolean;
 }
@@ -44,7 +44,7 @@ export interface PlacementView {
 }
 
 /** A change of the list of copies. The first of `candidates` that agrees gets the new one. */
-export type CopyChange = { kind: "add"; candidates: Candidate[]; replacesUnfit?: boolean } | {
+export type CopyChange = { kind: "add"; candidates: Candidate[]; replacesIneligible?: boolean } | {
   kind: "remove";
   id: string;
 };
@@ -88,10 +88,10 @@ export function nextChange(
     const needed = free.filter(({ id, hasGroup }) => movePeer === undefined ? hasGroup : id === movePeer);
     if (needed.length > 0) return { kind: "add", candidates: needed };
     if (movePeer !== undefined) return undefined;
-    if (copies.length === wanted && misplaced.some(({ isUnfit }) => isUnfit)) {
+    if (copies.length === wanted && misplaced.some(({ isIneligible }) => isIneligible)) {
       if (!free.some(({ isEligible }) => isEligible)) return undefined;
       const eligible = bestFirst().filter(({ isEligible }) => isEligible);
-      return { kind: "add", candidates: eligible, replacesUnfit: true };
+      return { kind: "add", candidates: eligible, replacesIneligible: true };
     }
   }
   const isNeeded = (nodeId: string) =>

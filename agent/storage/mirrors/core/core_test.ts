@@ -115,7 +115,7 @@ Deno.test("copies go to the nodes of their group, to eligible ones, and to other
 });
 
 Deno.test("a copy on an unfit node stays until one on a fit node is in sync", () => {
-  const no = { isEligible: false }, b = { ...no, isUnfit: true };
+  const no = { isEligible: false }, b = { ...no, isIneligible: true };
   assert.deepEqual(["B", "Bd", "BD"].map((each) => plan(each, { of: { b, c: no } })), [
     "add d",
     undefined,

@@ -6,11 +6,11 @@
  * @module
  */
 import type { DataMode } from "../../../../runtime/mirror/contract.ts";
-import { isOfCoveredFolder } from "../../../../runtime/volumes/generated_names.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 
 /** Returns the mode for a volume that `writerCount` replicas mount writable. The node's own programs also write to a managed directory. */
 export function dataModeFor(name: string, writerCount: number): DataMode {
-  return isOfCoveredFolder(name) || writerCount > 1 ? "journaled" : "ordered";
+  return isOfManagedDirectory(name) || writerCount > 1 ? "journaled" : "ordered";
 }
 
 /** Reports whether a mount gives the guarantees of the `wanted` mode. `present` is undefined for a mount that 0.4.0 has made. */

@@ -16,27 +16,27 @@ const [AHEAD_BYTES, AHEAD_FACTOR] = [2 ** 40, 4];
 const [STEP, URGENT_STEP] = [0.25, 0.05];
 
 /** Returns the size of a new volume. `rooms` has the space that each copy can take, bytes; undefined for a node that does not tell. */
-export function firstSize(dataBytes: number, rooms: readonly (number | undefined)[]): number {
-  const assumed = rooms.map((room) => room ?? Math.max(ASSUMED_BYTES, 2 * dataBytes));
+export function firstSize(dataBytes: number, freeSpaces: readonly (number | undefined)[]): number {
+  const assumed = freeSpaces.map((freeSpace) => freeSpace ?? Math.max(ASSUMED_BYTES, 2 * dataBytes));
   return Math.max(MIN_COPY_BYTES, leastSize(dataBytes), possibleSize(dataBytes, assumed));
 }
 
 /** Returns the size to which a volume should grow now; undefined if it should not. */
 export function nextSize(
   { sizeBytes, level }: { sizeBytes: number; level: DiskLevel },
-  rooms: readonly number[],
+  freeSpaces: readonly number[],
 ): number | undefined {
   const dataBytes = level.total.bytes - level.free.bytes;
-  const possible = possibleSize(dataBytes, rooms);
+  const possible = possibleSize(dataBytes, freeSpaces);
   if (possible >= sizeBytes * (1 + (isNearlyFull(level) ? URGENT_STEP : STEP))) return possible;
   // ext4 gets inodes only with blocks, so a volume of tiny files becomes larger than its disks.
   const larger = wholeSize(sizeBytes * (1 + STEP));
-  const hasRoom = Math.min(...rooms) - dataBytes >= STEP * sizeBytes && larger <= MAX_COPY_BYTES;
-  return isLow(level, "inodes") && hasRoom ? larger : undefined;
+  const hasCapacity = Math.min(...freeSpaces) - dataBytes >= STEP * sizeBytes && larger <= MAX_COPY_BYTES;
+  return isLow(level, "inodes") && hasCapacity ? larger : undefined;
 }
 
 /** Returns the space for which unused images make way on the disk of each copy, bytes: that of a full step, once a growth is urgent. */
-export function neededRoom({ sizeBytes, level }: { sizeBytes: number; level: DiskLevel }): number {
+export function neededSpace({ sizeBytes, level }: { sizeBytes: number; level: DiskLevel }): number {
   return isNearlyFull(level) ? level.total.bytes - level.free.bytes + STEP * sizeBytes : 0;
 }
 
@@ -46,8 +46,8 @@ export function isNearlyFull({ free, total }: DiskLevel, capacityBytes = Infinit
   return isLow(level, "bytes") || isLow(level, "inodes");
 }
 
-function possibleSize(dataBytes: number, rooms: readonly number[]): number {
-  return wholeSize(Math.min(...rooms, Math.max(AHEAD_BYTES, AHEAD_FACTOR * dataBytes), MAX_COPY_BYTES));
+function possibleSize(dataBytes: number, freeSpaces: readonly number[]): number {
+  return wholeSize(Math.min(...freeSpaces, Math.max(AHEAD_BYTES, AHEAD_FACTOR * dataBytes), MAX_COPY_BYTES));
 }
 
 function isLow({ free, total }: DiskLevel, resource: "bytes" | "inodes"): boolean {

@@ -7,8 +7,8 @@ import { beginMirroring, setCopies, setOwnSize } from "./steps.ts";
 const GIB = 2 ** 30;
 
 Deno.test("a volume without a size begins as large as its fullest disk allows", () => {
-  const first = (data: number, ...rooms: (number | undefined)[]) =>
-    firstSize(data * GIB, rooms.map((room) => room && room * GIB)) / GIB;
+  const first = (data: number, ...freeSpaces: (number | undefined)[]) =>
+    firstSize(data * GIB, freeSpaces.map((freeSpace) => freeSpace && freeSpace * GIB)) / GIB;
   assert.equal(first(0, 80, 54), 54);
   assert.equal(first(17, 80, 18), 20, "its data fits");
   assert.deepEqual([first(0, 9_000), first(500, 9_000), first(3_000, 9_000)], [1_024, 2_000, 8_192]);
@@ -16,9 +16,10 @@ Deno.test("a volume without a size begins as large as its fullest disk allows", 
 });
 
 Deno.test("a volume grows in bytes and inodes while all disks have room", () => {
-  const next = (rooms: number[], { bytes = 100, inodes = 100 } = {}) => {
+  const next = (freeSpaces: number[], { bytes = 100, inodes = 100 } = {}) => {
     const level = { total: { bytes: 100 * GIB, inodes: 100 }, free: { bytes: bytes * GIB, inodes } };
-    return (nextSize({ sizeBytes: 100 * GIB, level }, rooms.map((room) => room * GIB)) ?? 0) / GIB;
+    return (nextSize({ sizeBytes: 100 * GIB, level }, freeSpaces.map((freeSpace) => freeSpace * GIB)) ?? 0) /
+      GIB;
   };
   assert.deepEqual([next([300, 200]), next([300, 110]), next([300, -1])], [200, 0, 0]);
   assert.deepEqual([next([110], { bytes: 5 }), next([101], { bytes: 5 })], [110, 0]);

@@ -6,7 +6,7 @@
  *
  * @module
  */
-import type { JointStep, Register, Update } from "./register.ts";
+import type { Register, Transaction, Update } from "./register.ts";
 
 /** A compare-and-set on the register of the volume `id`. */
 export interface Change {
@@ -21,7 +21,7 @@ export interface Change {
 export type Changes<T> = Generator<Change[], T, Register[]>;
 
 /** Result of a joint step: it has taken effect, an update has refused it, or another node has undone it, and it can be tried again. */
-export type JointOutcome = "done" | "refused" | "undone";
+export type TransactionOutcome = "done" | "refused" | "undone";
 
 /** Changes one register, after any joint step on it has ended. Returns the value afterwards. */
 export function* changeAlone({ id, update }: Change): Changes<Register> {
@@ -36,7 +36,10 @@ export function* changeAlone({ id, update }: Change): Changes<Register> {
 }
 
 /** Applies all updates or none. `stepId` must be unique. The first change should be the same for all nodes that compete. */
-export function* changeJointly(changes: readonly Change[], stepId: string): Changes<JointOutcome> {
+export function* changeInTransaction(
+  changes: readonly Change[],
+  stepId: string,
+): Changes<TransactionOutcome> {
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
   // Competitors meet at the first register, and whoever finds another one locked can undo the step there.
   const first = yield* lockAll(changes.slice(0, 1), step);
@@ -58,8 +61,8 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
 /** Locks registers for a step, and returns their values. If one cannot be locked, ends the step and returns its outcome. */
 function* lockAll(
   changes: readonly Change[],
-  step: Pick<JointStep, "id" | "volumes">,
-): Changes<Register[] | JointOutcome> {
+  step: Pick<Transaction, "id" | "volumes">,
+): Changes<Register[] | TransactionOutcome> {
   // Lock at most one version. If a retry after a lost response locked it again, the node that had aborted the step would still
   // unlock the other registers.
   const versions = new Map<string, number>();
@@ -107,7 +110,7 @@ function decisionIn(value: Register, stepId: string): Register | undefined {
 
 /** Completes a step if it is decided, and undoes it otherwise. The first register is completed last, because it has the decision. */
 function* endStep(
-  { id: stepId, volumes: [first, ...others] }: Pick<JointStep, "id" | "volumes">,
+  { id: stepId, volumes: [first, ...others] }: Pick<Transaction, "id" | "volumes">,
 ): Changes<void> {
   const undo: Update = ({ joint, ...current }) =>
     joint?.id === stepId && !joint.isDecided ? current : undefined;

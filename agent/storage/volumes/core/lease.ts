@@ -63,9 +63,9 @@ export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): nu
 }
 
 /** Returns a voter's answer to a renewal: a version string ("stamp") for each leased register of `holder` that has no pending change. */
-export function confirmedStamps(votes: readonly Vote[], holder: string): string[] {
+export function confirmedStamps(votes: readonly Vote[], primary: string): string[] {
   return votes.filter(({ chosen, accepted }) =>
-    chosen.holder === holder && chosen.leaseMs > 0 && accepted === undefined && chosen.joint === undefined
+    chosen.holder === primary && chosen.leaseMs > 0 && accepted === undefined && chosen.joint === undefined
   )
     .map(({ chosen }) => stampOf(chosen));
 }

@@ -67,7 +67,7 @@ export interface Register {
   /** Id of the latest joint step that has taken effect; empty if there was none. */
   stepId: string;
   /** Step in progress that also changes other volumes; see `joint_steps.ts`. */
-  joint?: JointStep;
+  joint?: Transaction;
   /** Absent for a volume that was never set to have copies. */
   mirroring?: Mirroring;
   /** Time at which `node lost` removed it for lack of a copy or backup, milliseconds since 1970. It only affects reports, so 0.4.0 may drop it. */
@@ -153,7 +153,7 @@ export interface Span {
 }
 
 /** A register's part in a step that changes several volumes. */
-export interface JointStep {
+export interface Transaction {
   /** Random id of the step. */
   id: string;
   /** Ids of all volumes. The register of the first one decides. */

@@ -11,7 +11,7 @@ import { AppService, type GetFoldersResponse } from "../../../../proto/gen/hyper
 import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { connectApi } from "../../../client/mod.ts";
-import { nameOfFolder } from "../../../compose/model/project_files.ts";
+import { nameOfDirectory } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { exitCode } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
@@ -22,9 +22,9 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import { grantConsent } from "../consent/mod.ts";
 import { checkoutConsent } from "../consent/review.ts";
 import { recordCheckout } from "../consent/writers.ts";
-import { requireClosedFolder } from "../mounts/home.ts";
+import { requireClosedDirectory } from "../mounts/home.ts";
 import { isRootOnNode } from "../deployment/root.ts";
-import { lackingPaths, type NewHome, planNewHome, takeHome, withoutLiveFiles } from "./new_home.ts";
+import { lackingPaths, type NewHomeNode, planNewHomeNode, takeHome, withoutLiveFiles } from "./new_home.ts";
 import { type Checkout, compareStoredFiles, writeStoredFiles } from "./stored_files.ts";
 
 /**
@@ -47,10 +47,10 @@ export async function checkout(
   const chosen = given ?? (isRoot ? await offerKnownPath(application, { known, io }) : undefined);
   const folder = resolve(io.cwd(), chosen ?? application);
   const checkout = { application, folder, action, interrupt, options, api, io };
-  const home = chosen !== undefined && isRoot ? await planNewHome(known, checkout) : undefined;
+  const home = chosen !== undefined && isRoot ? await planNewHomeNode(known, checkout) : undefined;
   const root = new RootAccess(options.dataDir, application);
-  const isNewHome = home !== undefined && known.folders?.home !== undefined;
-  if (isNewHome) requireClosedFolder(home.folder, { root, action });
+  const isNewHomeNode = home !== undefined && known.folders?.home !== undefined;
+  if (isNewHomeNode) requireClosedDirectory(home.folder, { root, action });
   // Managed directories outlive a removed application, but the stored project files do not.
   const stored = home === undefined || known.isDeployed
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
@@ -59,11 +59,11 @@ export async function checkout(
   await recordCheckout(home?.folder ?? folder, { ...checkout, folders: home?.record });
   const project = { folder: home?.folder ?? realPath(folder), application: { name: application } };
   await grantConsent([await checkoutConsent(project, io)], { paragraphs: [], options: {}, action, io });
-  if (isNewHome) await root.addProject(home.folder);
+  if (isNewHomeNode) await root.addProject(home.folder);
   if (home !== undefined) lines.push(...await takeHome(home, checkout), ...lackingPaths(home));
   const kept = home === undefined ? known.folders?.home : undefined;
   const flags = [
-    ...nameOfFolder(folder) === application ? [] : ["-p", application],
+    ...nameOfDirectory(folder) === application ? [] : ["-p", application],
     ...stored?.project?.arguments ?? [],
   ]
     .map((word) => /^[\w./-]+$/.test(word) ? word : shellWord(word));
@@ -104,7 +104,7 @@ async function offerKnownPath(
  */
 async function bringFiles(
   stored: GetProjectResponse | undefined,
-  { home, checkout }: { home: NewHome | undefined; checkout: Checkout },
+  { home, checkout }: { home: NewHomeNode | undefined; checkout: Checkout },
 ): Promise<string[]> {
   if (stored === undefined) {
     return home?.isCovered || home?.hasFiles

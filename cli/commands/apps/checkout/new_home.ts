@@ -15,7 +15,7 @@ import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { sleep } from "../../../../runtime/lib/async.ts";
 import { MOVING, readOperations, showProgress } from "../../../client/operations.ts";
-import { enteredFolder } from "../../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../../compose/covered_folders.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import { ownSharedVolumes, sharedVolumePath } from "../mounts/shared_volumes.ts";
@@ -30,7 +30,7 @@ const PATIENCE_MS = 180_000;
 const POLL_MS = 500;
 
 /** The plan for making this node an application's home node. {@linkcode takeHome} carries it out. */
-export interface NewHome {
+export interface NewHomeNode {
   readonly node: string;
   /** Absolute path of the new project directory, without symbolic links. */
   readonly folder: string;
@@ -54,10 +54,10 @@ export interface NewHome {
  * Plans making this node the application's home node. Returns undefined if the application needs no home
  * node. Throws {@linkcode CommandError} if a mount is impossible or would hide files.
  */
-export async function planNewHome(
+export async function planNewHomeNode(
   known: GetFoldersResponse,
   checkout: Checkout,
-): Promise<NewHome | undefined> {
+): Promise<NewHomeNode | undefined> {
   const { application, action, options } = checkout;
   const { folders, node, nodeId } = known;
   const shared = ownSharedVolumes({ known }).map((volume) => ({
@@ -73,7 +73,7 @@ export async function planNewHome(
   const present = (await root.covers()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
   // Check for managed directories first, because a path cannot be resolved inside one whose volume is
   // unavailable.
-  const entered = enteredFolder(checkout.folder, present);
+  const entered = enteredDirectory(checkout.folder, present);
   if (entered?.rest) {
     throw refusal(checkout.folder, `it is inside ${entered.path}; choose a directory outside that path`);
   }
@@ -84,8 +84,8 @@ export async function planNewHome(
   const record = withHome(folders!, { node, nodeId, folder });
   const mounts = [...record.volumes.map(({ path, volume }) => ({ path, volume })), ...shared];
   for (const { path } of mounts.filter(({ path }) => !present.some((each) => each.path === path))) {
-    const obstacle = await root.coverObstacle(path);
-    if (obstacle !== undefined) throw refusal(path, obstacle);
+    const blocker = await root.managedDirectoryBlocker(path);
+    if (blocker !== undefined) throw refusal(path, blocker);
     if (isOccupied(path)) {
       throw refusal(
         path,
@@ -111,7 +111,7 @@ export async function planNewHome(
  * files. Returns the lines of the report. Throws {@linkcode CommandError}.
  */
 export async function takeHome(
-  { node, folder, mounts, formerPaths }: NewHome,
+  { node, folder, mounts, formerPaths }: NewHomeNode,
   checkout: Checkout,
 ): Promise<string[]> {
   const { application, action, interrupt, options, api } = checkout;
@@ -124,9 +124,9 @@ export async function takeHome(
     // As in Docker, only root can access the files of a shared volume.
     await Deno.mkdir(dirname(path), { recursive: true, mode: isShared ? 0o700 : 0o755 }).catch(fail);
   }
-  await root.allowCovers(mounts, { isAsked: true }).catch(fail);
+  await root.allowManagedDirectories(mounts, { isAsked: true }).catch(fail);
   await awaitFiles(checkout);
-  for (const path of formerPaths) await root.endCover(path).catch(fail);
+  for (const path of formerPaths) await root.endManagedDirectory(path).catch(fail);
   await api.client(CoverService).settle({ application, awaitsInspection: true }, interrupt.callOptions).catch(
     fail,
   );
@@ -153,7 +153,7 @@ async function unavailableVolumes({ application, action, interrupt, api }: Check
 }
 
 /** Returns warnings about bind mounts whose files are still on the previous home node. */
-export function lackingPaths({ node, record }: NewHome): string[] {
+export function lackingPaths({ node, record }: NewHomeNode): string[] {
   const lines = record.rootMounts
     .filter(({ mount, leftAt }) =>
       mount!.type === "bind" && !["", `${node}:${mount!.source}`].includes(leftAt)
@@ -172,7 +172,7 @@ export function lackingPaths({ node, record }: NewHome): string[] {
  * Returns the stored project without the files that the managed directories provide, and without the files
  * that services write, whose stored copies would be stale.
  */
-export function withoutLiveFiles(project: Project, { folder, record, isCovered }: NewHome): Project {
+export function withoutLiveFiles(project: Project, { folder, record, isCovered }: NewHomeNode): Project {
   const live = [
     ...record.volumes.map(({ path }) => path),
     ...record.rootMounts.filter(({ mount }) => !mount!.readOnly).map(({ mount }) => mount!.source),
@@ -220,6 +220,6 @@ async function awaitFiles({ application, action, interrupt, api, io }: Checkout)
   }
 }
 
-function isOccupied(folder: string): boolean {
-  return existsSync(folder) && readdirSync(folder).some((name) => name !== "lost+found");
+function isOccupied(directory: string): boolean {
+  return existsSync(directory) && readdirSync(directory).some((name) => name !== "lost+found");
 }

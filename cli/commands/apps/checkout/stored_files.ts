@@ -53,8 +53,8 @@ export async function writeStoredFiles(files: readonly ProjectFile[], checkout: 
   // command calls a remote agent.
   const isNode = Deno.uid() === 0 && existsSync(options.dataDir);
   try {
-    if (isNode) await new RootAccess(options.dataDir, application).createFolder(folder, writeAll);
-    else await createFolder(folder, writeAll);
+    if (isNode) await new RootAccess(options.dataDir, application).createDirectory(folder, writeAll);
+    else await createDirectory(folder, writeAll);
   } catch (error) {
     const reason = error instanceof Deno.errors.AlreadyExists
       ? "it already exists; choose a new directory"
@@ -71,9 +71,9 @@ export async function writeStoredFiles(files: readonly ProjectFile[], checkout: 
  * Compares an existing directory with the files that the latest deployment read. Returns descriptions of the
  * files that are missing or differ.
  */
-export function compareStoredFiles(files: readonly ProjectFile[], folder: string): string[] {
+export function compareStoredFiles(files: readonly ProjectFile[], directory: string): string[] {
   return files.filter(({ service }) => service === "").flatMap(({ path, data = new Uint8Array() }) => {
-    const local = resolve(folder, path);
+    const local = resolve(directory, path);
     if (!existsSync(local)) return `${path}; ${WRITES_COPY}`;
     using file = openPath(resolvePath(local));
     const isSame = file.stat.isFile && file.stat.size === data.length &&
@@ -83,12 +83,12 @@ export function compareStoredFiles(files: readonly ProjectFile[], folder: string
 }
 
 /** Creates a directory that only this user can access, and removes it again if `fill` fails. */
-async function createFolder(folder: string, fill: (folder: string) => Promise<void>): Promise<void> {
-  await Deno.mkdir(folder, { mode: 0o700 });
+async function createDirectory(directory: string, fill: (directory: string) => Promise<void>): Promise<void> {
+  await Deno.mkdir(directory, { mode: 0o700 });
   try {
-    await fill(folder);
+    await fill(directory);
   } catch (error) {
-    await Deno.remove(folder, { recursive: true });
+    await Deno.remove(directory, { recursive: true });
     throw error;
   }
 }
@@ -136,11 +136,11 @@ async function write(file: ProjectFile, checkout: Checkout): Promise<string[]> {
  * Creates the parent directories of a relative path inside the checkout. Throws if a parent is a file or a
  * symbolic link, which an earlier archive may have created.
  */
-async function makeParents(path: string, folder: string): Promise<void> {
+async function makeParents(path: string, directory: string): Promise<void> {
   for (const name of dirname(path).split("/")) {
-    folder = join(folder, name);
-    const found = await Deno.lstat(folder).catch(ignoreMissing);
-    if (found === undefined) await Deno.mkdir(folder);
+    directory = join(directory, name);
+    const found = await Deno.lstat(directory).catch(ignoreMissing);
+    if (found === undefined) await Deno.mkdir(directory);
     else if (!found.isDirectory) {
       throw new Error(`its path "${path}" passes through a symbolic link or a file`);
     }

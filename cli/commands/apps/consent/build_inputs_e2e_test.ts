@@ -15,10 +15,10 @@ Deno.test("a builder gets the inputs that were checked, and cannot leave its con
     await Deno.realPath(await Deno.makeTempDir()),
     (dir) => Deno.remove(dir, { recursive: true }),
   );
-  for (const folder of ["shop/src", "private"]) {
-    await Deno.mkdir(`${dir}/${folder}`, { recursive: true });
+  for (const directory of ["shop/src", "private"]) {
+    await Deno.mkdir(`${dir}/${directory}`, { recursive: true });
     for (const name of ["Dockerfile", "secret", "file"]) {
-      await Deno.writeTextFile(`${dir}/${folder}/${name}`, `${folder}/${name}\n`);
+      await Deno.writeTextFile(`${dir}/${directory}/${name}`, `${directory}/${name}\n`);
     }
   }
   await Deno.symlink(`${dir}/private`, `${dir}/shop/src/link`);

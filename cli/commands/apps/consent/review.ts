@@ -79,10 +79,10 @@ export async function reviewConsent(
   const asked = [...inquiry.api ? await existing(doubted, inquiry.api) : doubted, ...project.reaches];
   const linked = [...project.sourcePaths, ...project.mountedPaths].filter(({ links }) => links.length > 0);
   const newLinks = linked.filter((each) => isNew(linkReach(each)));
-  const askedFolders = asked.filter((each) => each.kind === "folder" && isNew(each))
+  const askedDirectories = asked.filter((each) => each.kind === "folder" && isNew(each))
     .map(({ name, targets }) => targets === undefined ? name : `${targets[0]}${name.slice(-":rw".length)}`);
   const newMounts = (hostMounts === undefined ? [] : mountReaches(hostMounts, stored))
-    .filter(({ name }) => !askedFolders.includes(name));
+    .filter(({ name }) => !askedDirectories.includes(name));
   const hasNews = asked.some(isNew) || doubted.length + newLinks.length + newMounts.length > 0;
   const writers = await Writers.of(hasNews ? [...project.sourcePaths, ...newLinks] : [], inquiry);
   const forgeable = hasNews ? project.sourcePaths.find((each) => writers.couldWrite(each)) : undefined;

@@ -36,7 +36,7 @@ export function statePath(
   { folder, application }: ProjectKey,
   { kind, io }: { kind: "consent" | "notes" | "home"; io: Io },
 ): string | undefined {
-  const state = stateFolder(io);
+  const state = stateDirectory(io);
   const hash = createHash("sha256").update(folder).digest("hex").slice(0, 32);
   return state && `${state}/${kind}/${application.name}.${hash}.json`;
 }
@@ -44,7 +44,7 @@ export function statePath(
 /**
  * Returns the directory with the user's local state files, or undefined if the user has no home directory.
  */
-export function stateFolder(io: Io): string | undefined {
+export function stateDirectory(io: Io): string | undefined {
   const home = io.env("HOME");
   const state = io.env("XDG_STATE_HOME") || (home && `${home}/.local/state`);
   // Reject a relative path, which could point into the project.
@@ -79,7 +79,7 @@ export function allowedLinks(
   io: Io,
 ): { path: string; realPath: string; folder: string }[] {
   // Fall back to root's state directory, because hooks run by systemd have no HOME.
-  const directory = `${stateFolder(io) ?? "/root/.local/state/hypercore"}/consent`;
+  const directory = `${stateDirectory(io) ?? "/root/.local/state/hypercore"}/consent`;
   try {
     const files = Array.from(Deno.readDirSync(directory)).filter(({ name }) =>
       name.startsWith(`${application}.`)

@@ -5,7 +5,7 @@
  */
 
 import { existsSync } from "node:fs";
-import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../../client/mod.ts";
@@ -111,7 +111,7 @@ async function pastOf(project: ProjectKey, { options, io }: Source): Promise<Pas
   const { folders, isDeployed } = await api.client(AppService).getFolders({ application })
     .catch(api.failure(`Cannot find out what ~ means for "${application}"`));
   const paths = [
-    ...folders?.rootMounts.flatMap(({ mount }) => realPathOf(mount!, folders) ?? []) ?? [],
+    ...folders?.rootMounts.flatMap(({ mount }) => hostPathOf(mount!, folders) ?? []) ?? [],
     ...folders?.origins.filter(({ kind }) => kind === "node").map(({ path }) => path) ?? [],
   ].map(realPath);
   const inDocker = isDeployed ? [] : await options.bindSourcesInDocker?.(project, io) ?? [];

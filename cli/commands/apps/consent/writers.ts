@@ -2,7 +2,7 @@
 
 import { dirname } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { AppFolders } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { writablePathsOf } from "../../../../runtime/writable_paths.ts";
@@ -15,7 +15,7 @@ import {
   writersOf,
 } from "../../../../runtime/write_history.ts";
 import type { Api } from "../../../client/mod.ts";
-import { coveredFolders } from "../../../compose/covered_folders.ts";
+import { managedDirectories } from "../../../compose/covered_folders.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import type { ResolvedPath } from "../../../compose/project_path.ts";
 import { realPath } from "../../../compose/reaches.ts";
@@ -25,7 +25,7 @@ import type { ClientOptions } from "../../../options/mod.ts";
 import { printable } from "../../../output/mod.ts";
 import { isOnNode } from "../deployment/root.ts";
 import { homeOfSudoUser } from "../../sudo_user.ts";
-import { stateFolder } from "./state.ts";
+import { stateDirectory } from "./state.ts";
 
 /** Context of the command that checks paths or consent. Without `api`, no agent is called. */
 export interface Inquiry {
@@ -65,7 +65,7 @@ export class Writers {
     const all = new Set(resolved.flatMap(({ realPath, links }) => [realPath, ...links]).flatMap(withParents));
     const paths = Array.from(all, (path) => ({ path, fileId: fileIdOf(path) }));
     const onNode = paths.length === 0 ? [] : await writersOnNode(paths, inquiry);
-    const managed = coveredFolders().map(({ path }) => ({ path, fileId: "", hasUnknownWriters: true }));
+    const managed = managedDirectories().map(({ path }) => ({ path, fileId: "", hasUnknownWriters: true }));
     const { io } = inquiry;
     const checkouts = [checkoutsFile(io), checkoutsFileOfSudoUser(io)].flatMap((file) =>
       readCheckouts(file, io)
@@ -146,7 +146,7 @@ export async function recordCheckout(
   const path = realPath(directory);
   const entry = { path, fileId: fileIdOf(path), hasUnknownWriters: true };
   const mounted = (folders?.rootMounts ?? []).filter(({ mount }) => !mount!.readOnly)
-    .flatMap(({ mount }) => realPathOf(mount!, folders!) ?? [])
+    .flatMap(({ mount }) => hostPathOf(mount!, folders!) ?? [])
     .filter((each) => isWithin(each, path))
     .map((each) => ({ path: each, fileId: "", hasUnknownWriters: false }));
   const file = checkoutsFile(io);
@@ -211,7 +211,7 @@ function readCheckouts(file: string | undefined, io: Io): WritablePath[] {
 }
 
 function checkoutsFile(io: Io): string | undefined {
-  const state = stateFolder(io);
+  const state = stateDirectory(io);
   return state && `${state}/checkouts.json`;
 }
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Allowlist } from "../../../../runtime/allowlist.ts";
-import { CoverStore } from "../../../../runtime/covers/cover_store.ts";
+import { ManagedDirectoryStore } from "../../../../runtime/covers/cover_store.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";
@@ -38,7 +38,7 @@ Deno.test("a path stays writable after root has withdrawn it from the workloads"
 Deno.test("in a managed directory, every file is writable, and no link may lead up", async () => {
   using stack = new DisposableStack();
   const dataDir = tempDir(stack);
-  const store = new CoverStore(dataDir);
+  const store = new ManagedDirectoryStore(dataDir);
   using _lock = await store.lock("a");
   await store.put({ id: "a", application: "a", path: "/a", volume: "a", askedAtMs: 0, isTaken: true });
   const link = "/a/data/link";

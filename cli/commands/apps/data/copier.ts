@@ -12,13 +12,13 @@ import type { Interrupt } from "../../../interrupt.ts";
 import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import { hasTag } from "../../../../runtime/lib/error_tags.ts";
-import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
+import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 import { copiesOf, protectionOf } from "../deployment/protection.ts";
-import type { Room } from "./room.ts";
+import type { RequiredSpace } from "./room.ts";
 
 /** The planned copy of a directory into a volume. */
-export interface Transfer extends CopiedFolder {
+export interface Transfer extends CopiedDirectory {
   /** Name of the node that gets the volume. */
   readonly to: string;
   /**
@@ -35,14 +35,14 @@ export interface Transfer extends CopiedFolder {
  * name and by slot id.
  */
 export async function planTransfers(
-  folders: readonly CopiedFolder[],
+  directories: readonly CopiedDirectory[],
   deployment: Deployment & { volumeNodes: Readonly<Record<string, string>> },
 ): Promise<Transfer[]> {
-  if (folders.length === 0) return [];
+  if (directories.length === 0) return [];
   const { project: { application }, volumeNodes, known: { node: nodeName } } = deployment;
   const wanted = await protectionOf(application, deployment);
-  return folders.map((folder) => {
-    const { volume, slot } = folder;
+  return directories.map((directory) => {
+    const { volume, slot } = directory;
     const volumesOf = (each: Service) => [
       ...requestedVolumes(each.template!),
       ...each.name === slot?.service.name ? [volume] : [],
@@ -58,7 +58,7 @@ export async function planTransfers(
       minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
     };
-    return { ...folder, to, isDirect: to === nodeName && isRootOnNode(deployment), settings };
+    return { ...directory, to, isDirect: to === nodeName && isRootOnNode(deployment), settings };
   });
 }
 
@@ -66,9 +66,9 @@ export async function planTransfers(
  * Throws {@linkcode CommandError} if a target node, or the nodes for the mirrors, lack the free space for
  * these volumes.
  */
-export async function requireRoom(
+export async function requireSpace(
   transfers: readonly Transfer[],
-  { room, interrupt, api, action }: Deployment & { room: Room; interrupt: Interrupt },
+  { room, interrupt, api, action }: Deployment & { room: RequiredSpace; interrupt: Interrupt },
 ): Promise<void> {
   for (const [node, all] of Map.groupBy(transfers, ({ to }) => to)) {
     const volumes = all.map(({ sizeBytes, isDirect, settings: { copies } }) => ({

@@ -17,8 +17,8 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { Attempt } from "../plan/planned.ts";
 import { followRollout } from "../rollout/rollout.ts";
-import type { CoverPlan } from "../mounts/cover_plan.ts";
-import { knownFolders } from "../mounts/known_folders.ts";
+import type { ManagedDirectoryPlan } from "../mounts/cover_plan.ts";
+import { knownDirectories } from "../mounts/known_folders.ts";
 import { createPaths } from "../mounts/real_paths.ts";
 import { rootAccess } from "../deployment/root.ts";
 
@@ -29,21 +29,21 @@ import { rootAccess } from "../deployment/root.ts";
 const ARRIVAL_MS = 60_000;
 const POLL_MS = 500;
 
-type Covering = Deployment & { cover: CoverPlan };
+type ConvertingDeployment = Deployment & { cover: ManagedDirectoryPlan };
 
 /**
  * Stores root's consent on the node, so that the agent mounts the managed directories once the services have
  * their volumes, even if this command dies.
  */
-export async function consentToCover(covering: Covering): Promise<void> {
-  const { cover: { folders, sharedVolumes }, api, action } = covering;
-  if (pathsOf(covering.cover).length === 0) return;
-  await withdrawUnusedConsents(covering);
-  await createPaths(folders.map(({ path }) => path).filter((path) => !existsSync(path)), covering);
+export async function consentToManage(managing: ConvertingDeployment): Promise<void> {
+  const { cover: { folders, sharedVolumes }, api, action } = managing;
+  if (pathsOf(managing.cover).length === 0) return;
+  await withdrawUnusedConsents(managing);
+  await createPaths(folders.map(({ path }) => path).filter((path) => !existsSync(path)), managing);
   // As in Docker, only root can access the files of a volume, which may include private keys.
   for (const { path } of sharedVolumes) await Deno.mkdir(dirname(path), { recursive: true, mode: 0o700 });
   const all = [...folders, ...sharedVolumes].map(({ path, volume }) => ({ path, volume }));
-  await rootAccess(covering)!.allowCovers(all).catch(api.failure(action));
+  await rootAccess(managing)!.allowManagedDirectories(all).catch(api.failure(action));
 }
 
 /**
@@ -51,10 +51,10 @@ export async function consentToCover(covering: Covering): Promise<void> {
  * CommandError}.
  */
 export async function stopUsers(
-  covering: Covering & Pick<Attempt, "request">,
+  managing: ConvertingDeployment & Pick<Attempt, "request">,
   { signal }: Interrupt,
 ): Promise<void> {
-  const { cover, project: { application: { name: application } }, journal, api, action, io } = covering;
+  const { cover, project: { application: { name: application } }, journal, api, action, io } = managing;
   if (cover.stoppedServices.length === 0) return;
   const present = (await findApplication(api, application, signal))?.services ?? [];
   const users = present.filter(({ name }) => cover.stoppedServices.includes(name));
@@ -62,7 +62,7 @@ export async function stopUsers(
   const running = users.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
   const stopped = { application, services: running, isSettled: false };
   await journal.add("stoppedServices", stopped);
-  covering.request.application!.sources!.stoppedServices = running;
+  managing.request.application!.sources!.stoppedServices = running;
   const services = users.map(({ name }) => name);
   const code = await followRollout({
     api,
@@ -80,15 +80,15 @@ export async function stopUsers(
  * Waits until the volumes are mounted at the managed directories. Throws {@linkcode CommandError} if the
  * agent cannot mount one.
  */
-export async function awaitCovers(covering: Covering): Promise<void> {
-  const { api, action, io } = covering;
+export async function awaitManagedDirectories(managing: ConvertingDeployment): Promise<void> {
+  const { api, action, io } = managing;
   using interrupt = untilInterrupted(io);
-  let states = await settle(covering, { interrupt });
+  let states = await settle(managing, { interrupt });
   for (let waitedMs = 0; waitedMs < ARRIVAL_MS; waitedMs += POLL_MS) {
     if (states.every(({ state }) => state !== "away")) break;
     if (waitedMs === 0) await io.err("waiting for the data to move to this node\n");
     await sleep(POLL_MS, interrupt.signal).catch(api.failure(action, interrupt));
-    states = await settle(covering, { interrupt });
+    states = await settle(managing, { interrupt });
   }
   io.cwd(); // re-enters the working directory, which may have a new mount on it
   const failed = states.find(({ problem }) => problem !== "");
@@ -109,10 +109,11 @@ export async function withdrawUnusedConsents(deployment: Deployment): Promise<vo
   const root = rootAccess(deployment);
   const waiting = (await root?.covers() ?? []).filter(({ isTaken }) => !isTaken);
   if (waiting.length === 0) return;
-  const { volumes = [], origins = [] } = (await knownFolders(deployment.project, deployment)).folders ?? {};
+  const { volumes = [], origins = [] } = (await knownDirectories(deployment.project, deployment)).folders ??
+    {};
   const used = [...volumes, ...origins.filter(({ isIncomplete }) => !isIncomplete)];
   for (const { path, volume } of waiting) {
-    if (!used.some((each) => each.volume === volume)) await root!.endCover(path);
+    if (!used.some((each) => each.volume === volume)) await root!.endManagedDirectory(path);
   }
 }
 
@@ -120,7 +121,7 @@ export async function withdrawUnusedConsents(deployment: Deployment): Promise<vo
  * Reports which directories are now managed, even after a failed rollout. Ends with a reminder if the user's
  * shell must re-enter its working directory.
  */
-export async function reportCovers(all: readonly Covering[]): Promise<void> {
+export async function reportManagedDirectories(all: readonly ConvertingDeployment[]): Promise<void> {
   const [{ known, io }] = all;
   using interrupt = untilInterrupted(io);
   const states: CoverStatus[] = [];
@@ -133,7 +134,7 @@ export async function reportCovers(all: readonly Covering[]): Promise<void> {
       ? [`every access to ${each.path} fails until its data has moved to this node`]
       : [],
   ]);
-  const isInside = all.some(({ cover }) => taken.some(({ path }) => isWithin(cover.shellFolder, path)));
+  const isInside = all.some(({ cover }) => taken.some(({ path }) => isWithin(cover.shellDirectory, path)));
   await io.err(formatLines([
     ...taken.map(({ path, original }) =>
       `${path} is now a managed directory${original && `; the old directory is at ${original}`}`
@@ -144,12 +145,12 @@ export async function reportCovers(all: readonly Covering[]): Promise<void> {
 }
 
 /** Returns the paths at which a plan mounts volumes. */
-export function pathsOf({ folders, sharedVolumes }: CoverPlan): string[] {
+export function pathsOf({ folders, sharedVolumes }: ManagedDirectoryPlan): string[] {
   return [...folders, ...sharedVolumes].map(({ path }) => path);
 }
 
 async function settle(
-  { cover, project: { application: { name: application } }, api }: Covering,
+  { cover, project: { application: { name: application } }, api }: ConvertingDeployment,
   { interrupt, awaitsInspection }: { interrupt: Interrupt; awaitsInspection?: boolean },
 ): Promise<CoverStatus[]> {
   const paths = pathsOf(cover);

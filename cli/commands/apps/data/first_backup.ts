@@ -23,8 +23,8 @@ export async function takeFirstBackup(
   try {
     const { moments, unreachable, isOnlyOffsite } = await client.listBackups({ application });
     if (isOnlyOffsite) return await notes.print([{ kind: "warning", text: ONLY_OFFSITE }]);
-    const exists = moments.some((moment) =>
-      !moment.isLost && volumes.every((name) => moment.volumes.includes(name))
+    const exists = moments.some((restorePoint) =>
+      !restorePoint.isLost && volumes.every((name) => restorePoint.volumes.includes(name))
     );
     // Skip the backup if a node is unreachable. That node may hold the backups, and deploying must still work
     // while it is down.
@@ -41,14 +41,14 @@ export async function takeFirstBackup(
  */
 export async function volumesToBackUp(planned: Planned): Promise<string[]> {
   const { project: { application }, known, cover, migration } = planned;
-  const covered = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>
+  const managed = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>
     application.services.filter(({ name }) =>
       planned.services.length === 0 || planned.services.includes(name)
     )
       .filter(({ template, isDisabled }) => !isDisabled && requestedVolumes(template!).includes(volume))
       .map((service) => ({ service, volume }))
   );
-  const all = [...covered, ...migration?.volumes ?? []];
+  const all = [...managed, ...migration?.volumes ?? []];
   if (all.length === 0) return [];
   const wanted = await protectionOf(application, planned);
   return [

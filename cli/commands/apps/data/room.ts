@@ -10,7 +10,7 @@ export interface NewVolume {
 }
 
 /** Checks that the nodes have enough disk space for all the new volumes of one deployment together. */
-export class Room {
+export class RequiredSpace {
   readonly #volumes = new Map<string, NewVolume[]>();
 
   constructor(private readonly api: Api) {}

@@ -21,7 +21,7 @@ export interface Changes {
    * For each Docker project, the directories that the migration converts to managed directories. `isRaised`
    * is set once Docker can no longer start the project. A rollback removes that block.
    */
-  covers: (Barrier & { paths: string[]; isRaised?: boolean })[];
+  covers: (DockerBlock & { paths: string[]; isRaised?: boolean })[];
   stoppedServices: StoppedServices[];
   /** The Docker projects that the deployment stops, in the order in which it stops them. */
   stoppedProjects: StoppedProject[];
@@ -31,9 +31,9 @@ export interface Changes {
    * Docker blocks that are temporarily lifted, while Compose creates the containers for a migration back to
    * Docker.
    */
-  liftedBarriers: Barrier[];
+  liftedBarriers: DockerBlock[];
   /** The migrations back to Docker, in the order in which Docker starts the projects. */
-  departures: Departure[];
+  departures: MigrationToDocker[];
 }
 
 /** Services that were running before the command stopped them. */
@@ -48,7 +48,7 @@ export interface StoppedServices {
  * A migration back to Docker that is about to remove its application from the cluster. Once the application
  * is removed, recovery completes the migration instead of undoing it.
  */
-export interface Departure {
+export interface MigrationToDocker {
   application: string;
   /** Path of the project directory, with symbolic links resolved. */
   folder: string;
@@ -92,7 +92,7 @@ export interface BegunTakeOver {
  * A Docker block: the container and network names that are occupied so that Docker cannot start a project.
  * The containers need not exist.
  */
-export interface Barrier {
+export interface DockerBlock {
   application: string;
   containers: string[];
   networks: string[];

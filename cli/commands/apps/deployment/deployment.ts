@@ -101,7 +101,7 @@ export type DeployFields = Partial<
 >;
 
 /** A local directory from which a new volume is seeded. */
-export interface CopiedFolder {
+export interface CopiedDirectory {
   /** The name of the directory in messages to the user. */
   readonly label: string;
   /** Absolute path, without symbolic links. */

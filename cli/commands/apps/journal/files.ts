@@ -26,9 +26,9 @@ export interface StoredJournal {
 }
 
 /** Returns the paths of the unfinished journals in a directory, without file extensions. */
-export function openJournals(folder: string): string[] {
-  return (existsSync(folder) ? readdirSync(folder) : []).filter((name) => name.endsWith(".json"))
-    .map((name) => `${folder}/${name.slice(0, -".json".length)}`);
+export function openJournals(directory: string): string[] {
+  return (existsSync(directory) ? readdirSync(directory) : []).filter((name) => name.endsWith(".json"))
+    .map((name) => `${directory}/${name.slice(0, -".json".length)}`);
 }
 
 /** Reads an undo journal. Returns undefined if the journal is finished. */
@@ -51,6 +51,6 @@ export async function lockLog(path: string): Promise<Deno.FsFile> {
 }
 
 /** Starts the cleanup process, which undoes a journal's changes if the deploying command dies. */
-export async function startGuard(path: string, io: Io): Promise<void> {
+export async function startCleanupProcess(path: string, io: Io): Promise<void> {
   await io.startDetached?.(["node", "guard-deployment", path]);
 }

@@ -37,7 +37,7 @@ export interface Recovering {
  * Runs `hypercore node guard-deployment PATH`. Waits until the deploying command exits, and undoes any
  * changes left in its journal.
  */
-export async function guard(path: string, recovering: Recovering): Promise<number> {
+export async function runCleanupProcess(path: string, recovering: Recovering): Promise<number> {
   const { io } = recovering;
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
     await settle(path, recovering).catch(() => {}); // the error has been written to the journal's log

@@ -9,11 +9,11 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory } from "../../../../runtime/lib/files.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
-import { stateFolder } from "../consent/state.ts";
+import { stateDirectory } from "../consent/state.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
 import type { Changes, Journal } from "../deployment/changes.ts";
-import { JOURNALS, lockLog, openJournals, startGuard, type StoredJournal } from "./files.ts";
+import { JOURNALS, lockLog, openJournals, startCleanupProcess, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
 import type { Recovering } from "./guard.ts";
 
@@ -31,7 +31,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
   };
   /** The command must write all its output through this object, so that the output is logged. */
   readonly output: LoggedOutput;
-  readonly #folder: string | undefined;
+  readonly #directory: string | undefined;
   readonly #loadRecovery: Recovering["loadRecovery"];
   readonly #held = new DisposableStack();
   #file?: { path: string; content: StoredJournal };
@@ -40,8 +40,8 @@ export class CommandJournal implements Journal, AsyncDisposable {
     const { options, io } = command;
     this.output = new LoggedOutput(io);
     this.#loadRecovery = command.loadRecovery;
-    const parent = io.startDetached && (rootAccess(command) ? options.dataDir : stateFolder(io));
-    this.#folder = parent && resolve(parent, JOURNALS);
+    const parent = io.startDetached && (rootAccess(command) ? options.dataDir : stateDirectory(io));
+    this.#directory = parent && resolve(parent, JOURNALS);
   }
 
   /**
@@ -49,7 +49,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
    * that died. Throws if the undo fails.
    */
   async awaitEarlier(application: string): Promise<void> {
-    for (const path of this.#folder === undefined ? [] : openJournals(this.#folder)) {
+    for (const path of this.#directory === undefined ? [] : openJournals(this.#directory)) {
       const { awaitJournal } = await import("./guard.ts");
       await awaitJournal(path, { application, loadRecovery: this.#loadRecovery, io: this.output.io });
     }
@@ -65,10 +65,10 @@ export class CommandJournal implements Journal, AsyncDisposable {
     for (const signal of ["SIGHUP", "SIGTSTP"] as const) this.#held.defer(io.onSignal(signal, () => {}));
     if (io.startDetached === undefined) return;
     const applications = deployments.map(({ project }) => project.application.name);
-    const path = `${this.#folder}/${applications[0]}.${new Date().toISOString()}`;
+    const path = `${this.#directory}/${applications[0]}.${new Date().toISOString()}`;
     try {
-      if (this.#folder === undefined) throw new Error("HOME is not set");
-      await makeDirectory(this.#folder, { mode: 0o700 });
+      if (this.#directory === undefined) throw new Error("HOME is not set");
+      await makeDirectory(this.#directory, { mode: 0o700 });
       this.output.logTo(this.#held.use(await lockLog(path)));
       this.#file = {
         path,
@@ -80,7 +80,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
         },
       };
       await this.save();
-      await startGuard(path, io);
+      await startCleanupProcess(path, io);
     } catch (cause) {
       throw new CommandError(
         `${action}: the journal that allows a rollback after a crash cannot be set up: ${reasonOf(cause)}`,
@@ -112,7 +112,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
     if (this.#file === undefined) return;
     this.output.log(`the deployment has ${outcome}\n`);
     await Deno.remove(`${this.#file.path}.json`);
-    await syncDirectory(this.#folder!);
+    await syncDirectory(this.#directory!);
     this.#file = undefined;
   }
 

@@ -21,7 +21,7 @@ import { printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
 import { hasFiles, smallContent } from "./content.ts";
 import type { PathMount, PathRow } from "./decide.ts";
-import type { FilledPath } from "./filled.ts";
+import type { SeededPath } from "./filled.ts";
 import { describeImage, type SentImage } from "./sent_image.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import { nodePathOf } from "./path_reaches.ts";
@@ -41,7 +41,7 @@ export interface CopiedMount {
    */
   readonly file?: ContentFile;
   readonly image?: SentImage;
-  readonly filled?: FilledPath;
+  readonly seeded?: SeededPath;
   readonly note?: Note;
 }
 
@@ -137,7 +137,7 @@ export function reachesOfCopies(
  * Re-reads the small writable files of an application, after the programs that write them have stopped.
  * Throws if a file cannot be read.
  */
-export function readFilledFilesAgain(application: Application, plan: CopyPlan): void {
+export function readSeededFilesAgain(application: Application, plan: CopyPlan): void {
   const files = application.services.flatMap(({ name: service, template }) =>
     template!.files.map((file) => ({ file, copy: entryFor({ service, target: file.target }, plan.mounts) }))
   );
@@ -185,16 +185,16 @@ async function copyOf({ row, mount }: { row: PathRow; mount: PathMount }, planni
     .sort((a, b) => a.facts!.realPath.length - b.facts!.realPath.length);
   const label = labelOf(outer, project);
   const volume = projectVolumeName(project.application.name, label);
-  const filled = { volume, label, path: outer.facts!.realPath, mount: outer.mounts[0] };
-  if (service.isGlobal && hasFiles(filled.path)) {
+  const seeded = { volume, label, path: outer.facts!.realPath, mount: outer.mounts[0] };
+  if (service.isGlobal && hasFiles(seeded.path)) {
     throw new Error(
       "a global service can get the project's files only if no service writes to them; add :ro, or use a volume or a host path that exists on every node",
     );
   }
-  if (outer.facts!.type === "file") return await filledFile({ ...filled, target: mount.target }, planning);
+  if (outer.facts!.type === "file") return await seededFile({ ...seeded, target: mount.target }, planning);
   return {
-    mount: { type: "volume", source: volume, subpath: relative(filled.path, realPath), noCopy: true },
-    filled: service.isGlobal || outer.facts!.type === "absent" ? undefined : filled,
+    mount: { type: "volume", source: volume, subpath: relative(seeded.path, realPath), noCopy: true },
+    seeded: service.isGlobal || outer.facts!.type === "absent" ? undefined : seeded,
   };
 }
 
@@ -206,7 +206,7 @@ async function sentCopy(
   const label = labelOf(row, project);
   const small = await smallContent(path);
   const isEmpty = !hasFiles(path);
-  if (small !== undefined && (isEmpty || contents.hasRoomFor(small.data))) {
+  if (small !== undefined && (isEmpty || contents.hasSpaceFor(small.data))) {
     const file = contents.add(small.data, { ...small, path: mount.target });
     return { file: { ...file, isEmpty } };
   }
@@ -222,14 +222,14 @@ async function sentCopy(
  * Plans the volume for a writable file. A small file is sent with each revision, and the node keeps updating
  * it until a service has written to it. A large file is seeded once, like a directory.
  */
-async function filledFile(
-  { target, ...filled }: FilledPath & { target: string },
+async function seededFile(
+  { target, ...seeded }: SeededPath & { target: string },
   { contents }: Planning,
 ): Promise<Copy> {
-  const mount = { type: "volume", source: filled.volume, subpath: basename(filled.label) };
-  const small = await smallContent(filled.path);
-  if (small === undefined) return { mount: { ...mount, noCopy: true }, filled };
-  const { uid, gid, mode } = Deno.statSync(filled.path);
+  const mount = { type: "volume", source: seeded.volume, subpath: basename(seeded.label) };
+  const small = await smallContent(seeded.path);
+  if (small === undefined) return { mount: { ...mount, noCopy: true }, seeded };
+  const { uid, gid, mode } = Deno.statSync(seeded.path);
   const access = { uid: uid ?? 0, gid: gid ?? 0, mode: (mode ?? 0o644) & 0o777 };
   return { mount, file: contents.add(small.data, { path: target, access, isDirectory: false }) };
 }

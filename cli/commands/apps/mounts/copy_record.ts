@@ -4,7 +4,7 @@ import { CopyRequestSchema, type VolumeOrigin } from "../../../../proto/gen/hype
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { type FilledPath, originOf } from "./filled.ts";
+import { originOf, type SeededPath } from "./filled.ts";
 import type { Paragraph } from "../deployment/question.ts";
 
 /**
@@ -12,7 +12,7 @@ import type { Paragraph } from "../deployment/question.ts";
  * of the plan that says which incomplete copies will be deleted.
  */
 export function planCopyRecord(
-  unfilled: readonly FilledPath[],
+  unfilled: readonly SeededPath[],
   deployment: Deployment,
 ): Paragraph {
   const { project, options } = deployment;

@@ -5,7 +5,7 @@
 
 import { posix } from "node:path";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
-import { commonFolder, overlaps } from "../../../../agent/spec/folders.ts";
+import { commonDirectory, overlaps } from "../../../../agent/spec/folders.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -15,19 +15,19 @@ import { isProtected, type Protection } from "../deployment/protection.ts";
 import { bindsOf } from "./binds.ts";
 import { mayBeHere } from "./facts.ts";
 import { mountsOfOthers } from "./shared_volumes.ts";
-import { excludedFolders, includedFolders } from "./exclusions.ts";
-import { type CoverFacts, foldersAround, type ForeignPath } from "./folders_to_cover.ts";
+import { excludedDirectories, includedDirectories } from "./exclusions.ts";
+import { directoriesAround, type ForeignPath, type ManagedDirectoryFacts } from "./folders_to_cover.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /**
  * Matches general-purpose directories, such as /srv or a home directory, that hold the files of many
  * programs.
  */
-const COMMON_FOLDER =
+const COMMON_DIRECTORY =
   /^\/(srv|opt|mnt|media|home|usr\/local|(root|home\/[^/]+)(\/\.(ssh|gnupg|config|cache|local|local\/share))?)$/;
 
 /** A deployment, plus the extra inputs needed to choose its managed directories. */
-export interface CoverRequest extends Deployment {
+export interface ManagedDirectoryRequest extends Deployment {
   readonly wanted: Protection;
   /** Returns the paths that Docker's other projects and containers use on this machine. */
   readonly pathsInDocker: () => Promise<ForeignPath[]>;
@@ -44,32 +44,35 @@ export interface UsedPath extends ForeignPath {
  * Returns the facts that decide whether these local paths become managed directories. Throws `UsageError` for
  * flags that cannot be applied.
  */
-export async function coverFacts(paths: readonly string[], request: CoverRequest): Promise<CoverFacts> {
+export async function managedDirectoryFacts(
+  paths: readonly string[],
+  request: ManagedDirectoryRequest,
+): Promise<ManagedDirectoryFacts> {
   const { project: { folder: projectFolder, application: { name, services } }, known, wanted } = request;
   const asking = services.filter((each) => isProtected(each, wanted));
-  const facts: CoverFacts = {
+  const facts: ManagedDirectoryFacts = {
     projectFolder,
     isProject: !isCommon(projectFolder, request),
     protectedServices: asking.map(({ name }) => name),
     covered: known.folders?.volumes.map(({ path }) => path) ?? [],
-    excluded: excludedFolders(request),
-    included: includedFolders(request),
+    excluded: excludedDirectories(request),
+    included: includedDirectories(request),
     foreign: [],
     obstacles: new Map(),
   };
   const open = paths.filter((path) =>
-    !belongsToNode(path) && commonFolder([path], facts.covered) === undefined
+    !belongsToNode(path) && commonDirectory([path], facts.covered) === undefined
   );
   if (asking.length === 0 || open.length === 0) return facts;
   const obstacles = new Map<string, string>();
   for (
-    const folder of new Set([
-      ...open.flatMap((path) => foldersAround(path, projectFolder)),
+    const directory of new Set([
+      ...open.flatMap((path) => directoriesAround(path, projectFolder)),
       ...facts.included,
     ])
   ) {
-    const obstacle = await machineObstacle(folder, request);
-    if (obstacle !== undefined) obstacles.set(folder, obstacle);
+    const blocker = await machineBlocker(directory, request);
+    if (blocker !== undefined) obstacles.set(directory, blocker);
   }
   // A service that mounts another application's path cannot leave this node, and would pin every service that
   // shares its volume here too.
@@ -105,16 +108,16 @@ export async function usedPaths({ known, api, action }: Deployment): Promise<Use
   });
 }
 
-async function machineObstacle(folder: string, deployment: Deployment): Promise<string | undefined> {
+async function machineBlocker(directory: string, deployment: Deployment): Promise<string | undefined> {
   const { known } = deployment;
-  const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, folder));
+  const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, directory));
   if (shared !== undefined) return `${shared.path} is a managed directory of ${shared.application}`;
-  if (isCommon(folder, deployment)) return "it is a home directory or system directory";
-  return await rootAccess(deployment)!.coverObstacle(folder);
+  if (isCommon(directory, deployment)) return "it is a home directory or system directory";
+  return await rootAccess(deployment)!.managedDirectoryBlocker(directory);
 }
 
-function isCommon(folder: string, { project, io }: Deployment): boolean {
-  if (folder === project.folder && !project.ownsFolder) return true;
-  return COMMON_FOLDER.test(folder) || belongsToNode(folder) ||
-    [io.env("HOME"), project.userHome].includes(folder);
+function isCommon(directory: string, { project, io }: Deployment): boolean {
+  if (directory === project.folder && !project.ownsFolder) return true;
+  return COMMON_DIRECTORY.test(directory) || belongsToNode(directory) ||
+    [io.env("HOME"), project.userHome].includes(directory);
 }

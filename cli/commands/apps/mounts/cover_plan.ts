@@ -7,8 +7,8 @@ import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
-import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { withDirectoryVolumes } from "../../../../agent/spec/folder_volumes.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { AppFoldersSchema, type Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -19,18 +19,18 @@ import { shareCopies } from "../../../compose/volume_copies.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatBytes, formatLines, printable } from "../../../output/mod.ts";
 import { isIncomplete } from "./copy_record.ts";
-import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
+import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { usedPaths } from "./cover_facts.ts";
 import { diskUsage } from "./disks.ts";
 import { rememberedExclusions } from "./exclusions.ts";
-import { type CoverFacts, foldersAround, obstacleOf } from "./folders_to_cover.ts";
+import { blockerOf, directoriesAround, type ManagedDirectoryFacts } from "./folders_to_cover.ts";
 import { planSharedVolumes } from "./shared_volumes.ts";
 
 /** A deployment's plan for converting directories to managed directories. */
-export interface CoverPlan {
+export interface ManagedDirectoryPlan {
   /** The directories to convert. Excludes directories that are already managed. */
-  readonly folders: readonly CopiedFolder[];
+  readonly folders: readonly CopiedDirectory[];
   /** Volumes to mount on the host so that other applications can share them; see shared_volumes.ts. */
   readonly sharedVolumes: readonly { readonly path: string; readonly volume: string }[];
   /** Names of the services that must be stopped because they still mount the old directories. */
@@ -38,7 +38,7 @@ export interface CoverPlan {
   /** Paths that the user has excluded from becoming managed directories; see `AppFolders.excluded`. */
   readonly excluded: readonly string[];
   /** The working directory of the user's shell. */
-  readonly shellFolder: string;
+  readonly shellDirectory: string;
   readonly paragraph: Paragraph;
 }
 
@@ -46,16 +46,16 @@ export interface CoverPlan {
  * Plans a volume, with a name and size, for each directory that will become managed. Throws {@linkcode
  * CommandError} if a job is using one of the directories.
  */
-export async function planCovering(
+export async function planManagedDirectories(
   paths: readonly string[],
-  deployment: Deployment & { facts: CoverFacts },
-): Promise<CoverPlan> {
+  deployment: Deployment & { facts: ManagedDirectoryFacts },
+): Promise<ManagedDirectoryPlan> {
   const { project: { application }, action, io } = deployment;
   const users = (paths.length === 0 ? [] : await usedPaths(deployment)).filter((each) =>
     each.application === application.name && !belongsToNode(each.path) &&
     // A missing source counts too: a service keeps its mount of a renamed directory, which may now be one of
     // these paths.
-    (commonFolder([each.path], paths) || (each.service !== undefined && !existsSync(each.path)))
+    (commonDirectory([each.path], paths) || (each.service !== undefined && !existsSync(each.path)))
   );
   const job = users.find(({ service }) => service === undefined);
   if (job !== undefined) {
@@ -68,7 +68,7 @@ export async function planCovering(
     sharedVolumes: await planSharedVolumes(deployment),
     stoppedServices: [...new Set(users.map(({ service }) => service!))].sort(),
     excluded: rememberedExclusions(deployment),
-    shellFolder: io.cwd(),
+    shellDirectory: io.cwd(),
   };
   return { ...plan, paragraph: paragraphOf(plan, deployment.facts) };
 }
@@ -77,13 +77,13 @@ export async function planCovering(
  * Makes the services mount the volumes of the managed directories, and adds the new directories to the
  * application for the agent.
  */
-export function applyCovering(
+export function applyManagedDirectoryPlan(
   application: Application,
-  { cover: { folders, excluded }, known }: Pick<Deployment, "known"> & { cover: CoverPlan },
+  { cover: { folders, excluded }, known }: Pick<Deployment, "known"> & { cover: ManagedDirectoryPlan },
 ): void {
   const volumes = folders.map(({ path, volume }) => ({ path, volume, node: known.node }));
   for (const service of application.services) {
-    service.template = withFolderVolumes(service, [...known.folders?.volumes ?? [], ...volumes]).template;
+    service.template = withDirectoryVolumes(service, [...known.folders?.volumes ?? [], ...volumes]).template;
   }
   shareCopies(application.services.map(({ template }) => template!));
   if (volumes.length === 0 && isDeepStrictEqual(excluded, known.folders?.excluded ?? [])) return;
@@ -99,7 +99,7 @@ export function applyCovering(
  * Gives each path a volume name and measures its size. Never reuses the name of an existing volume, which
  * holds other files.
  */
-async function withVolumes(paths: readonly string[], deployment: Deployment): Promise<CopiedFolder[]> {
+async function withVolumes(paths: readonly string[], deployment: Deployment): Promise<CopiedDirectory[]> {
   if (paths.length === 0) return [];
   const { project: { application }, api, action } = deployment;
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
@@ -118,15 +118,15 @@ async function withVolumes(paths: readonly string[], deployment: Deployment): Pr
   );
 }
 
-function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Paragraph {
+function paragraphOf(plan: Omit<ManagedDirectoryPlan, "paragraph">, facts: ManagedDirectoryFacts): Paragraph {
   const { folders, sharedVolumes, stoppedServices } = plan;
   const { projectFolder } = facts;
   const paths = folders.map(({ path }) => path);
   const isPartial = paths.some((path) => path !== projectFolder && isWithin(path, projectFolder));
-  const obstacle = isPartial && obstacleOf(projectFolder, facts);
+  const blocker = isPartial && blockerOf(projectFolder, facts);
   const repository = paths.includes(projectFolder) ? repositoryAround(projectFolder) : undefined;
   const around = facts.foreign.filter((each) =>
-    !each.isMovingIn && !belongsToNode(each.path) && paths.some((path) => isWithin(path, each.path))
+    !each.isMigrating && !belongsToNode(each.path) && paths.some((path) => isWithin(path, each.path))
   );
   const subjects = folders.map(({ path, sizeBytes }) => `${path} (${formatBytes(sizeBytes)})`).join(", ");
   const stop = stoppedServices.length > 0
@@ -140,7 +140,7 @@ function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Par
         }${stop}`,
       ]
       : [],
-    ...obstacle ? [`= converts only parts of ${projectFolder}, not the whole directory: ${obstacle}`] : [],
+    ...blocker ? [`= converts only parts of ${projectFolder}, not the whole directory: ${blocker}`] : [],
     ...repository
       ? [`= Git will not find its repository from ${projectFolder}; run it in ${repository}`]
       : [],
@@ -169,7 +169,7 @@ function paragraphOf(plan: Omit<CoverPlan, "paragraph">, facts: CoverFacts): Par
  * Returns the root of the Git repository that contains this directory, unless the directory is a repository
  * itself. This matters because Git does not search for a repository across a mount point.
  */
-function repositoryAround(folder: string): string | undefined {
-  if (existsSync(`${folder}/.git`)) return undefined;
-  return foldersAround(dirname(folder), "/").findLast((each) => existsSync(`${each}/.git`));
+function repositoryAround(directory: string): string | undefined {
+  if (existsSync(`${directory}/.git`)) return undefined;
+  return directoriesAround(dirname(directory), "/").findLast((each) => existsSync(`${each}/.git`));
 }

@@ -1,36 +1,36 @@
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import type { PathRow } from "./decide.ts";
-import { type CoverFacts, obstacleOf } from "./folders_to_cover.ts";
+import { blockerOf, type ManagedDirectoryFacts } from "./folders_to_cover.ts";
 
-type Checked = Deployment & { facts: CoverFacts };
+type Checked = Deployment & { facts: ManagedDirectoryFacts };
 
 /**
  * Throws {@linkcode CommandError} if the user asked to mirror or back up a directory that this command cannot
  * convert to a managed directory.
  */
-export function requireCovers(rows: readonly PathRow[], deployment: Checked): void {
+export function requireManageable(rows: readonly PathRow[], deployment: Checked): void {
   const problem = [
-    ...deployment.facts.included.map((folder) => inclusionProblem(folder, { ...deployment, rows })),
+    ...deployment.facts.included.map((directory) => inclusionProblem(directory, { ...deployment, rows })),
     ...rows.map((row) => remoteProblem(row, deployment)),
   ].find(Boolean);
   if (problem !== undefined) throw new CommandError(printable(`${deployment.action}: ${problem}`, Infinity));
 }
 
 function inclusionProblem(
-  folder: string,
+  directory: string,
   { rows, facts, known, isAtHome }: Checked & { rows: readonly PathRow[] },
 ): string | undefined {
-  const isCovered = rows.some((row) => row.folder !== undefined && isWithin(folder, row.folder));
-  if (isCovered || known.folders?.excluded.includes(folder)) return undefined;
+  const isManaged = rows.some((row) => row.folder !== undefined && isWithin(directory, row.folder));
+  if (isManaged || known.folders?.excluded.includes(directory)) return undefined;
   const reason = isAtHome
-    ? obstacleOf(folder, facts) ?? "no service that has mirrors or backups mounts it or a path in it"
+    ? blockerOf(directory, facts) ?? "no service that has mirrors or backups mounts it or a path in it"
     : "this needs root on the node that has the directory, and does not work with --no-in-place";
-  return `--include-folder cannot convert ${folder} to a managed directory: ${reason}`;
+  return `--include-folder cannot convert ${directory} to a managed directory: ${reason}`;
 }
 
 /**
@@ -43,7 +43,7 @@ function remoteProblem(row: PathRow, { facts, known, options }: Checked): string
   const writer = mounts.find(({ service, isReadOnly }) =>
     !isReadOnly && facts.protectedServices.includes(service)
   );
-  if (writer === undefined || commonFolder([path], facts.excluded) !== undefined) return undefined;
+  if (writer === undefined || commonDirectory([path], facts.excluded) !== undefined) return undefined;
   const holder = known.homes.find(({ paths }) => paths.includes(path));
   if (holder !== undefined && options.copies === undefined && options.backup === undefined) return undefined;
   const way = writer.nodes === "each"

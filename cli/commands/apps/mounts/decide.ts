@@ -2,7 +2,7 @@
 
 import { overlaps } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { type CoverFacts, foldersToCover } from "./folders_to_cover.ts";
+import { directoriesToManage, type ManagedDirectoryFacts } from "./folders_to_cover.ts";
 
 /** A service's bind mount, as written in the Compose file. */
 export interface PathMount {
@@ -51,7 +51,7 @@ export interface MountFacts {
   /** Paths of the existing managed directories, without symbolic links. */
   readonly covered: readonly string[];
   /** Inputs for choosing new managed directories. Absent if the command creates none. */
-  readonly cover?: CoverFacts;
+  readonly cover?: ManagedDirectoryFacts;
 }
 
 /** The decision on how services get one mounted path. */
@@ -116,8 +116,8 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     isReadOnly: isReadOnly(all[0]),
     services: all.map(({ service }) => service),
   }));
-  const choice = facts.cover && foldersToCover(mounted, facts.cover);
-  const covered = [...facts.covered, ...choice?.folders ?? []];
+  const choice = facts.cover && directoriesToManage(mounted, facts.cover);
+  const managed = [...facts.covered, ...choice?.folders ?? []];
   const groups = Map.groupBy(mounts, (each) => `${copies.get(each)} ${each.path}`);
   return Array.from(groups.values(), (group): PathRow => {
     const [first] = group;
@@ -131,7 +131,7 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     };
     const copy = copies.get(first);
     if (copy !== undefined) return { ...row, kind: copy };
-    const folder = covered.find((each) => isWithin(realPathOf(first), each));
+    const folder = managed.find((each) => isWithin(realPathOf(first), each));
     if (folder !== undefined) return { ...row, kind: "covered", folder };
     if (isSmall(first)) return { ...row, kind: "real", hasCopy: true };
     return { ...row, kind: "real", obstacle: choice?.obstacles.get(realPathOf(first)) };

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { decideMounts, type MountFacts, type PathFacts, type PathMount } from "./decide.ts";
-import type { CoverFacts } from "./folders_to_cover.ts";
+import type { ManagedDirectoryFacts } from "./folders_to_cover.ts";
 
 /** What the machine has; other paths are those of other nodes. The project is /p. */
 const MACHINE: Record<string, Partial<PathFacts>> = {
@@ -17,7 +17,7 @@ const MACHINE: Record<string, Partial<PathFacts>> = {
   "/srv/conf": { isSmall: true },
 };
 const NODES: Record<string, PathMount["nodes"]> = { many: "several", global: "each", far: "other" };
-const COVER: CoverFacts = {
+const COVER: ManagedDirectoryFacts = {
   projectFolder: "/p",
   isProject: true,
   protectedServices: ["web", "db", "many"],

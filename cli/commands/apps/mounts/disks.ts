@@ -4,7 +4,7 @@ import { statfsSync } from "node:fs";
 import { mountsAt, readMountTable } from "../../../../runtime/volumes/mount_table.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
-import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
+import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 
@@ -13,19 +13,19 @@ import { isRootOnNode } from "../deployment/root.ts";
  * are stored in the agent's data directory. Returns undefined if there are none.
  */
 export function diskChangeParagraph(
-  folders: readonly CopiedFolder[],
+  directories: readonly CopiedDirectory[],
   deployment: Pick<Deployment, "options" | "io">,
 ): Paragraph | undefined {
-  if (folders.length === 0 || !isRootOnNode(deployment)) return undefined;
+  if (directories.length === 0 || !isRootOnNode(deployment)) return undefined;
   const { dataDir } = deployment.options;
   const table = readMountTable();
   const diskOf = (path: string) => mountsAt(path, table)[0];
   const target = diskOf(realPath(`${dataDir}/volumes`));
-  const leaving = folders.filter(({ path }) => diskOf(path).device !== target.device);
+  const leaving = directories.filter(({ path }) => diskOf(path).device !== target.device);
   if (leaving.length === 0) return undefined;
   const lines = leaving.map(({ label, path }) =>
-    `! moves the data of ${label} from the disk at ${withRoom(diskOf(path).path)} to the disk at ${
-      withRoom(target.path)
+    `! moves the data of ${label} from the disk at ${withFreeSpace(diskOf(path).path)} to the disk at ${
+      withFreeSpace(target.path)
     }`
   );
   return {
@@ -38,7 +38,7 @@ export function diskChangeParagraph(
   };
 }
 
-function withRoom(mountPoint: string): string {
+function withFreeSpace(mountPoint: string): string {
   const { bavail, bsize } = statfsSync(mountPoint);
   return `${mountPoint} (${formatBytes(bavail * bsize)} free)`;
 }

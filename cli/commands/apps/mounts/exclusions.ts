@@ -1,7 +1,7 @@
 /** `--exclude-folder`, `--include-folder`, and the same choices in the Compose files. */
 
 import { resolve } from "node:path";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { UsageError } from "../../../exit.ts";
@@ -13,7 +13,7 @@ import { bindsOf } from "./binds.ts";
  * Returns the paths that must not become managed directories. Throws {@linkcode UsageError} for a path that
  * nothing uses, or that is already managed.
  */
-export function excludedFolders(deployment: Mounting): string[] {
+export function excludedDirectories(deployment: Mounting): string[] {
   const { project, known, options } = deployment;
   const binds = bindsOf(project.application.services);
   const used = [project.folder, ...resolved(binds.map(({ path }) => path), deployment)];
@@ -22,14 +22,14 @@ export function excludedFolders(deployment: Mounting): string[] {
   for (const path of [...added, ...declared]) {
     const setting = added.includes(path) ? "--exclude-folder" : "x-hypercore.excluded_folders";
     const refuse = (reason: string) => new UsageError(printable(`${setting}: "${path}" ${reason}`, Infinity));
-    const folder = known.folders?.volumes.find((each) => isWithin(path, each.path));
-    if (folder !== undefined) {
+    const directory = known.folders?.volumes.find((each) => isWithin(path, each.path));
+    if (directory !== undefined) {
       throw refuse(
-        `is inside the managed directory ${folder.path}; move it out of that directory, ` +
+        `is inside the managed directory ${directory.path}; move it out of that directory, ` +
           'or first make that a plain directory again with "hypercore down --to-docker"',
       );
     }
-    if (added.includes(path) && commonFolder([path], used) === undefined) {
+    if (added.includes(path) && commonDirectory([path], used) === undefined) {
       throw refuse("overlaps neither the project nor a path that a service mounts");
     }
   }
@@ -45,14 +45,14 @@ export function excludedFolders(deployment: Mounting): string[] {
 export function rememberedExclusions(deployment: Mounting): string[] {
   const { known, options } = deployment;
   const all = new Set([...known.folders?.excluded ?? [], ...resolved(options.excludeFolder, deployment)]);
-  return [...all.difference(new Set(includedFolders(deployment)))];
+  return [...all.difference(new Set(includedDirectories(deployment)))];
 }
 
 /**
  * Returns the paths given with `--include-folder`. They need not be remembered, because a managed directory
  * stays managed.
  */
-export function includedFolders(deployment: Mounting): string[] {
+export function includedDirectories(deployment: Mounting): string[] {
   return resolved(deployment.options.includeFolder, deployment);
 }
 

@@ -1,10 +1,16 @@
 /** Gathers the input of decide.ts from the project and from this machine. Changes nothing. */
 
 import { lstatSync } from "node:fs";
-import { commonFolder, hasPlacement, isPinned, namedNode, overlaps } from "../../../../agent/spec/folders.ts";
+import {
+  commonDirectory,
+  hasPlacement,
+  isPinned,
+  namedNode,
+  overlaps,
+} from "../../../../agent/spec/folders.ts";
 import { entryFor } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { takesOnlyCopies } from "../../../../agent/spec/vm.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -17,7 +23,7 @@ import type { Mounting } from "../deployment/deployment.ts";
 import { type Bind, bindsOf } from "./binds.ts";
 import { entriesAt, isSmall } from "./content.ts";
 import type { PathFacts, PathMount } from "./decide.ts";
-import { excludedFolders, includedFolders } from "./exclusions.ts";
+import { excludedDirectories, includedDirectories } from "./exclusions.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /** Returns the bind mounts of a project, as declared in the Compose files. */
@@ -43,7 +49,7 @@ export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "kno
 export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): Map<string, PathFacts> {
   const { project, isAtHome, action } = mounting;
   const binds = bindsOf(project.application.services);
-  const excluded = excludedFolders(mounting);
+  const excluded = excludedDirectories(mounting);
   const facts = new Map<string, PathFacts>();
   for (const [path, own] of Map.groupBy(mounts, ({ path }) => path)) {
     const isHere = own.some(({ isOfProject }) => isOfProject) ||
@@ -70,7 +76,7 @@ export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): M
 export function mayBeHere({ service, path }: Bind, known: Mounting["known"]): boolean {
   const named = namedNode(service.template!);
   if (named !== undefined) return [known.node, known.nodeId].includes(named);
-  const used = known.homes.filter(({ paths }) => commonFolder(paths, [path]) !== undefined);
+  const used = known.homes.filter(({ paths }) => commonDirectory(paths, [path]) !== undefined);
   return service.isGlobal || used.length === 0 || used.some(({ node }) => node === known.node);
 }
 
@@ -82,8 +88,8 @@ function isOnlyHere(bind: Bind, mounting: Mounting): boolean {
   const { known } = mounting;
   const { service, service: { template }, mount, path } = bind;
   const real = realPath(path);
-  const covered = [...known.folders?.volumes.map(({ path }) => path) ?? [], ...includedFolders(mounting)];
-  if (covered.some((folder) => isWithin(real, folder))) return true;
+  const managed = [...known.folders?.volumes.map(({ path }) => path) ?? [], ...includedDirectories(mounting)];
+  if (managed.some((directory) => isWithin(real, directory))) return true;
   // A read-only path in a directory opened with `node allow` may exist on several nodes.
   if (!isPinned(mount) && rootAccess(mounting)!.isOpenToAll({ path: real, access: "ro" })) return false;
   if (belongsToNode(path) || mount.pinned === false || service.isGlobal || template!.onePerNode) return false;
@@ -106,7 +112,7 @@ function inspect(
   const { realPath, links } = resolvePath(mounts[0].path);
   const type = typeOf(realPath, mounting);
   const canBeCopied = mounts.every(({ isReadOnly }) => isReadOnly) && ["file", "folder"].includes(type) &&
-    !isWrittenByOthers(realPath, mounting) && commonFolder([realPath], mounting.excluded) === undefined &&
+    !isWrittenByOthers(realPath, mounting) && commonDirectory([realPath], mounting.excluded) === undefined &&
     (type === "file" || hasEntries(realPath));
   return { realPath, links, type, isSmall: canBeCopied && isSmall(realPath) };
 }
@@ -134,7 +140,7 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
  */
 function isWrittenByOthers(path: string, mounting: Mounting): boolean {
   const { known, writtenByOthers = [] } = mounting;
-  return commonFolder([path], [...writtenByOthers, ...writtenByKept(mounting)]) !== undefined || [
+  return commonDirectory([path], [...writtenByOthers, ...writtenByKept(mounting)]) !== undefined || [
     ...rootAccess(mounting)!.writablePaths().filter(({ isForeign }) => isForeign),
     ...known.shared.filter(({ node }) => node === known.node),
   ].some((each) => overlaps(each.path, path));
@@ -150,13 +156,13 @@ function writtenByKept({ project: { application, inactiveServices }, known, serv
     known.isDeployed && !application.services.some((each) => each.name === name) &&
     (merge ? !merge.removesOrphans || inactiveServices.includes(name) : services.length > 0);
   const kept = known.folders?.rootMounts.filter(({ service }) => stays(service)) ?? [];
-  return kept.flatMap(({ mount }) => mount!.readOnly ? [] : realPathOf(mount!, known.folders!) ?? []);
+  return kept.flatMap(({ mount }) => mount!.readOnly ? [] : hostPathOf(mount!, known.folders!) ?? []);
 }
 
 /**
  * Whether a directory is not empty. An empty directory must not be replaced with a copy, because it either
  * gets its files later or is the mount point of a disk.
  */
-function hasEntries(folder: string): boolean {
-  return entriesAt(folder).drop(1).some(() => true);
+function hasEntries(directory: string): boolean {
+  return entriesAt(directory).drop(1).some(() => true);
 }

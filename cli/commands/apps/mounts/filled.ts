@@ -19,7 +19,7 @@ import { digestOfFiles } from "./content.ts";
 import { type VolumeOrigin, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 
 /** A project directory or large file, and the volume that is seeded from it. */
-export interface FilledPath {
+export interface SeededPath {
   readonly volume: string;
   /** Absolute source path, without symbolic links. */
   readonly path: string;
@@ -33,14 +33,14 @@ export interface FilledPath {
  * Returns the paths whose volumes must still be seeded. Throws {@linkcode CommandError} if a path's files
  * have changed since its volume was seeded. A path without any files, as in a fresh Git clone, is accepted.
  */
-export async function planFilling(
-  paths: readonly FilledPath[],
+export async function planSeeding(
+  paths: readonly SeededPath[],
   { project, known, api, action }: Pick<Deployment, "project" | "known" | "api" | "action">,
-): Promise<FilledPath[]> {
+): Promise<SeededPath[]> {
   if (paths.length === 0) return [];
   const nodes = await nodesOfVolumes(api);
-  const unfilled: FilledPath[] = [];
-  const changed: FilledPath[] = [];
+  const unfilled: SeededPath[] = [];
+  const changed: SeededPath[] = [];
   for (const each of new Map(paths.map((each) => [each.volume, each])).values()) {
     const origin = known.folders?.origins.find(({ volume }) => volume === each.volume);
     if (origin?.isIncomplete || !nodes.has(each.volume)) unfilled.push(each);
@@ -64,7 +64,7 @@ export async function planFilling(
 }
 
 /** Returns the entry of `MountSources.copies` for a path. */
-export function originOf({ volume, label }: FilledPath): VolumeOrigin {
+export function originOf({ volume, label }: SeededPath): VolumeOrigin {
   return create(VolumeOriginSchema, { volume, kind: "project", path: label });
 }
 
@@ -73,8 +73,8 @@ export function originOf({ volume, label }: FilledPath): VolumeOrigin {
  * else to the planned node. Adds the digests of the files to the application's `sources.copies`. Throws
  * {@linkcode CommandError}.
  */
-export async function fillPaths(
-  paths: readonly FilledPath[],
+export async function seedPaths(
+  paths: readonly SeededPath[],
   options: Pick<Deployment, "api" | "io"> & Pick<Plan, "volumeNodes"> & {
     application: Application;
     interrupt: Interrupt;
@@ -112,7 +112,7 @@ async function nodesOfVolumes(api: Api): Promise<Map<string, string>> {
   return new Map(volumes.filter(({ node }) => node !== "").map(({ name, node }) => [name, node]));
 }
 
-function digestOf({ path, label }: FilledPath, advice = ""): Promise<string> {
+function digestOf({ path, label }: SeededPath, advice = ""): Promise<string> {
   return digestOfFiles(path).catch((cause) => {
     throw new CommandError(
       printable(`Cannot read "${label}": ${fileProblem(cause)}${advice}`, Infinity),

@@ -22,11 +22,11 @@ export interface ForeignPath {
    * Whether the same command also migrates the path's owner, which then restarts on the managed directory.
    * Any other owner would keep using the old directory.
    */
-  readonly isMovingIn?: boolean;
+  readonly isMigrating?: boolean;
 }
 
-/** The inputs of {@linkcode foldersToCover}, other than the mounts. */
-export interface CoverFacts {
+/** The inputs of {@linkcode directoriesToManage}, other than the mounts. */
+export interface ManagedDirectoryFacts {
   readonly projectFolder: string;
   /**
    * Whether the files in the project directory belong to the project. False for a home or system directory.
@@ -42,13 +42,13 @@ export interface CoverFacts {
   readonly foreign: readonly ForeignPath[];
   /**
    * The reason, by path, why this machine cannot convert a candidate directory to a managed directory. The
-   * candidates come from {@linkcode foldersAround} and `included`.
+   * candidates come from {@linkcode directoriesAround} and `included`.
    */
   readonly obstacles: ReadonlyMap<string, string>;
 }
 
-/** The result of {@linkcode foldersToCover}. */
-export interface CoverChoice {
+/** The result of {@linkcode directoriesToManage}. */
+export interface ManagedDirectoryChoice {
   /** The directories to convert. They are not nested, and do not overlap an existing managed directory. */
   readonly folders: readonly string[];
   /** The reason, by path, why a path that should be mirrored or backed up stays a plain bind mount. */
@@ -60,20 +60,23 @@ export interface CoverChoice {
  * backups, picks the outermost directory that is possible, ideally the project directory. A path outside the
  * project is converted itself, and only if it is written or included with `--include-folder`.
  */
-export function foldersToCover(mounted: readonly MountedPath[], facts: CoverFacts): CoverChoice {
+export function directoriesToManage(
+  mounted: readonly MountedPath[],
+  facts: ManagedDirectoryFacts,
+): ManagedDirectoryChoice {
   const chosen = new Set<string>();
   const obstacles = new Map<string, string>();
   for (const { path, isReadOnly, services } of mounted) {
-    if (belongsToNode(path) || facts.covered.some((folder) => isWithin(path, folder))) continue;
+    if (belongsToNode(path) || facts.covered.some((directory) => isWithin(path, directory))) continue;
     if (!services.some((name) => facts.protectedServices.includes(name))) continue;
     const isOwn = !isReadOnly || (facts.isProject && isWithin(path, facts.projectFolder));
     const candidates = [
-      ...facts.included.filter((folder) => isWithin(path, folder)),
-      ...isOwn ? foldersAround(path, facts.projectFolder) : [],
+      ...facts.included.filter((directory) => isWithin(path, directory)),
+      ...isOwn ? directoriesAround(path, facts.projectFolder) : [],
     ].sort();
-    const reasons = candidates.map((folder) => obstacleOf(folder, facts));
-    const folder = candidates[reasons.indexOf(undefined)];
-    if (folder !== undefined) chosen.add(folder);
+    const reasons = candidates.map((directory) => blockerOf(directory, facts));
+    const directory = candidates[reasons.indexOf(undefined)];
+    if (directory !== undefined) chosen.add(directory);
     else {obstacles.set(
         path,
         reasons.at(-1) ?? "it is mounted read-only, and is outside the project directory",
@@ -88,29 +91,31 @@ export function foldersToCover(mounted: readonly MountedPath[], facts: CoverFact
  * Returns the chain of directories from the project directory down to `path`. For a path outside the project,
  * returns only the path.
  */
-export function foldersAround(path: string, projectFolder: string): string[] {
-  if (path === projectFolder || !isWithin(path, projectFolder)) return [path];
-  return [...foldersAround(posix.dirname(path), projectFolder), path];
+export function directoriesAround(path: string, projectDirectory: string): string[] {
+  if (path === projectDirectory || !isWithin(path, projectDirectory)) return [path];
+  return [...directoriesAround(posix.dirname(path), projectDirectory), path];
 }
 
 /** Returns why a directory cannot become a managed directory, or undefined if it can. */
-export function obstacleOf(
-  folder: string,
-  facts: CoverFacts,
+export function blockerOf(
+  directory: string,
+  facts: ManagedDirectoryFacts,
 ): string | undefined {
   const { projectFolder } = facts;
-  const excluded = facts.excluded.find((path) => overlaps(path, folder));
+  const excluded = facts.excluded.find((path) => overlaps(path, directory));
   if (excluded !== undefined) {
-    return isWithin(folder, excluded) ? "it is excluded" : `it contains the excluded path ${excluded}`;
+    return isWithin(directory, excluded) ? "it is excluded" : `it contains the excluded path ${excluded}`;
   }
-  if (folder !== projectFolder && isWithin(projectFolder, folder)) return "it contains the project directory";
-  const covered = facts.covered.find((path) => isWithin(path, folder));
-  if (covered !== undefined) return `${covered} is already a managed directory`;
-  const foreign = facts.foreign.find(({ path, isMovingIn }) =>
-    isWithin(path, folder) && (!isMovingIn || folder === projectFolder)
+  if (directory !== projectFolder && isWithin(projectFolder, directory)) {
+    return "it contains the project directory";
+  }
+  const managed = facts.covered.find((path) => isWithin(path, directory));
+  if (managed !== undefined) return `${managed} is already a managed directory`;
+  const foreign = facts.foreign.find(({ path, isMigrating }) =>
+    isWithin(path, directory) && (!isMigrating || directory === projectFolder)
   );
   if (foreign !== undefined) {
-    return `${foreign.owner} uses ${foreign.path === folder ? "it too" : foreign.path}`;
+    return `${foreign.owner} uses ${foreign.path === directory ? "it too" : foreign.path}`;
   }
-  return facts.obstacles.get(folder);
+  return facts.obstacles.get(directory);
 }

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
-import { type CoverFacts, foldersToCover } from "./folders_to_cover.ts";
+import { directoriesToManage, type ManagedDirectoryFacts } from "./folders_to_cover.ts";
 
 const PROJECT = ["/p/data/db", "/p/data/films", "/p/conf:ro", "/p/app.conf:ro"];
 const FILE = ["/p/app.conf", "it is not a folder"] as const;
 
-function choose(mounts: string[], facts: Partial<CoverFacts> = {}) {
+function choose(mounts: string[], facts: Partial<ManagedDirectoryFacts> = {}) {
   const mounted = mounts.map((text) => ({
     path: text.split(":")[0],
     isReadOnly: text.endsWith(":ro"),
     services: ["web"],
   }));
-  return foldersToCover(mounted, {
+  return directoriesToManage(mounted, {
     projectFolder: "/p",
     isProject: true,
     protectedServices: ["web"],
@@ -32,11 +32,11 @@ Deno.test("any real path of a protected service covers the whole project, once",
 });
 
 Deno.test("a project that cannot be covered has its subfolders covered, and no file", () => {
-  const cases: Partial<CoverFacts>[] = [
+  const cases: Partial<ManagedDirectoryFacts>[] = [
     { excluded: ["/p/dumps"] },
     { obstacles: new Map<string, string>([FILE, ["/p", "a file system is mounted at /p/disk"]]) },
     { foreign: [{ path: "/p/mail", owner: "mail" }] },
-    { foreign: [{ path: "/p/data/films", owner: "proxy", isMovingIn: true }] },
+    { foreign: [{ path: "/p/data/films", owner: "proxy", isMigrating: true }] },
     { covered: ["/p/earlier"] },
   ];
   for (const facts of cases) {

@@ -7,7 +7,7 @@ import { existsSync } from "node:fs";
 import { relative } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import type { RootAccess } from "../../../../agent/node/root_access.ts";
-import { homeProblem, realPathOf, tokenProblem } from "../../../../agent/spec/home/project_home.ts";
+import { homeProblem, hostPathOf, tokenProblem } from "../../../../agent/spec/home/project_home.ts";
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { fileIdOf } from "../../../../runtime/write_history.ts";
@@ -55,11 +55,11 @@ export function planHome(
  * this after the mounts are planned.
  */
 export function mountedPaths({ project: { application }, known, services }: AtHome) {
-  const volumes = [application.folders, known.folders].flatMap((folders) => folders?.volumes ?? []);
+  const volumes = [application.folders, known.folders].flatMap((directories) => directories?.volumes ?? []);
   return application.services.filter(({ name }) => services.length === 0 || services.includes(name))
     .flatMap(({ name: service, template }) =>
       template!.mounts.flatMap((mount) => {
-        const path = realPathOf(mount, { volumes });
+        const path = hostPathOf(mount, { volumes });
         return path === undefined ? [] : { service, target: mount.target, path, isReadOnly: mount.readOnly };
       })
     );
@@ -69,11 +69,11 @@ export function mountedPaths({ project: { application }, known, services }: AtHo
  * Throws {@linkcode CommandError} if a future project directory overlaps a path that this node lets every
  * workload mount.
  */
-export function requireClosedFolder(
-  folder: string,
+export function requireClosedDirectory(
+  directory: string,
   { root, action }: { root: RootAccess; action: string },
 ): void {
-  const open = root.openPathAt(folder);
+  const open = root.openPathAt(directory);
   if (open === undefined) return;
   const remedy = open.isFlag
     ? "remove that path from the agent's --allow-mount"
@@ -85,12 +85,12 @@ export function requireClosedFolder(
 }
 
 /**
- * Applies {@linkcode requireClosedFolder} to the project directory, if the planned services mount paths
+ * Applies {@linkcode requireClosedDirectory} to the project directory, if the planned services mount paths
  * inside it.
  */
-export function checkProjectFolder(deployment: AtHome): void {
+export function checkProjectDirectory(deployment: AtHome): void {
   if (!hasHome(deployment)) return;
-  requireClosedFolder(deployment.project.folder, { ...deployment, root: rootAccess(deployment)! });
+  requireClosedDirectory(deployment.project.folder, { ...deployment, root: rootAccess(deployment)! });
 }
 
 /**
@@ -113,14 +113,14 @@ export function hostMountsOf(
   const isSameHome = folders?.home?.folder === project.folder &&
     folders.home.nodeId === deployment.known.nodeId;
   const deployed = (isSameHome ? folders.rootMounts : []).flatMap(({ mount }) => {
-    const path = realPathOf(mount!, folders!);
+    const path = hostPathOf(mount!, folders!);
     return path === undefined ? [] : { path, isReadOnly: mount!.readOnly };
   });
   return { wanted, deployed };
 }
 
 /** Records the project directory on this node, and which paths its services can write. */
-export async function recordProjectFolder(deployment: AtHome): Promise<void> {
+export async function recordProjectDirectory(deployment: AtHome): Promise<void> {
   await recordWritablePaths(deployment);
   if (hasHome(deployment)) await rootAccess(deployment)!.addProject(deployment.project.folder);
 }
@@ -149,8 +149,8 @@ function keptServices(
 }
 
 function hasHome(deployment: AtHome): boolean {
-  const folder = deployment.project.application.home?.folder;
-  return Boolean(folder) && mountedPaths(deployment).some(({ path }) => isWithin(path, folder!));
+  const directory = deployment.project.application.home?.folder;
+  return Boolean(directory) && mountedPaths(deployment).some(({ path }) => isWithin(path, directory!));
 }
 
 function describe({ folder, ownsFolder, sourcePaths, localMounts }: ComposeApplication): ProjectHome {

@@ -16,7 +16,7 @@ import {
   sourceKey,
   withKeptSources,
 } from "../../../../agent/spec/home/mount_sources.ts";
-import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { AppFoldersSchema, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type MountSources, MountSourcesSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { UsageError } from "../../../exit.ts";
@@ -55,7 +55,7 @@ export function planKeptMounts(
     choices: options.mountData,
   });
   const guards = guardsOf(folders, sources.localMounts).filter(({ mount }) =>
-    mount!.type === "volume" && !realPathOf(mount!, folders)
+    mount!.type === "volume" && !hostPathOf(mount!, folders)
   );
   const candidates = services.flatMap((service) =>
     mountsOf(service).flatMap((given): (SourceChange & { path?: string })[] => {

@@ -11,7 +11,7 @@ import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /** Fetches what the cluster has recorded about a project's directories and home node. */
-export function knownFolders(
+export function knownDirectories(
   { application }: ComposeApplication,
   { api, action }: { api: Api; action: string },
 ): Promise<GetFoldersResponse> {
@@ -28,8 +28,8 @@ export async function readSettled(
 ): Promise<ComposeApplication> {
   const project = await read();
   const application = project.application.name;
-  const covers = await rootAccess({ project, options, io })?.covers() ?? [];
-  if (covers.every(({ isTaken }) => isTaken)) return project;
+  const managedDirectories = await rootAccess({ project, options, io })?.covers() ?? [];
+  if (managedDirectories.every(({ isTaken }) => isTaken)) return project;
   const api = connectApi(options, io);
   await api.client(CoverService).settle({ application, awaitsInspection: true }, { timeoutMs: 0 })
     .catch(api.failure(`Cannot deploy "${application}"`));
@@ -45,11 +45,11 @@ export async function requireLivePaths(
 ): Promise<void> {
   const { project, known, options, action } = deployment;
   const refuse = (reason: string) => new CommandError(printable(`${action}: ${reason}`, Infinity));
-  const covered = known.folders?.volumes ?? [];
-  if (options.inPlace === false && covered.length > 0) {
+  const managed = known.folders?.volumes ?? [];
+  if (options.inPlace === false && managed.length > 0) {
     throw refuse(
       `${
-        covered[0].path
+        managed[0].path
       } is a managed directory; before you use --no-in-place, make it a plain directory with "hypercore down --to-docker"`,
     );
   }
@@ -62,7 +62,7 @@ export async function requireLivePaths(
     throw refuse(`${path} no longer shows the application's live files, because ${reason}, and try again`);
   }
   const mounted = (await root.covers()).filter(({ isTaken }) => isTaken).map(({ volume }) => volume);
-  const bare = covered.find(({ volume }) => !mounted.includes(volume));
+  const bare = managed.find(({ volume }) => !mounted.includes(volume));
   // No error unless this is the home node: directories outside the project may be mounted on another node.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
   throw refuse(

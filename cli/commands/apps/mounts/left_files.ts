@@ -21,14 +21,14 @@ export function leftFilesProblem(
   { project, known: { folders, node, shared }, options }: Pick<Deployment, "project" | "known" | "options">,
 ): string | undefined {
   const switched = (options.mountData ?? []).filter(({ keeps }) => !keeps).map(mountName);
-  const covered = [...folders?.volumes ?? [], ...shared.filter((each) => each.node === node)];
+  const managed = [...folders?.volumes ?? [], ...shared.filter((each) => each.node === node)];
   const lacking = (folders?.rootMounts ?? []).flatMap(({ service, mount: former, leftAt }) => {
     const name = mountName({ service, target: former!.target });
     const mount = project.application.services.find((each) => each.name === service)?.template?.mounts
       .find(({ type, target }) => type === "bind" && target === former!.target);
     if (leftAt === "" || mount === undefined || switched.includes(name)) return [];
     const path = realPath(mount.source);
-    if (leftAt === `${node}:${path}` || covered.some((each) => isWithin(path, each.path))) return [];
+    if (leftAt === `${node}:${path}` || managed.some((each) => isWithin(path, each.path))) return [];
     if (lacksFiles(mount)) return { name, text: `${path} does not have the files that are at ${leftAt}` };
     // Warn even though files exist: a fresh copy cannot be told from leftovers of an earlier deployment or a
     // Git clone.

@@ -5,14 +5,18 @@
  */
 
 import { create } from "@bufbuild/protobuf";
-import { withFolderVolumes } from "../../../../agent/spec/folder_volumes.ts";
+import { withDirectoryVolumes } from "../../../../agent/spec/folder_volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Protection, protectionOf } from "../deployment/protection.ts";
 import type { Paragraph } from "../deployment/question.ts";
-import { coverFacts, type CoverRequest } from "./cover_facts.ts";
-import { applyCovering, type CoverPlan, planCovering } from "./cover_plan.ts";
-import { requireCovers } from "./cover_refusals.ts";
+import { managedDirectoryFacts, type ManagedDirectoryRequest } from "./cover_facts.ts";
+import {
+  applyManagedDirectoryPlan,
+  type ManagedDirectoryPlan,
+  planManagedDirectories,
+} from "./cover_plan.ts";
+import { requireManageable } from "./cover_refusals.ts";
 import { decideMounts, type MountFacts, type PathMount, type PathRow } from "./decide.ts";
 import { inspectElsewhere, pathFactsOf, pathMountsOf } from "./facts.ts";
 import { requireLivePaths } from "./known_folders.ts";
@@ -22,13 +26,13 @@ import {
   missingFileNotes,
   planAllowances,
   planMissingPaths,
-  useRealPaths,
+  useBindMounts,
 } from "./real_paths.ts";
 import { refuseSecondName } from "./second_name.ts";
-import { sharingParagraph, useSharedFolders } from "./shared_folders.ts";
+import { sharingParagraph, useSharedDirectories } from "./shared_folders.ts";
 import { useSharedVolumes } from "./shared_volumes.ts";
 import { type CopyPlan, planCopies, reachesOfCopies, useCopies } from "./copies.ts";
-import { type FilledPath, planFilling } from "./filled.ts";
+import { planSeeding, type SeededPath } from "./filled.ts";
 import { planKeptMounts } from "./kept.ts";
 import type { SentImage } from "./sent_image.ts";
 import { GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -43,10 +47,10 @@ export interface MountPlan {
    * paths whose volumes must still be seeded.
    */
   readonly images: readonly SentImage[];
-  readonly unfilled: readonly FilledPath[];
+  readonly unfilled: readonly SeededPath[];
   readonly wanted: Protection;
   /** The directories that this deployment converts to managed directories. */
-  readonly newFolders: readonly string[];
+  readonly newDirectories: readonly string[];
   /** Missing host paths that the deployment creates. */
   readonly missing: readonly string[];
   readonly allowances: readonly Allowance[];
@@ -61,20 +65,20 @@ const UNPROTECTED: Protection = { copies: 0, hasBackup: false };
  * nothing on disk or in the cluster.
  */
 export async function planMounts(
-  deployment: Omit<CoverRequest, "wanted">,
-): Promise<{ mounts: MountPlan; cover: CoverPlan }> {
+  deployment: Omit<ManagedDirectoryRequest, "wanted">,
+): Promise<{ mounts: MountPlan; cover: ManagedDirectoryPlan }> {
   const { project: { application }, known, isAtHome } = deployment;
   const { mounts, facts } = await gather(deployment);
   const wanted = mounts.length > 0 ? await protectionOf(application, deployment) : UNPROTECTED;
-  const realPaths = isAtHome ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
-  const covering = await coverFacts(realPaths, { ...deployment, wanted });
-  const plan = await useRows(decideMounts(mounts, { ...facts, cover: covering }), deployment);
-  requireCovers(plan.rows, { ...deployment, facts: covering });
-  const folders = new Set(plan.rows.flatMap(({ folder }) => folder ?? []));
-  const newFolders = [...folders.difference(new Set(facts.covered))];
-  const cover = await planCovering(newFolders, { ...deployment, facts: covering });
-  applyCovering(application, { cover, known });
-  return { cover, mounts: { ...plan, wanted, newFolders, allowances: await planAllowances(deployment) } };
+  const bindMounts = isAtHome ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
+  const managing = await managedDirectoryFacts(bindMounts, { ...deployment, wanted });
+  const plan = await useRows(decideMounts(mounts, { ...facts, cover: managing }), deployment);
+  requireManageable(plan.rows, { ...deployment, facts: managing });
+  const directories = new Set(plan.rows.flatMap(({ folder }) => folder ?? []));
+  const newDirectories = [...directories.difference(new Set(facts.covered))];
+  const cover = await planManagedDirectories(newDirectories, { ...deployment, facts: managing });
+  applyManagedDirectoryPlan(application, { cover, known });
+  return { cover, mounts: { ...plan, wanted, newDirectories, allowances: await planAllowances(deployment) } };
 }
 
 /** Like {@linkcode planMounts}, for a job. A job never creates managed directories. */
@@ -84,9 +88,9 @@ export async function planJobMounts(job: Mounting): Promise<MountPlan> {
   const wanted = mounts.length > 0 ? await protectionOf(application, job) : UNPROTECTED;
   const plan = await useRows(decideMounts(mounts, facts), job);
   for (const service of application.services) {
-    service.template = withFolderVolumes(service, known.folders?.volumes ?? []).template;
+    service.template = withDirectoryVolumes(service, known.folders?.volumes ?? []).template;
   }
-  return { ...plan, wanted, newFolders: [], allowances: await planAllowances(job) };
+  return { ...plan, wanted, newDirectories: [], allowances: await planAllowances(job) };
 }
 
 /**
@@ -143,11 +147,11 @@ async function useRows(
   const { project, known, services } = mounting;
   await refuseSecondName(decided, mounting);
   const missing = planMissingPaths(decided, mounting);
-  const rows = await useRealPaths(decided, mounting);
+  const rows = await useBindMounts(decided, mounting);
   const copies = await planCopies(rows, mounting);
   const needed = copies.mounts.filter(({ service }) => services.length === 0 || services.includes(service));
   const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
-  const unfilled = await planFilling(needed.flatMap(({ filled }) => filled ?? []), mounting);
+  const unfilled = await planSeeding(needed.flatMap(({ seeded }) => seeded ?? []), mounting);
   useCopies(project, copies);
   if (!mounting.isAtHome) project.reaches = reachesOfCopies(rows, project);
   useSharedVolumes(mounting);
@@ -160,6 +164,6 @@ async function useRows(
     copies,
     images,
     unfilled,
-    sharing: sharingParagraph(useSharedFolders(project, known)),
+    sharing: sharingParagraph(useSharedDirectories(project, known)),
   };
 }

@@ -39,9 +39,11 @@ function reachOf(
 ): Reach | undefined {
   const { project } = mounting;
   const { realPath, links } = facts!;
-  const linkOutOf = (folders: readonly string[]) =>
+  const linkOutOf = (directories: readonly string[]) =>
     links.find((link) =>
-      folders.some((folder) => isWithin(posix.dirname(link), folder) && !isWithin(realPath, folder))
+      directories.some((directory) =>
+        isWithin(posix.dirname(link), directory) && !isWithin(realPath, directory)
+      )
     );
   const written = rows.filter(({ mounts }) => mounts.some(({ isReadOnly }) => !isReadOnly));
   const isInside = project.ownsFolder && isWithin(realPath, project.folder);

@@ -1,7 +1,7 @@
 /** Formats the table in a deployment plan that shows how each mounted path is provided. */
 
 import { relative } from "node:path";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
@@ -46,7 +46,7 @@ export function shownPaths(
     bindsIn(row, application).some(({ mount }) =>
       plan.allowances.some(({ source }) => source === mount.source)
     );
-  const isFirst = !known.isDeployed || plan.newFolders.length > 0;
+  const isFirst = !known.isDeployed || plan.newDirectories.length > 0;
   // A user who asks for mirrors or backups must confirm any written path that gets neither.
   const isLeftOut = (row: PathRow) =>
     row.obstacle !== undefined && !row.isReadOnly && (isAllowedNow(row) || isFirst);
@@ -93,7 +93,7 @@ export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder
     each.services.join(","),
     each.isReadOnly ? "ro" : "rw",
     sizeText(each),
-    fateOf(each),
+    predictedOutcomeOf(each),
   ]);
   const widthOf = (column: number) => Math.max(...rows.map((row) => row[column].length));
   const lines = rows.map((row) =>
@@ -112,17 +112,17 @@ export function pathsParagraph(paths: readonly ShownPath[], { folder }: { folder
  * Returns a notice for root if the project has mirrors or backups, but the project directory is not included
  * in them. That happens if the project has only named volumes.
  */
-export async function uncoveredFolderParagraph(
-  { newFolders }: MountPlan,
+export async function unmanagedDirectoryParagraph(
+  { newDirectories }: MountPlan,
   mounting: Mounting,
 ): Promise<Paragraph | undefined> {
   const { project: { folder, application }, known, isAtHome } = mounting;
   if (!isAtHome || (known.isDeployed && !asksForPaths(mounting))) return undefined;
-  const covered = [
+  const managed = [
     ...known.folders?.volumes ?? [],
     ...known.shared.filter(({ node }) => node === known.node),
   ];
-  if (commonFolder([folder], [...newFolders, ...covered.map(({ path }) => path)])) return undefined;
+  if (commonDirectory([folder], [...newDirectories, ...managed.map(({ path }) => path)])) return undefined;
   const wanted = await protectionOf(application, mounting);
   if (!application.services.some((service) => isProtected(service, wanted))) return undefined;
   const line =
@@ -154,7 +154,9 @@ function sizeText({ isMissing, sizeBytes, isLarger }: ShownPath): string {
   return `${isLarger ? "over " : ""}${formatBytes(sizeBytes)}`;
 }
 
-function fateOf({ kind, isOfEachNode, hasCopy, obstacle, copies, isBackedUp }: ShownPath): string {
+function predictedOutcomeOf(
+  { kind, isOfEachNode, hasCopy, obstacle, copies, isBackedUp }: ShownPath,
+): string {
   const protection = (copies > 1 ? `mirrored, ${copies} copies` : "not mirrored") +
     (isBackedUp ? ", backed up" : "");
   switch (kind) {

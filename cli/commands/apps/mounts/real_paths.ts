@@ -95,7 +95,7 @@ export function missingFileNotes(rows: readonly PathRow[], missing: readonly str
  * and outside the project. Returns the rows, with `hasCopy` cleared where the copy does not fit into the
  * revision.
  */
-export async function useRealPaths(rows: readonly PathRow[], mounting: Mounting): Promise<PathRow[]> {
+export async function useBindMounts(rows: readonly PathRow[], mounting: Mounting): Promise<PathRow[]> {
   const { project: { application }, known } = mounting;
   const copied = new Set<PathRow>();
   for (const row of rowsAtHome(rows, mounting)) {

@@ -4,7 +4,7 @@
  */
 
 import { Code, ConnectError } from "@connectrpc/connect";
-import { realPathOf } from "../../../../agent/spec/home/project_home.ts";
+import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
 import { canBeReplaced, replacedText } from "../../../../agent/spec/home/replaced_mounts.ts";
 import {
   type InspectResponse,
@@ -49,7 +49,7 @@ export async function planReplacedMounts(
 ): Promise<{ services: string[]; paragraph?: Paragraph }> {
   const { project: { application }, known, services } = deployment;
   if (!known.isDeployed || application.merge?.keepsExisting) return { services: [] };
-  const volumes = [application.folders, known.folders].flatMap((folders) => folders?.volumes ?? []);
+  const volumes = [application.folders, known.folders].flatMap((directories) => directories?.volumes ?? []);
   const planned = application.services.filter(({ name }) => services.length === 0 || services.includes(name))
     .flatMap(({ name, template }) => template!.mounts.map((mount) => ({ service: name, mount })))
     .filter(({ mount }) => canBeReplaced(mount));
@@ -63,7 +63,7 @@ export async function planReplacedMounts(
     planned.some(({ mount, ...each }) =>
       each.service === service && mount.target === target &&
       // Nodes other than the home node report the path inside the volume's storage.
-      (realPathOf(mount, { volumes }) === source || source.endsWith(`/${mount.source}/data/${mount.subpath}`))
+      (hostPathOf(mount, { volumes }) === source || source.endsWith(`/${mount.source}/data/${mount.subpath}`))
     )
   );
   requireMounted(stale, { ...deployment, application: application.name });

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { commonFolder, writtenFolders } from "../../../../agent/spec/folders.ts";
+import { commonDirectory, writtenDirectories } from "../../../../agent/spec/folders.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
@@ -28,10 +28,10 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     for (const { sourceRequest } of workloads) {
       const name = sourceRequest?.replica?.application;
       if (name === undefined) continue;
-      const folders = covered.filter((each) => each.application === name).map(({ path }) => path);
-      const path = commonFolder(written, [
-        ...folders,
-        ...node?.id === known.nodeId ? writtenFolders(sourceRequest!) : [],
+      const directories = covered.filter((each) => each.application === name).map(({ path }) => path);
+      const path = commonDirectory(written, [
+        ...directories,
+        ...node?.id === known.nodeId ? writtenDirectories(sourceRequest!) : [],
       ]);
       if (path !== undefined) writers.set(name, path);
     }

@@ -21,7 +21,10 @@ type Known = Pick<GetFoldersResponse, "shared" | "homes">;
  * Finds the bind mounts that overlap another application's managed directory, and pins their services to that
  * directory's node. Returns the mounts.
  */
-export function useSharedFolders({ application: { services } }: ComposeApplication, known: Known): Sharing[] {
+export function useSharedDirectories(
+  { application: { services } }: ComposeApplication,
+  known: Known,
+): Sharing[] {
   return bindsOf(services).flatMap((bind) => {
     const folder = known.shared.find((each) => isMeant(each, { bind, known }));
     const template = bind.service.template!;
@@ -48,17 +51,17 @@ export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined
 
 /** Whether a bind mount refers to this managed directory, rather than to the same path on another node. */
 function isMeant(
-  folder: SharedFolder,
+  directory: SharedFolder,
   { bind: { service, path }, known }: { bind: Bind; known: Known },
 ): boolean {
-  if (isSystemPath(path) || !overlaps(path, folder.path)) return false;
+  if (isSystemPath(path) || !overlaps(path, directory.path)) return false;
   if (service.isGlobal || service.template!.onePerNode) return false;
   const named = namedNode(service.template!);
-  if (named !== undefined) return named === folder.node;
+  if (named !== undefined) return named === directory.node;
   const used = known.homes.filter(({ paths }) => paths.includes(path)).map(({ node }) => node);
   // A service whose mount was entirely inside the managed directory follows that directory to a new home
   // node.
-  const follows = path.length >= folder.path.length &&
-    folder.mounts.some(({ mount }) => mount!.source === path);
-  return used.length === 0 || used.includes(folder.node) || follows;
+  const follows = path.length >= directory.path.length &&
+    directory.mounts.some(({ mount }) => mount!.source === path);
+  return used.length === 0 || used.includes(directory.node) || follows;
 }

@@ -8,14 +8,14 @@
 import { join } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
-import type { Cover } from "../../../../agent/node/root_access.ts";
+import type { ManagedDirectory } from "../../../../agent/node/root_access.ts";
 import { ClusterService, MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SharedVolume } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
-import { needsCover } from "../../../../runtime/volumes/mount_table.ts";
+import { needsManagedMount } from "../../../../runtime/volumes/mount_table.ts";
 
 type Sharer = Pick<Deployment, "project" | "known" | "action">;
 
@@ -40,10 +40,10 @@ export async function planSharedVolumes(deployment: Deployment): Promise<{ path:
     volume,
   }));
   for (const { path, volume } of all) {
-    const obstacle = await rootAccess(deployment)!.coverObstacle(path);
-    if (obstacle === undefined) continue;
+    const blocker = await rootAccess(deployment)!.managedDirectoryBlocker(path);
+    if (blocker === undefined) continue;
     throw new CommandError(printable(
-      `${deployment.action}: other projects cannot share its volume ${volume} at ${path}: ${obstacle}; ` +
+      `${deployment.action}: other projects cannot share its volume ${volume} at ${path}: ${blocker}; ` +
         "change that, or put the services that mount it into one project",
       Infinity,
     ));
@@ -104,7 +104,7 @@ function absenceOf({ application, path, isOutdated }: SharedVolume): string | un
  * too.
  */
 export async function requireNoSharers(
-  covers: readonly Cover[],
+  managedDirectories: readonly ManagedDirectory[],
   { known, api, action, except }: Pick<Deployment, "known" | "api" | "action"> & {
     except?: readonly string[];
   },
@@ -112,13 +112,13 @@ export async function requireNoSharers(
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
   const running = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) => workloads)
     .filter((each) => each.status !== "stopped" && !hasEnded(each));
-  for (const { path, volume, application } of covers) {
+  for (const { path, volume, application } of managedDirectories) {
     const isShared = ownSharedVolumes({ known }).includes(volume);
     const user = running.find(({ sourceRequest: request }) =>
       request?.replica?.application !== application &&
       !except?.includes(request?.replica?.application ?? "") &&
       request?.mounts.some(({ type, source, readOnly }) =>
-        type === "bind" && (isShared || !readOnly) && needsCover(source, { path })
+        type === "bind" && (isShared || !readOnly) && needsManagedMount(source, { path })
       )
     );
     if (user === undefined) continue;

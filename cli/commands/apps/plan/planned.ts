@@ -6,8 +6,8 @@ import {
   type TakeOver,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Consent } from "../consent/review.ts";
-import type { CopiedFolder, Deployment } from "../deployment/deployment.ts";
-import type { CoverPlan } from "../mounts/cover_plan.ts";
+import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
+import type { ManagedDirectoryPlan } from "../mounts/cover_plan.ts";
 import { type MountPlan, pendingPaths } from "../mounts/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
 
@@ -15,7 +15,7 @@ import type { Paragraph } from "../deployment/question.ts";
 export interface Planned extends Readonly<Deployment> {
   readonly consent: Consent;
   readonly mounts: MountPlan;
-  readonly cover: CoverPlan;
+  readonly cover: ManagedDirectoryPlan;
   /** The plan for migrating the project from Docker. Set only with `--from-docker`. */
   readonly migration?: Migration;
   /** This deployment's sections of the confirmation prompt. */
@@ -27,7 +27,7 @@ export interface Planned extends Readonly<Deployment> {
 /** What a migration from Docker adds to the plan of a deployment. */
 export interface Migration {
   /** The directories of Docker's volumes, from which the application's volumes are seeded. */
-  readonly volumeDirectories: readonly CopiedFolder[];
+  readonly volumeDirectories: readonly CopiedDirectory[];
   /** The seeded volumes, each with a service that mounts it. */
   readonly volumes: readonly { volume: string; service: Service }[];
   /** Sent as `DeployRequest.take_over`. */

@@ -5,7 +5,7 @@
 
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { exitCode } from "../../../exit.ts";
-import { awaitCovers } from "../data/covering.ts";
+import { awaitManagedDirectories } from "../data/covering.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { checkAll } from "./prepare.ts";
@@ -34,7 +34,7 @@ export function deploy({ project, request, json, options, isDryRun, action, note
  */
 export async function follow(rollout: Rollout, attempt: Attempt): Promise<number> {
   const code = await followRollout(rollout, attempt.io);
-  if (code === exitCode.ok && !attempt.isDryRun) await awaitCovers(attempt);
+  if (code === exitCode.ok && !attempt.isDryRun) await awaitManagedDirectories(attempt);
   return code;
 }
 

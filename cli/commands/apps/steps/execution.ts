@@ -6,7 +6,7 @@ import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { printForecast } from "../../cluster/check.ts";
 import { awaitCopies } from "../data/await_copies.ts";
-import { reportCovers, withdrawUnusedConsents } from "../data/covering.ts";
+import { reportManagedDirectories, withdrawUnusedConsents } from "../data/covering.ts";
 import { takeFirstBackup, volumesToBackUp } from "../data/first_backup.ts";
 import type { CommandJournal } from "../journal/mod.ts";
 import { type Undo, undoChanges } from "../journal/undo.ts";
@@ -87,7 +87,7 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
    */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#progress.disposeAsync();
-    await reportCovers(this.#plans).catch(warn(this.#plans[0].io));
+    await reportManagedDirectories(this.#plans).catch(warn(this.#plans[0].io));
   }
 
   async #keepChanges(): Promise<void> {

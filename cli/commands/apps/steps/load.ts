@@ -12,7 +12,7 @@ import type { CommandJournal } from "../journal/mod.ts";
 import { chooseKind } from "../mounts/choice.ts";
 import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
-import { knownFolders, readSettled } from "../mounts/known_folders.ts";
+import { knownDirectories, readSettled } from "../mounts/known_folders.ts";
 import { offerBackup } from "../plan/backup_offer.ts";
 import { type ReadOptions, readProject, selectServices } from "../project/read_project.ts";
 import { projectForUp } from "../project/up_flags.ts";
@@ -59,7 +59,7 @@ export async function deploymentOf(
   const memoryFile = isDryRun ? undefined : statePath(project, { kind: "notes", io });
   const action = `Cannot deploy "${name}"`;
   if (!isDryRun) await journal.awaitEarlier(name);
-  const known = await knownFolders(project, { api, action });
+  const known = await knownDirectories(project, { api, action });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
   const kind = chooseKind(command);

@@ -11,10 +11,10 @@ import { textOf } from "../deployment/question.ts";
 import { planCopyRecord } from "../mounts/copy_record.ts";
 import { diskChangeParagraph } from "../mounts/disks.ts";
 import type { ForeignPath } from "../mounts/folders_to_cover.ts";
-import { checkProjectFolder, hostMountsOf } from "../mounts/home.ts";
+import { checkProjectDirectory, hostMountsOf } from "../mounts/home.ts";
 import { confirmReverts } from "../mounts/home_questions.ts";
 import { planMounts } from "../mounts/mod.ts";
-import { pathsParagraph, shownPaths, uncoveredFolderParagraph } from "../mounts/plan_text.ts";
+import { pathsParagraph, shownPaths, unmanagedDirectoryParagraph } from "../mounts/plan_text.ts";
 import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
 import type { Migration, Planned } from "../plan/planned.ts";
 
@@ -58,7 +58,7 @@ export async function plan<M extends Migration | undefined>(
   await notes.print([...project.notes, ...kept]);
   const migration = await docker?.planData();
   if (options.build === false) project.builds = [];
-  checkProjectFolder(deployment);
+  checkProjectDirectory(deployment);
   const replaced = await planReplacedMounts(deployment);
   await confirmUnmountedDisks(mounts.rows, deployment);
   const consent = await reviewConsent(project, {
@@ -74,7 +74,7 @@ export async function plan<M extends Migration | undefined>(
     showsReaches ? reaches : undefined,
     copying,
     pathsParagraph(paths, project),
-    await uncoveredFolderParagraph(mounts, deployment),
+    await unmanagedDirectoryParagraph(mounts, deployment),
     cover.paragraph,
     mounts.sharing,
     replaced.paragraph,

@@ -1,17 +1,17 @@
 /** Step 4 of `up`: build the images, create the host paths, and seed the volumes. */
 
 import { type Interrupt, untilInterrupted } from "../../../interrupt.ts";
-import { Copier, planTransfers, requireRoom } from "../data/copier.ts";
+import { Copier, planTransfers, requireSpace } from "../data/copier.ts";
 import { beginCopy, hasCopies } from "../mounts/copy_record.ts";
-import { consentToCover, stopUsers } from "../data/covering.ts";
+import { consentToManage, stopUsers } from "../data/covering.ts";
 import { pendingPaths } from "../mounts/mod.ts";
 import type { Attempt } from "../plan/planned.ts";
 import { buildsOf } from "../project/read_project.ts";
-import { Room } from "../data/room.ts";
-import { fillPaths } from "../mounts/filled.ts";
+import { RequiredSpace } from "../data/room.ts";
+import { seedPaths } from "../mounts/filled.ts";
 import { sendImage } from "../mounts/sent_image.ts";
 import { rememberUserHome } from "../consent/user_home.ts";
-import { recordProjectFolder } from "../mounts/home.ts";
+import { recordProjectDirectory } from "../mounts/home.ts";
 import { allowPaths, createPaths, recordDeclaredPaths } from "../mounts/real_paths.ts";
 import { recordDisks } from "../mounts/replaced.ts";
 import { offerHttps } from "../plan/https_offer.ts";
@@ -39,11 +39,11 @@ export async function prepareImagesAndData(
   for (const each of attempts) allowed.defer(await allowPaths(each.mounts.allowances, each));
   const checked = await checkAll(attempts);
   for (const each of attempts) await createPaths(each.mounts.missing, each);
-  await fillVolumes(checked, { copyLocks, hooks });
+  await seedVolumes(checked, { copyLocks, hooks });
   // The paths stay allowed from here on, because replicas that mount them may keep running after a failed
   // rollout.
   allowed.move();
-  for (const each of attempts) await recordProjectFolder(each);
+  for (const each of attempts) await recordProjectDirectory(each);
   for (const each of attempts) await rememberUserHome(each);
   for (const each of attempts) await recordDeclaredPaths(each.mounts.rows, each);
   for (const each of attempts) await recordDisks(each.mounts.rows, each);
@@ -55,7 +55,7 @@ export async function prepareImagesAndData(
  */
 export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
   const [{ api, io }] = plans;
-  const room = new Room(api);
+  const room = new RequiredSpace(api);
   const all = [];
   using interrupt = untilInterrupted(io);
   for (const each of plans) all.push(...await checkAndBuild(each, { interrupt, room }));
@@ -66,7 +66,7 @@ export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
  * Copies the data while it is in use, stops the services that write to it, and copies what has changed
  * meanwhile. Adds the locks on the volumes to `copyLocks`, because the rollout still needs them.
  */
-async function fillVolumes(
+async function seedVolumes(
   all: readonly Checked[],
   { copyLocks, hooks }: { copyLocks: DisposableStack; hooks?: CopyHooks },
 ): Promise<void> {
@@ -76,21 +76,24 @@ async function fillVolumes(
   const copiers = all.map((each) => held.use(new Copier({ ...each, interrupt })));
   for (const each of all) copyLocks.use(await beginCopy(each.request.application!, { ...each, interrupt }));
   await hooks?.afterLocking();
-  for (const each of all) await consentToCover(each);
+  for (const each of all) await consentToManage(each);
   await hooks?.beforeCopying(interrupt);
   for (const [at, copier] of copiers.entries()) await copier.begin(all[at].transfers);
   for (const copier of copiers) await copier.catchUp();
   await hooks?.beforeFinalPass(interrupt);
   for (const each of all) await stopUsers(each, interrupt);
   for (const copier of copiers) await copier.finish();
-  for (const each of all) await fillPaths(each.mounts.unfilled, { ...each, interrupt });
+  for (const each of all) await seedPaths(each.mounts.unfilled, { ...each, interrupt });
 }
 
 /**
  * Validates one deployment and builds its images. Returns the details that the later steps need, or an empty
  * list if it has no data to prepare.
  */
-async function checkAndBuild(deployment: Attempt, { interrupt, room }: { interrupt: Interrupt; room: Room }) {
+async function checkAndBuild(
+  deployment: Attempt,
+  { interrupt, room }: { interrupt: Interrupt; room: RequiredSpace },
+) {
   const { project, request, mounts, cover, migration, services, isDryRun, notes } = deployment;
   const builds = buildsOf(services, project);
   if (isDryRun) {
@@ -98,10 +101,10 @@ async function checkAndBuild(deployment: Attempt, { interrupt, room }: { interru
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
-  const folders = [...cover.folders, ...migration?.volumeDirectories ?? []];
+  const directories = [...cover.folders, ...migration?.volumeDirectories ?? []];
   const changesData = mounts.images.length + builds.length > 0 || migration !== undefined ||
     mounts.missing.length + mounts.allowances.length > 0 || hasCopies(project.application);
-  if (folders.length === 0 && (isDryRun || !changesData)) return [];
+  if (directories.length === 0 && (isDryRun || !changesData)) return [];
   const { build, validate } = await import("../images/prepare.ts");
   const preparation = {
     ...deployment,
@@ -111,8 +114,8 @@ async function checkAndBuild(deployment: Attempt, { interrupt, room }: { interru
     interrupt,
   };
   const volumeNodes = await validate(preparation);
-  const transfers = await planTransfers(folders, { ...deployment, volumeNodes });
-  await requireRoom(transfers, { ...deployment, room, interrupt });
+  const transfers = await planTransfers(directories, { ...deployment, volumeNodes });
+  await requireSpace(transfers, { ...deployment, room, interrupt });
   if (isDryRun) return [];
   if (builds.length > 0) await build(builds, preparation);
   for (const image of mounts.images) await sendImage(image, preparation);

@@ -6,12 +6,12 @@
 
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { DockerPlanner } from "../../apps/steps/plan.ts";
-import { hasBarrier, liftUnneededBarrier } from "../docker/barrier.ts";
+import { hasDockerBlock, removeUnneededDockerBlock } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { confirmFormerVersions } from "../docker/versions.ts";
 import { noticeDockerData } from "./notice.ts";
 import { pathsInDocker } from "./other_projects.ts";
-import { barDocker, planBarrier } from "./writers.ts";
+import { barDocker, planDockerBlock } from "./writers.ts";
 
 /** This machine's Docker, as a deployment without `--from-docker` sees it. */
 interface LocalDocker extends DockerPlanner<undefined> {
@@ -28,7 +28,7 @@ interface LocalDocker extends DockerPlanner<undefined> {
  */
 export async function inspectDocker(deployment: Deployment): Promise<LocalDocker> {
   const { project: { application: { name } }, known, options, isAtHome, io } = deployment;
-  const written = isAtHome ? await planBarrier(deployment) : [];
+  const written = isAtHome ? await planDockerBlock(deployment) : [];
   return {
     pathsInUse: () => pathsInDocker(deployment),
     async planData() {
@@ -41,10 +41,10 @@ export async function inspectDocker(deployment: Deployment): Promise<LocalDocker
       if (written.length === 0) return undefined;
       // A rejected deployment removes the block that it has added, but not the block of an earlier
       // deployment.
-      const hasRun = known.isDeployed || await hasBarrier(name, io);
+      const hasRun = known.isDeployed || await hasDockerBlock(name, io);
       if (!hasRun) await confirmFormerVersions(deployment);
       await barDocker(written, deployment);
-      return { [Symbol.asyncDispose]: () => liftUnneededBarrier(name, { ...deployment, hasRun }) };
+      return { [Symbol.asyncDispose]: () => removeUnneededDockerBlock(name, { ...deployment, hasRun }) };
     },
   };
 }

@@ -96,7 +96,7 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
  * Returns the paths that Docker Compose may have recorded as the project directory. There can be two, because
  * Compose does not resolve symbolic links.
  */
-export function projectFolders(
+export function projectDirectories(
   { project: { folder }, io }: Pick<Deployment, "io"> & { project: { folder: string } },
 ): string[] {
   const shell = io.env("PWD");
@@ -107,7 +107,7 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   const { project: { application }, options } = deployment;
   const docker = await engine.state();
   const projects = projectsOf(docker);
-  const folders = projectFolders(deployment);
+  const folders = projectDirectories(deployment);
   const named = projectsNamed(application.name, { projects, folders });
   // With `-p`, the user wants a second instance, so Docker projects with other names in this directory are
   // ignored.

@@ -4,23 +4,23 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { ForeignPath } from "../../apps/mounts/folders_to_cover.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { labelOf, nameOf } from "../docker/project.ts";
-import type { JointMove } from "../from_docker/survey.ts";
+import type { GroupMigration } from "../from_docker/survey.ts";
 
 /**
  * Returns the paths that Docker uses for anything but this project: the directories and bind mounts of other
  * projects, and the bind mounts of running standalone containers. Throws `CommandError` if Docker fails.
  */
-export async function pathsInDocker(deployment: Deployment, joint?: JointMove): Promise<ForeignPath[]> {
+export async function pathsInDocker(deployment: Deployment, joint?: GroupMigration): Promise<ForeignPath[]> {
   const { project } = deployment;
   return (joint?.docker.containers ?? await allContainers(deployment)).flatMap((container) => {
     const name = labelOf(container, "oneoff") ? labelOf(container, "project") : undefined;
     if (name ? normalizedName(name) === project.application.name : !container.State.Running) return [];
     const owner = name ? `Docker's project ${name}` : `Docker's container ${nameOf(container)}`;
-    const isMovingIn = joint?.later.some((each) => each.name === name);
+    const isMigrating = joint?.later.some((each) => each.name === name);
     const mounted = container.Mounts.filter(({ Type }) => Type === "bind")
-      .map(({ Source }) => ({ path: realPath(Source), owner, isMovingIn }));
-    const folder = name && labelOf(container, "project.working_dir");
-    return folder ? [...mounted, { path: realPath(folder), owner }] : mounted;
+      .map(({ Source }) => ({ path: realPath(Source), owner, isMigrating }));
+    const directory = name && labelOf(container, "project.working_dir");
+    return directory ? [...mounted, { path: realPath(directory), owner }] : mounted;
   });
 }
 

@@ -5,16 +5,16 @@
 
 import { existsSync } from "node:fs";
 import { basename } from "node:path";
-import { commonFolder, dataPaths } from "../../../../agent/spec/folders.ts";
+import { commonDirectory, dataPaths } from "../../../../agent/spec/folders.ts";
 import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { enteredFolder } from "../../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../../compose/covered_folders.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { barrierOf, isBlocked, raiseBarriers } from "../docker/barrier.ts";
+import { addDockerBlocks, dockerBlockOf, isBlocked } from "../docker/barrier.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { isOfApplication, labelOf, nameOf, writtenPaths } from "../docker/project.ts";
 
@@ -32,14 +32,16 @@ interface WrittenPath {
  * before the services' bind mounts are replaced. Throws {@linkcode CommandError} if a Docker container writes
  * to one of the paths, or could when Docker starts.
  */
-export async function planBarrier(start: Start & Pick<Deployment, "known">): Promise<readonly WrittenPath[]> {
+export async function planDockerBlock(
+  start: Start & Pick<Deployment, "known">,
+): Promise<readonly WrittenPath[]> {
   const written = [...start.project.application.services.flatMap(writtenBy), ...movedVolumes(start)];
   return await checkContainers(written, start) === undefined ? [] : written;
 }
 
 /**
  * Blocks Docker from starting the project, or completes a partial block. Repeats the check of {@linkcode
- * planBarrier} and throws likewise, because the prompt may have been open for a long time.
+ * planDockerBlock} and throws likewise, because the prompt may have been open for a long time.
  */
 export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
   const containers = await checkContainers(written, start);
@@ -51,8 +53,8 @@ export async function barDocker(written: readonly WrittenPath[], start: Start): 
     (isOfApplication(each, start.project.application.name) ||
       writtenPaths([each]).some((path) => reachesLiveFiles(path, live)))
   );
-  const barrier = await barrierOf(start, { own, all: containers });
-  await raiseBarriers([barrier], start.io);
+  const dockerBlock = await dockerBlockOf(start, { own, all: containers });
+  await addDockerBlocks([dockerBlock], start.io);
 }
 
 /**
@@ -76,7 +78,8 @@ async function checkContainers(
   if (engine === undefined || written.length === 0) return undefined;
   const answer = await askEngine(engine).catch(ignoreStopped(start.action));
   for (const container of answer ?? await storedContainers(io)) {
-    const mayWrite = !isBlocked(container) && (answer === undefined || escapesBarrier(container, project));
+    const mayWrite = !isBlocked(container) &&
+      (answer === undefined || escapesDockerBlock(container, project));
     const path = mayWrite ? contestedPath(container, { written, project }) : undefined;
     if (path !== undefined) throw refusal(container, { ...start, path, answers: answer !== undefined });
   }
@@ -105,7 +108,7 @@ function contestedPath(
 /**
  * Whether a container is running, or would start with the Docker daemon even though the project is blocked.
  */
-function escapesBarrier(container: DockerContainer, project: Start["project"]): boolean {
+function escapesDockerBlock(container: DockerContainer, project: Start["project"]): boolean {
   return container.State.Running ||
     (container.HostConfig.RestartPolicy.Name === "always" && !isStartedIn(container, project));
 }
@@ -129,8 +132,8 @@ function refusal(
  * directories.
  */
 function reachesLiveFiles(source: string, live: readonly string[]): boolean {
-  if (enteredFolder(source, live.map((path) => ({ path }))) !== undefined) return true;
-  return !isSystemPath(source) && commonFolder([source], live) !== undefined;
+  if (enteredDirectory(source, live.map((path) => ({ path }))) !== undefined) return true;
+  return !isSystemPath(source) && commonDirectory([source], live) !== undefined;
 }
 
 function writtenBy({ template }: Service): WrittenPath[] {

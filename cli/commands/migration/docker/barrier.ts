@@ -14,7 +14,7 @@ import { findApplication } from "../../../client/names.ts";
 import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import type { Barrier, Journal } from "../../apps/deployment/changes.ts";
+import type { DockerBlock, Journal } from "../../apps/deployment/changes.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { type DockerContainer, DockerEngine, isEngineStopped } from "./engine.ts";
 import {
@@ -48,10 +48,10 @@ const IMAGE = "hypercore-placeholder";
  * Returns the container and network names to block for a project. `all` lists Docker's containers, and `own`
  * the ones among them that must not start again.
  */
-export async function barrierOf(
+export async function dockerBlockOf(
   deployment: Pick<Deployment, "project" | "options" | "io">,
   { own, all }: Record<"own" | "all", readonly DockerContainer[]>,
-): Promise<Barrier> {
+): Promise<DockerBlock> {
   const application = deployment.project.application.name;
   const containers = own.filter((each) => !isBlocked(each) || isOfApplication(each, application)).map((
     each,
@@ -86,7 +86,7 @@ async function defaultConfig(
 }
 
 /** Reports whether Docker has a placeholder or a blocked container of an application. Throws `CommandError`. */
-export async function hasBarrier(application: string, io: Io): Promise<boolean> {
+export async function hasDockerBlock(application: string, io: Io): Promise<boolean> {
   const engine = DockerEngine.find(io);
   if (engine === undefined) return false;
   return (await engine.labelValues(LABEL)).includes(application) ||
@@ -101,9 +101,9 @@ export function isBlocked({ NetworkSettings }: DockerContainer): boolean {
  * Blocks Docker from starting the projects, and prints a warning for each step that fails. Idempotent.
  * Returns whether all projects are fully blocked.
  */
-export async function raiseBarriers(barriers: readonly Barrier[], io: Io): Promise<boolean> {
+export async function addDockerBlocks(dockerBlocks: readonly DockerBlock[], io: Io): Promise<boolean> {
   const warnings: string[] = [];
-  for (const { application, containers, networks } of barriers) {
+  for (const { application, containers, networks } of dockerBlocks) {
     const owner = { application, engine: DockerEngine.find(io)! };
     const warn = ({ message }: Error) =>
       warnings.push(
@@ -127,16 +127,16 @@ export async function prepareBlock(
   { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
 ): Promise<void> {
   // Leave a block from an earlier deployment unmarked, so that a rollback does not lift it.
-  if (await hasBarrier(application, io)) return;
-  const barrier = journal.changes.covers.find((each) => each.application === application)!;
-  barrier.isRaised = true;
+  if (await hasDockerBlock(application, io)) return;
+  const dockerBlock = journal.changes.covers.find((each) => each.application === application)!;
+  dockerBlock.isRaised = true;
   await journal.save();
   const all = await engine.containers();
-  const names = barrier.containers.flatMap((name) => {
+  const names = dockerBlock.containers.flatMap((name) => {
     const container = all.find((each) => nameOf(each) === name);
     return container === undefined ? [name] : [name + SPARE_SUFFIX, successorName(container, name)];
   });
-  // Ignore errors. After the rollout, `raiseBarriers` creates any missing placeholders and reports failures.
+  // Ignore errors. After the rollout, `addDockerBlocks` creates any missing placeholders and reports failures.
   await createPlaceholders(names, { application, engine }).catch(() => {});
 }
 
@@ -149,9 +149,11 @@ export async function blockDuringMove(
   application: string,
   { engine, journal }: { engine: DockerEngine; journal: Journal },
 ): Promise<void> {
-  const barrier = journal.changes.covers.find((each) => each.application === application)!;
-  // Ignore errors. After the rollout, `raiseBarriers` blocks the containers again and reports failures.
-  if (barrier.isRaised) await blockContainers(barrier.containers, { application, engine }).catch(() => {});
+  const dockerBlock = journal.changes.covers.find((each) => each.application === application)!;
+  // Ignore errors. After the rollout, `addDockerBlocks` blocks the containers again and reports failures.
+  if (dockerBlock.isRaised) {
+    await blockContainers(dockerBlock.containers, { application, engine }).catch(() => {});
+  }
 }
 
 /**
@@ -210,7 +212,7 @@ async function createPlaceholders(
  * Lifts an application's Docker block while `create` has Compose create the containers, then blocks them
  * again. After a failure, undoing the journal restores the block.
  */
-export async function withoutBarrier(
+export async function withoutDockerBlock(
   create: () => Promise<unknown>,
   { application, engine, journal }: { application: string; engine: DockerEngine; journal: Journal },
 ): Promise<void> {
@@ -220,22 +222,22 @@ export async function withoutBarrier(
     networks: await engine.networks(`${LABEL}=${application}`),
   };
   await journal.add("liftedBarriers", lifted);
-  await liftBarrier(application, engine);
+  await removeDockerBlock(application, engine);
   await create();
-  await restoreBarrier(lifted, engine);
+  await restoreDockerBlock(lifted, engine);
   journal.changes.liftedBarriers.pop();
   await journal.save();
 }
 
 /**
- * Restores the Docker block that {@linkcode withoutBarrier} lifted, at whatever point that was interrupted.
+ * Restores the Docker block that {@linkcode withoutDockerBlock} lifted, at whatever point that was interrupted.
  * Throws `CommandError`.
  */
-export async function restoreBarrier(
-  { application, containers, networks }: Barrier,
+export async function restoreDockerBlock(
+  { application, containers, networks }: DockerBlock,
   engine: DockerEngine,
 ): Promise<void> {
-  await liftBarrier(application, engine);
+  await removeDockerBlock(application, engine);
   await blockContainers(containers, { application, engine });
   for (const name of networks) await blockNetwork(name, { application, engine });
 }
@@ -250,7 +252,7 @@ function placeholdersIn(containers: readonly DockerContainer[], application: str
  * versions, because an older version must not open bind-mounted data that a newer one wrote. Does nothing
  * unless run by root on a node. Prints failures as warnings.
  */
-export async function liftUnneededBarrier(
+export async function removeUnneededDockerBlock(
   application: string,
   { options, api, io, hasRun = true }: Pick<Deployment, "options" | "api" | "io"> & { hasRun?: boolean },
 ): Promise<void> {
@@ -258,7 +260,7 @@ export async function liftUnneededBarrier(
   if (engine === undefined || !isRootOnNode({ options, io })) return;
   try {
     if (await findApplication(api, application) !== undefined) return;
-    if (!await hasBarrier(application, io)) return;
+    if (!await hasDockerBlock(application, io)) return;
     const { folders } = await api.client(AppService).getFolders({ application });
     const hasNewerData = (await new RootAccess(options.dataDir, application).covers()).length > 0 ||
       folders?.origins.some(({ volume, isIncomplete }) =>
@@ -267,7 +269,7 @@ export async function liftUnneededBarrier(
     const service = !hasNewerData && hasRun && folders?.hadRealPaths
       ? await serviceWithOtherVersion(application, { engine, api })
       : undefined;
-    if (!hasNewerData && service === undefined) return await liftBarrier(application, engine);
+    if (!hasNewerData && service === undefined) return await removeDockerBlock(application, engine);
     const reason = hasNewerData ? "has its data" : `may have run another version of ${service}`;
     await io.err(formatLines([
       `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" migrates it back to Docker`,
@@ -283,7 +285,7 @@ export async function liftUnneededBarrier(
  * Lifts an application's Docker block, so that Docker can run the project again. Idempotent. Throws
  * `CommandError`.
  */
-export async function liftBarrier(
+export async function removeDockerBlock(
   application: string,
   engine: DockerEngine,
 ): Promise<void> {

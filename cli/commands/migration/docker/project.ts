@@ -55,12 +55,17 @@ export function without(projects: readonly DockerProject[], docker: DockerState)
 }
 
 /** Returns the projects whose containers were started in one of the given directories. */
-export function projectsIn(folders: readonly string[], projects: readonly DockerProject[]): DockerProject[] {
-  return projects.filter((project) => foldersOf(project).some((folder) => folders.includes(folder)));
+export function projectsIn(
+  directories: readonly string[],
+  projects: readonly DockerProject[],
+): DockerProject[] {
+  return projects.filter((project) =>
+    directoriesOf(project).some((directory) => directories.includes(directory))
+  );
 }
 
 /** Returns the directories in which a project's containers were started. */
-export function foldersOf({ containers }: DockerProject): string[] {
+export function directoriesOf({ containers }: DockerProject): string[] {
   return [...new Set(containers.flatMap((each) => labelOf(each, "project.working_dir") ?? []))];
 }
 

@@ -4,7 +4,7 @@
  */
 
 import { posix } from "node:path";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
@@ -161,9 +161,9 @@ function containerProblem(
     if (shared !== undefined) {
       return `Docker's container ${name} writes to the volume ${shared.Name} too; run "docker stop ${name}"`;
     }
-    const [folder] = copiedFolders(container, application);
-    if (folder !== undefined) {
-      return `Docker's container ${name} writes to ${folder} too; run "docker stop ${name}", or add --exclude-folder ${folder}`;
+    const [directory] = copiedDirectories(container, application);
+    if (directory !== undefined) {
+      return `Docker's container ${name} writes to ${directory} too; run "docker stop ${name}", or add --exclude-folder ${directory}`;
     }
     if (labelOf(container, "project") === project.name && labelOf(container, "oneoff") === "True") {
       return `Docker's container ${name} is still running a one-off command of the project; wait until it exits`;
@@ -174,11 +174,11 @@ function containerProblem(
 /**
  * Returns the host directories that are about to be copied into volumes, and that the container can write to.
  */
-function copiedFolders({ Mounts }: DockerContainer, { folders }: Move["application"]): string[] {
+function copiedDirectories({ Mounts }: DockerContainer, { folders }: Move["application"]): string[] {
   const all = folders?.volumes ?? [];
   const written = Mounts.flatMap(({ Type, Source, RW }) => Type === "bind" && RW ? Source : [])
     .filter((path) => !isSystemPath(path));
-  return all.filter(({ path }) => commonFolder([path], written) !== undefined).map((
+  return all.filter(({ path }) => commonDirectory([path], written) !== undefined).map((
     { path },
   ) => path);
 }

@@ -114,8 +114,8 @@ Deno.test("of projects with like names, the one from this folder counts", () => 
     containers: [dockerContainer("my_shop-db-1")],
     volumes: [dockerVolume("a", { project: "my-shop" })],
   });
-  const found = (folder: string) =>
-    projectsNamed("my-shop", { projects, folders: [folder] }).map(({ name }) => name);
+  const found = (directory: string) =>
+    projectsNamed("my-shop", { projects, folders: [directory] }).map(({ name }) => name);
   assert.deepEqual([found("/srv/my_shop"), found("/elsewhere")], [["my_shop"], ["my-shop", "my_shop"]]);
 });
 

@@ -8,10 +8,10 @@ import { CommandError } from "../../../exit.ts";
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { pathsOf } from "../../apps/data/covering.ts";
-import { knownFolders } from "../../apps/mounts/known_folders.ts";
+import { knownDirectories } from "../../apps/mounts/known_folders.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
 import type { Attempt } from "../../apps/plan/planned.ts";
-import { barrierOf, blockDuringMove, prepareBlock } from "../docker/barrier.ts";
+import { blockDuringMove, dockerBlockOf, prepareBlock } from "../docker/barrier.ts";
 import { moveProblem } from "./choices.ts";
 import { stopProject } from "../docker/containers.ts";
 import type { DockerContainer } from "../docker/engine.ts";
@@ -22,18 +22,18 @@ import { unblockCommands } from "../docker/network_barrier.ts";
 import { exposedServices, type MovePlan, type Moving } from "./plan.ts";
 import { mountedVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf, without } from "../docker/project.ts";
-import { readFilledFilesAgain } from "../../apps/mounts/copies.ts";
+import { readSeededFilesAgain } from "../../apps/mounts/copies.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 
 /**
  * Records in the journal, for each migration, the directories that become managed and the names that the
  * Docker block will occupy.
  */
-export async function noteBarriers(all: readonly Moving[]): Promise<void> {
+export async function noteDockerBlocks(all: readonly Moving[]): Promise<void> {
   for (const each of all) {
     const { move: { project, docker }, cover, journal } = each;
     await journal.add("covers", {
-      ...await barrierOf(each, { own: project.containers, all: docker.containers }),
+      ...await dockerBlockOf(each, { own: project.containers, all: docker.containers }),
       paths: pathsOf(cover),
     });
   }
@@ -130,7 +130,7 @@ async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
   const { application, project: planned, copies, others, engine } = moving.move;
   // Fetch the record again, so that the volumes that this deployment has begun to seed count as incomplete
   // and are ignored.
-  const known = await knownFolders(moving.project, moving);
+  const known = await knownDirectories(moving.project, moving);
   await refuseIfPresent({ ...moving, known, action: actionOf(moving) });
   const docker = without(others, await engine.state());
   const project = projectsOf(docker).find(({ name }) => name === planned.name) ??
@@ -166,6 +166,6 @@ async function stopContainers(
       } again during the migration; disable whatever starts that container`,
     );
   }
-  readFilledFilesAgain(moving.request.application!, moving.mounts.copies);
+  readSeededFilesAgain(moving.request.application!, moving.mounts.copies);
   for (const each of proxies) await stopProject(each.containers, { services: [], engine, journal, signal });
 }

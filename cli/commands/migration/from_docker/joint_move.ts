@@ -3,7 +3,7 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
@@ -22,8 +22,8 @@ import { actionOf, describeMove, failureOf, planMove } from "./mod.ts";
 import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
 import { refuseIfPresent } from "./present.ts";
 import {
+  directoriesOf,
   type DockerProject,
-  foldersOf,
   labelOf,
   nameOf,
   projectsOf,
@@ -33,17 +33,17 @@ import {
 import { externalProblem } from "./reachability/externals.ts";
 import { planReachability } from "./reachability/mod.ts";
 import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
-import { findDocker, type FoundDocker, type JointMove, requireAllData } from "./survey.ts";
+import { findDocker, type FoundDocker, type GroupMigration, requireAllData } from "./survey.ts";
 import { plan } from "../../apps/steps/plan.ts";
 import { pathsInDocker } from "../coexistence/other_projects.ts";
 import { reportMove } from "./docker_move.ts";
-import { type MovePlan, type Moving, volumeFolders } from "./plan.ts";
+import { type MovePlan, type Moving, volumeDirectories } from "./plan.ts";
 
 /**
  * Plans the migration of the command's own project and of the projects that migrate with it. Returns the
  * plans in rollout order. Throws {@linkcode CommandError} if the migration is impossible.
  */
-export async function planJointMove(
+export async function planGroupMigration(
   own: Deployment,
   read: (source: ProjectSource) => Promise<Deployment>,
 ): Promise<Moving[]> {
@@ -63,7 +63,7 @@ export async function planJointMove(
     await requireAllData(deployment, { ...found, project }).catch(failureOf(deployment));
     const later = moving.slice(at + 1);
     const sharedVolumes = volumesToShare(deployment, { ...found, project, later });
-    const joint: JointMove = {
+    const joint: GroupMigration = {
       ...found,
       project,
       others: all.filter((each) => each !== project),
@@ -79,7 +79,7 @@ export async function planJointMove(
       ),
     );
   }
-  checkSharedFolders(plans, command.action);
+  checkSharedDirectories(plans, command.action);
   checkSharedVolumes(plans, { ...command, docker: found.docker });
   const cuts = planCuts(plans, { ...command, all, docker: found.docker });
   const reachability = await planReachability(plans, { ...command, all, networks, docker: found.docker });
@@ -93,7 +93,7 @@ export async function planJointMove(
 }
 
 /** Runs the planning step of `up` for one of the projects. */
-async function planProject(deployment: Deployment, joint: JointMove): Promise<Moving> {
+async function planProject(deployment: Deployment, joint: GroupMigration): Promise<Moving> {
   const planned = await plan(deployment, {
     pathsInUse: () => pathsInDocker(deployment, joint),
     planData: async () => migrationOf(await planMove(deployment, joint), deployment),
@@ -110,7 +110,7 @@ function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move
   return {
     ...describeMove(move),
     move,
-    volumeDirectories: volumeFolders(move),
+    volumeDirectories: volumeDirectories(move),
     volumes: move.copies,
     takeOver: move.takeOver,
     pullPolicy: neverPulls ? "missing" : undefined,
@@ -135,13 +135,13 @@ function migratingProject(plan: Moving): MigratingProject {
  */
 function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
   const { known } = deployment;
-  const covered = earlier.flatMap(({ project: { application }, cover }) =>
+  const managed = earlier.flatMap(({ project: { application }, cover }) =>
     pathsOf(cover).map((path) =>
       create(SharedFolderSchema, { application: application.name, path, node: known.node })
     )
   );
   const sharedVolumes = [...known.sharedVolumes, ...earlier.flatMap(plannedSharedVolumes)];
-  return { ...deployment, known: { ...known, shared: [...known.shared, ...covered], sharedVolumes } };
+  return { ...deployment, known: { ...known, shared: [...known.shared, ...managed], sharedVolumes } };
 }
 
 /** Returns the local paths whose files the deployment copies into a volume or a revision. */
@@ -153,14 +153,14 @@ function copiedPaths({ project, cover, isAtHome }: Planned): string[] {
  * Throws {@linkcode CommandError} if projects that share a directory in Docker would get separate copies of
  * it.
  */
-function checkSharedFolders(plans: readonly Moving[], action: string): void {
+function checkSharedDirectories(plans: readonly Moving[], action: string): void {
   for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
     const { project, others } = plan.move;
     for (const other of others) {
       const shared = tiesOf(project, other).flatMap(({ kind, name }) =>
         kind === "folder" ? realPath(name) : []
       );
-      const path = commonFolder(shared, copiedPaths(plan));
+      const path = commonDirectory(shared, copiedPaths(plan));
       if (path === undefined) continue;
       throw new CommandError(printable(
         `${action}: ${project.name} and ${other.name} would no longer share ${path}, because it would be copied; ` +
@@ -219,7 +219,7 @@ export function sourceOf(
   { options, action, io }: Pick<Deployment, "options" | "action" | "io">,
 ): ProjectSource {
   const { name, containers } = project;
-  const [cwd = "/"] = foldersOf(project);
+  const [cwd = "/"] = directoriesOf(project);
   // Use the longest list. A container that a later `up` did not recreate has old labels, which lack files
   // that were added since.
   const [file, envFile] = ["config_files", "environment_file"].map((key) =>
@@ -276,7 +276,7 @@ function planCuts(
   const moving = { containers: all.flatMap(({ containers }) => containers) };
   const copied = plans.flatMap(copiedPaths);
   const breaks = ({ kind, name }: Tie) =>
-    kind !== "folder" || commonFolder([realPath(name)], copied) !== undefined;
+    kind !== "folder" || commonDirectory([realPath(name)], copied) !== undefined;
   const cuts = neighborsOf(all, docker).map((neighbor) => ({
     ...neighbor,
     ties: tiesOf(moving, neighbor).filter(breaks),

@@ -47,7 +47,7 @@ export function leftMountProblem(move: UnplannedMove): string | undefined {
       ? keepsPath({ ...held, source }, { given, move })
       : keepsVolume({ ...held, source }, { given, move });
     if (!isKept) return differenceText(held, { given, move });
-    if (given?.type === "bind" && held.isWritable && hasFolder(held, given.source) === false) {
+    if (given?.type === "bind" && held.isWritable && hasDirectory(held, given.source) === false) {
       return `Docker's container ${name} sees different files at ${target} than ${given.source}, because that path was replaced or mounted over after the container started; ` +
         `undo that, or save the container's files with "docker cp ${name}:${target} DIR" and run "docker restart ${name}"`;
     }
@@ -85,7 +85,7 @@ function keepsPath(held: HeldMount & { source: string }, { given, move }: Compar
   if (given?.type !== "bind") return false;
   const { source, container, isWritable } = held;
   const path = realPath(given.source);
-  if (path === realPath(source) || hasFolder(held, path)) return true;
+  if (path === realPath(source) || hasDirectory(held, path)) return true;
   // Accept the same relative path, because the project directory may have been renamed or checked out again.
   const former = labelOf(container, "project.working_dir") ?? move.folder;
   return isWithin(source, former) && path === realPath(join(move.folder, relative(former, source))) &&
@@ -118,7 +118,7 @@ function subpathOf({ HostConfig }: DockerContainer, target: string): string {
  * Whether the directory that a container has mounted is the one now at `path`. Returns undefined if this
  * process cannot inspect the container.
  */
-function hasFolder({ container: { Id, State }, target }: HeldMount, path: string): boolean | undefined {
+function hasDirectory({ container: { Id, State }, target }: HeldMount, path: string): boolean | undefined {
   try {
     // Check that the process is the container's. From another PID namespace, the same number means a
     // different process.

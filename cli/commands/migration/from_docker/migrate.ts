@@ -12,11 +12,11 @@ import { Execution } from "../../apps/steps/execution.ts";
 import { deploymentOf, loadProject } from "../../apps/steps/load.ts";
 import { ask } from "../../apps/steps/plan.ts";
 import { checkAll, prepareImagesAndData } from "../../apps/steps/prepare.ts";
-import { raiseBarriers } from "../docker/barrier.ts";
+import { addDockerBlocks } from "../docker/barrier.ts";
 import { bindSourcesInDocker } from "../docker/bind_sources.ts";
 import { recovery, undoMigration } from "../recovery.ts";
-import { noteBarriers, noteTakeOver, stopDocker, takeImages } from "./docker_move.ts";
-import { planJointMove } from "./joint_move.ts";
+import { noteDockerBlocks, noteTakeOver, stopDocker, takeImages } from "./docker_move.ts";
+import { planGroupMigration } from "./joint_move.ts";
 import { checkMove } from "./mod.ts";
 import type { Moving } from "./plan.ts";
 import { isMigrated } from "./present.ts";
@@ -55,7 +55,7 @@ export async function migrateFromDocker(
       );
       return "already migrated";
     }
-    const plans = await planJointMove(own, read);
+    const plans = await planGroupMigration(own, read);
     await ask(plans, own);
     return await (own.isDryRun ? dryRunAll(plans) : execute(plans, journal));
   } catch (error) {
@@ -74,7 +74,7 @@ async function execute(plans: readonly Moving[], journal: CommandJournal): Promi
     // This is released after the rollouts, and before a rollback restarts Docker's containers.
     await using afterDowntime = new AsyncDisposableStack();
     await prepareImagesAndData(execution, {
-      afterLocking: () => noteBarriers(attempts),
+      afterLocking: () => noteDockerBlocks(attempts),
       async beforeCopying(interrupt) {
         for (const each of attempts) await takeImages(each, interrupt);
       },
@@ -83,7 +83,7 @@ async function execute(plans: readonly Moving[], journal: CommandJournal): Promi
     return await deployInOrder(attempts);
   });
   if (code === exitCode.ok) {
-    const isBlocked = await raiseBarriers(journal.changes.covers, plans[0].io);
+    const isBlocked = await addDockerBlocks(journal.changes.covers, plans[0].io);
     await execution.commit();
     if (!isBlocked) throw notBlockedError(plans);
   }

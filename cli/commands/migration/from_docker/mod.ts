@@ -20,7 +20,7 @@ import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
 import { commonLines, type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
-import { type JointMove, survey } from "./survey.ts";
+import { type GroupMigration, survey } from "./survey.ts";
 import { isOnNode } from "../../apps/deployment/root.ts";
 
 /**
@@ -48,7 +48,7 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
 }
 
 /** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the migration is impossible. */
-export async function planMove(deployment: Deployment, joint: JointMove): Promise<MovePlan> {
+export async function planMove(deployment: Deployment, joint: GroupMigration): Promise<MovePlan> {
   const { project, io } = deployment;
   const action = actionOf(deployment);
   const kept = await refuseIfPresent({ ...deployment, action });

@@ -5,7 +5,7 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { portsOf } from "./choices.ts";
 import type { DockerContainer, DockerState } from "../docker/engine.ts";
-import { type DockerProject, foldersOf, labelOf, nameOf, projectsOf } from "../docker/project.ts";
+import { directoriesOf, type DockerProject, labelOf, nameOf, projectsOf } from "../docker/project.ts";
 
 /** Docker's built-in networks, in which containers cannot reach each other by name. */
 const NAMELESS_NETWORKS = ["bridge", "host", "none"];
@@ -95,7 +95,7 @@ export function inStartOrder(projects: readonly DockerProject[]): DockerProject[
 function mountsDataOf(user: DockerProject, owner: DockerProject): boolean {
   const owns = (project: DockerProject, { Name, Source }: Mount) =>
     project.volumes.some((each) => each.Name === Name) ||
-    foldersOf(project).some((folder) => isWithin(Source, folder));
+    directoriesOf(project).some((directory) => isWithin(Source, directory));
   return sharedMounts(user, owner).some(([used, owned]) =>
     owns(user, used) === owns(owner, owned) ? owned.RW && !used.RW : owns(owner, owned)
   );

@@ -3,11 +3,11 @@
 import type { IdMaps } from "../../../../agent/node/root_access.ts";
 import type { TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
-import type { CopiedFolder } from "../../apps/deployment/deployment.ts";
+import type { CopiedDirectory } from "../../apps/deployment/deployment.ts";
 import type { TakenImage } from "./images.ts";
 import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
 import type { DockerEngine } from "../docker/engine.ts";
-import { type DockerProject, foldersOf, nameOf } from "../docker/project.ts";
+import { directoriesOf, type DockerProject, nameOf } from "../docker/project.ts";
 import type { Planned } from "../../apps/plan/planned.ts";
 
 /** What a migration from Docker will do. */
@@ -37,7 +37,7 @@ export type Moving = Planned & { move: MovePlan };
 /**
  * Returns the directories of the Docker volumes to copy, in the form that a deployment uses to seed volumes.
  */
-export function volumeFolders({ copies, project, idMaps }: MovePlan): CopiedFolder[] {
+export function volumeDirectories({ copies, project, idMaps }: MovePlan): CopiedDirectory[] {
   return copies.map(({ volume, source, sizeBytes, service, slotId }) => {
     const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template!.userns;
     return {
@@ -55,11 +55,11 @@ export function volumeFolders({ copies, project, idMaps }: MovePlan): CopiedFold
 export function planText(plan: MovePlan): string {
   const { project, copies } = plan;
   const running = runningNames(plan);
-  const folders = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
+  const directories = directoriesOf(project).map((directory) => ` in ${directory}`).join(" and");
   return formatLines([
     running.length > 0
-      ? `! stops Docker's project ${project.name}${folders} (${running.join(", ")})`
-      : `${copies.length > 0 ? "!" : "="} takes over Docker's project ${project.name}${folders}`,
+      ? `! stops Docker's project ${project.name}${directories} (${running.join(", ")})`
+      : `${copies.length > 0 ? "!" : "="} takes over Docker's project ${project.name}${directories}`,
     ...copies.map(({ source: { Name }, volume, sizeBytes }) =>
       `  copies Docker's volume ${shortName(Name)}${Name === volume ? "" : ` to ${volume}`} (${
         formatBytes(sizeBytes)

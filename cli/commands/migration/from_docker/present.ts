@@ -12,7 +12,7 @@ import { CommandError } from "../../../exit.ts";
 import { isIncomplete } from "../../apps/mounts/copy_record.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { VolumeSelection } from "../../apps/deployment/changes.ts";
-import { hasBarrier } from "../docker/barrier.ts";
+import { hasDockerBlock } from "../docker/barrier.ts";
 
 /**
  * Returns the existing cluster volumes that an application would mount. API errors are passed on unchanged.
@@ -60,7 +60,7 @@ export async function isMigrated({ project, options, api, action, io }: Deployme
   for (const application of [project.application.name, ...(options.with ?? []).map(normalizedName)]) {
     const { isDeployed, folders } = await api.client(AppService).getFolders({ application })
       .catch(api.failure(action));
-    if (!isDeployed || !folders?.isFromDocker || !await hasBarrier(application, io)) return false;
+    if (!isDeployed || !folders?.isFromDocker || !await hasDockerBlock(application, io)) return false;
   }
   return true;
 }

@@ -10,12 +10,12 @@ import { type Move, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "../docker/engine.ts";
 import { findImages } from "./images.ts";
 import { leftMountProblem } from "./left_mounts.ts";
-import { projectFolders } from "../coexistence/notice.ts";
+import { projectDirectories } from "../coexistence/notice.ts";
 import { ownerProblem } from "./owners.ts";
 import type { MovePlan } from "./plan.ts";
 import {
+  directoriesOf,
   type DockerProject,
-  foldersOf,
   projectsIn,
   projectsNamed,
   projectsOf,
@@ -33,7 +33,7 @@ export interface FoundDocker extends Pick<Move, "docker" | "project"> {
 }
 
 /** One project's position in a migration of several projects. */
-export interface JointMove extends FoundDocker, Pick<MovePlan, "others" | "proxies"> {
+export interface GroupMigration extends FoundDocker, Pick<MovePlan, "others" | "proxies"> {
   /** The projects among `others` that are deployed after this one, or not at all. */
   later: readonly DockerProject[];
   /**
@@ -88,7 +88,7 @@ export async function requireAllData(
   const { usernsObstacle } = await api.client(NodeService).info({}).catch(
     api.failure("Cannot query the node"),
   );
-  const problem = folderProblem(project, deployment) ?? leftMountProblem(move) ??
+  const problem = directoryProblem(project, deployment) ?? leftMountProblem(move) ??
     (usernsObstacle === "" ? await ownerProblem(move) : undefined);
   if (problem !== undefined) throw new CommandError(problem);
 }
@@ -99,7 +99,7 @@ export async function requireAllData(
  */
 export async function survey(
   deployment: Deployment,
-  { engine, info, docker, project, others, proxies, kept }: JointMove & { kept: readonly string[] },
+  { engine, info, docker, project, others, proxies, kept }: GroupMigration & { kept: readonly string[] },
 ): Promise<Omit<MovePlan, "takeOver">> {
   const move: Move = {
     application: deployment.project.application,
@@ -130,7 +130,7 @@ function chooseProject(
   deployment: Pick<Deployment, "project" | "options" | "io">,
 ): DockerProject {
   const { name } = deployment.project.application;
-  const folders = projectFolders(deployment);
+  const folders = projectDirectories(deployment);
   const named = projectsNamed(name, { projects, folders });
   if (named.length === 1) return named[0];
   const namesOf = (some: readonly DockerProject[]) => some.map(({ name }) => name).join(", ");
@@ -151,11 +151,11 @@ function chooseProject(
  * Returns an error message if the migration would miss data that Docker's containers wrote to the project's
  * directories. Otherwise returns undefined.
  */
-function folderProblem(
+function directoryProblem(
   project: DockerProject,
   { project: { folder, localMounts } }: Deployment,
 ): string | undefined {
-  const other = foldersOf(project).find((each) =>
+  const other = directoriesOf(project).find((each) =>
     writtenPaths(project.containers).some((path) => isWithin(path, each)) && existsSync(each) &&
     Deno.realPathSync(each) !== folder
   );

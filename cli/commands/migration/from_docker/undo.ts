@@ -10,7 +10,7 @@ import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Undoing } from "../../apps/journal/undo.ts";
 import type { BegunTakeOver, Changes, Journal } from "../../apps/deployment/changes.ts";
-import { liftBarrier, raiseBarriers } from "../docker/barrier.ts";
+import { addDockerBlocks, removeDockerBlock } from "../docker/barrier.ts";
 import { restoreProject } from "../docker/containers.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { selectedVolumes } from "./present.ts";
@@ -31,11 +31,11 @@ export async function returnToDocker(
     await undoing.io.err(
       `warning: "${takeOver.application}" is already serving clients and may have new data, so the migration is not rolled back\n`,
     );
-    await raiseBarriers(changes.covers, undoing.io);
+    await addDockerBlocks(changes.covers, undoing.io);
     return false;
   }
   for (const { application, paths } of changes.covers.filter(({ paths }) => paths.length > 0)) {
-    await new RootAccess(undoing.options.dataDir, application).putOriginalsBack(paths);
+    await new RootAccess(undoing.options.dataDir, application).putOldDirectoriesBack(paths);
   }
   await startProjects(changes, undoing);
   await cleanUp(changes, undoing);
@@ -85,7 +85,7 @@ async function startProjects({ stoppedProjects, covers }: Changes, { io }: Undoi
   const engine = DockerEngine.find(io);
   if (engine === undefined) throw new CommandError("the docker command is not in the PATH");
   await engine.info(); // after a boot, Docker may start later than the agent
-  for (const { application } of blocked) await liftBarrier(application, engine);
+  for (const { application } of blocked) await removeDockerBlock(application, engine);
   for (const project of stoppedProjects.toReversed()) {
     const problems = await restoreProject(project, { engine, io });
     const names = project.stages.flat().map(({ name }) => name).sort();

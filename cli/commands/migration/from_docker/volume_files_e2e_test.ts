@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { CoverStore } from "../../../../runtime/covers/cover_store.ts";
+import { ManagedDirectoryStore } from "../../../../runtime/covers/cover_store.ts";
 import { PlainCopy } from "../../../../runtime/covers/plain_copy.ts";
 import { type IdMaps, privateView } from "../../../../runtime/userns/private_view.ts";
 import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
@@ -27,7 +27,7 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
     await copy.finish(signal);
     assert.equal(await describeFiles(root), await describeFiles(`${dir}/expected`));
     const destination = { path: `${dir}/back`, volume: "db", isPrivate: true, idMaps };
-    using back = await PlainCopy.open(destination, new CoverStore(dir));
+    using back = await PlainCopy.open(destination, new ManagedDirectoryStore(dir));
     for (const step of ["begin", "catchUp", "finish", "install"] as const) await back[step](signal);
     assert.equal(await describeFiles(destination.path), await describeFiles(`${dir}/shifted`));
     assert.equal(idMapsOf("/var/lib/docker/1.1", { subuid: ranges, subgid: ranges }), undefined);

@@ -9,7 +9,7 @@ import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { selectedVolumes } from "../from_docker/present.ts";
 import type { Undoing } from "../../apps/journal/undo.ts";
-import type { Departure } from "../../apps/deployment/changes.ts";
+import type { MigrationToDocker } from "../../apps/deployment/changes.ts";
 import {
   beginCopies,
   finishCopies,
@@ -17,7 +17,7 @@ import {
   openCopies,
   receiveCopies,
   removeReleased,
-  requireRoom,
+  requireSpace,
 } from "./copies.ts";
 import { requireStopped, restorePolicies, startProject } from "./docker_project.ts";
 
@@ -25,8 +25,11 @@ import { requireStopped, restorePolicies, startProject } from "./docker_project.
  * When several applications migrate back together, removes the ones that are still in the cluster. Such a
  * migration is always completed, never undone.
  */
-export async function removeRemaining(departures: readonly Departure[], { api }: Undoing): Promise<void> {
-  for (const { application } of departures.length > 1 ? departures : []) {
+export async function removeRemaining(
+  migrations: readonly MigrationToDocker[],
+  { api }: Undoing,
+): Promise<void> {
+  for (const { application } of migrations.length > 1 ? migrations : []) {
     if (await findApplication(api, application) !== undefined) {
       await changeApplication("remove", { application, api });
     }
@@ -38,46 +41,46 @@ export async function removeRemaining(departures: readonly Departure[], { api }:
  * anything if one of the applications is still in the cluster. Idempotent; `save` stores the progress. Throws
  * an Error on failure.
  */
-export async function completeDepartures(
-  departures: readonly Departure[],
+export async function completeMigrationsToDocker(
+  migrations: readonly MigrationToDocker[],
   { save, ...undoing }: Undoing & { save: () => Promise<void> },
 ): Promise<boolean> {
   const { api, io } = undoing;
-  for (const { application } of departures) {
+  for (const { application } of migrations) {
     const state = await findApplication(api, application);
     if (state?.status === "removing") throw new Error(`the cluster is still removing "${application}"`);
     if (state !== undefined) return false;
   }
-  for (const departure of departures.filter(({ isInstalled }) => !isInstalled)) {
+  for (const migration of migrations.filter(({ isInstalled }) => !isInstalled)) {
     using held = new DisposableStack();
-    const leaving = { ...await leavingOf(departure, undoing), held };
-    await requireStopped(departure.destinations, leaving);
+    const leaving = { ...await leavingOf(migration, undoing), held };
+    await requireStopped(migration.destinations, leaving);
     // Copy the data again: the agent may have remounted the managed directories, and local programs may have
     // written to them.
-    const copies = await openCopies(departure.destinations, leaving);
-    await requireRoom(copies, leaving);
+    const copies = await openCopies(migration.destinations, leaving);
+    await requireSpace(copies, leaving);
     await beginCopies(copies, leaving);
     await finishCopies(copies, leaving);
     await receiveCopies(copies, leaving);
     await installCopies(copies, leaving);
-    departure.isInstalled = true;
+    migration.isInstalled = true;
     await save();
   }
-  for (const departure of departures) {
-    const leaving = await leavingOf(departure, undoing);
+  for (const migration of migrations) {
+    const leaving = await leavingOf(migration, undoing);
     const { signal } = leaving;
     await restorePolicies(leaving, signal);
-    const released = await selectedVolumes({ names: departure.released, slots: [] }, api);
+    const released = await selectedVolumes({ names: migration.released, slots: [] }, api);
     await removeReleased(released.map(({ name }) => name), leaving);
-    const runs = departure.wasRunning &&
-      await startProject(leaving, { except: departure.idleServices, recreates: departure.recreates, signal });
+    const runs = migration.wasRunning &&
+      await startProject(leaving, { except: migration.idleServices, recreates: migration.recreates, signal });
     await io.err(
-      `${departure.application} was migrated back to Docker, and ${
+      `${migration.application} was migrated back to Docker, and ${
         runs ? "is running there" : "is not running"
       }\n`,
     );
   }
-  return departures.length > 0;
+  return migrations.length > 0;
 }
 
 /** Stops or removes an application, and waits for the outcome. Throws an Error with a reason. */
@@ -91,7 +94,7 @@ export async function changeApplication(
 }
 
 async function leavingOf(
-  { application, folder, cwd, env, selection, services }: Departure,
+  { application, folder, cwd, env, selection, services }: MigrationToDocker,
   { options, api, io }: Undoing,
 ) {
   // Reset missing options explicitly. JSON drops undefined values, and they must not fall back to another

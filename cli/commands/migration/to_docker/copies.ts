@@ -56,7 +56,7 @@ export async function openCopies(
 }
 
 /** Throws an `exhausted` error unless the disks have enough free space for all these copies. */
-export async function requireRoom(
+export async function requireSpace(
   copies: readonly PlainCopy[],
   { api, signal }: Pick<Copying, "api" | "signal">,
 ): Promise<void> {
@@ -68,7 +68,7 @@ export async function requireRoom(
       if (ConnectError.from(error).code !== Code.ResourceExhausted) throw error;
     });
   };
-  await PlainCopy.requireRoom(copies, { reclaim, signal });
+  await PlainCopy.requireSpace(copies, { reclaim, signal });
 }
 
 /** Runs the first copy passes for the volumes on this node, which may still be in use. */
@@ -107,7 +107,7 @@ export async function installCopies(
     }
   }
   held.dispose();
-  await root.putOriginalsBack(); // by now this only withdraws consents that no deployment has used
+  await root.putOldDirectoriesBack(); // by now this only withdraws consents that no deployment has used
   await api.client(CoverService).settle({ application });
 }
 

@@ -4,13 +4,13 @@
  */
 
 import type { Destination } from "../../../../agent/node/root_access.ts";
-import { isFolderVolume } from "../../../../agent/spec/home/mount_sources.ts";
+import { isDirectoryVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { composeFlags, composeInput } from "../../project.ts";
-import { liftBarrier, withoutBarrier } from "../docker/barrier.ts";
+import { removeDockerBlock, withoutDockerBlock } from "../docker/barrier.ts";
 import { containersOf, volumesOf } from "../from_docker/choices.ts";
 import { DockerEngine, type DockerState, type DockerVolume } from "../docker/engine.ts";
-import { projectFolders } from "../coexistence/notice.ts";
+import { projectDirectories } from "../coexistence/notice.ts";
 import {
   type DockerProject,
   labelOf,
@@ -20,7 +20,7 @@ import {
   writtenPaths,
 } from "../docker/project.ts";
 import { findDocker, idMapsOfEngine, localEngine } from "../from_docker/survey.ts";
-import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/folders.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
@@ -68,7 +68,7 @@ export async function volumeDestinations(
   const keys = Object.keys(leaving.compose?.config.services ?? {})
     .filter((key) => services.some(({ name }) => name === serviceNameOf(key)));
   const create = [...composeFlags(leaving.options, io), "create", KEEP_IMAGES, "--", ...keys];
-  await withoutBarrier(() => engine.compose(create, { home: leaving.options.userHome, signal }), {
+  await withoutDockerBlock(() => engine.compose(create, { home: leaving.options.userHome, signal }), {
     application,
     engine,
     journal: leaving.journal,
@@ -128,7 +128,7 @@ async function unmountedVolume(
   const [present] = await engine.inspect("volume", [name]);
   if (present === undefined) {
     const isReturned = Object.hasOwn(leaving.known.folders?.outdated ?? {}, volume);
-    if (isReturned && isFolderVolume(volume, application)) return undefined;
+    if (isReturned && isDirectoryVolume(volume, application)) return undefined;
     const labels = { project: projectName, volume: declared?.[0] ?? suffix ?? volume };
     const flags = Object.entries(labels).map(([key, value]) => `--label=com.docker.compose.${key}=${value}`);
     await engine.change(["volume", "create", ...flags, "--", name]);
@@ -160,7 +160,7 @@ export async function requireStopped(destinations: readonly Destination[], leavi
   const paths = destinations.map(({ path }) => path);
   const running = docker.containers.filter((each) =>
     each.State.Running && (own.includes(each) || each.Mounts.some(({ Source }) => paths.includes(Source)) ||
-      commonFolder(writtenPaths([each]).filter((path) => !isSystemPath(path)), paths) !== undefined)
+      commonDirectory(writtenPaths([each]).filter((path) => !isSystemPath(path)), paths) !== undefined)
   ).map(nameOf);
   if (running.length > 0) {
     throw new Error(
@@ -179,7 +179,7 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
   const docker = await stateOf(leaving);
   const project = projectOf(docker, leaving);
   const engine = DockerEngine.find(leaving.io)!;
-  if (engine !== undefined) await liftBarrier(leaving.project.application.name, engine);
+  if (engine !== undefined) await removeDockerBlock(leaving.project.application.name, engine);
   if (project === undefined) return;
   const config = ["config", "--format=json", "--", ...leaving.services ?? []];
   const { services } = JSON.parse(
@@ -235,7 +235,7 @@ async function stateOf({ io }: Located): Promise<DockerState> {
 function projectOf(docker: DockerState, leaving: Located): DockerProject | undefined {
   const named = projectsNamed(leaving.project.application.name, {
     projects: projectsOf(docker),
-    folders: projectFolders(leaving),
+    folders: projectDirectories(leaving),
   });
   const { projectName } = composeInput(leaving.options, leaving.io);
   return named.find(({ name }) => name === projectName) ?? named.at(0);

@@ -11,7 +11,7 @@ import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { ownSharedVolumes } from "../../apps/mounts/shared_volumes.ts";
 import type { Leaving } from "./leaving.ts";
-import { isFilledVolume } from "../../../../agent/spec/home/mount_sources.ts";
+import { isSeededVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 
 type Project = Pick<Leaving, "project" | "known" | "root">;
@@ -20,7 +20,7 @@ type Project = Pick<Leaving, "project" | "known" | "root">;
  * Returns the application's managed directories as copy destinations. Throws if one is not mounted on this
  * node.
  */
-export async function coveredFolders({ project, known, root }: Project): Promise<Destination[]> {
+export async function managedDirectories({ project, known, root }: Project): Promise<Destination[]> {
   const covers = (await root.covers()).filter(({ isTaken }) => isTaken);
   const { volumes = [], outdated = {} } = known.folders ?? {};
   for (const { path, volume } of volumes) {
@@ -39,10 +39,10 @@ export async function coveredFolders({ project, known, root }: Project): Promise
  * Returns, as copy destinations, the project paths from which a deployment seeded volumes. Throws if a path
  * cannot be replaced as a whole.
  */
-export async function filledPaths({ project, known, root }: Project): Promise<Destination[]> {
+export async function seededPaths({ project, known, root }: Project): Promise<Destination[]> {
   const found: Destination[] = [];
   for (
-    const { mount, ...local } of filledMounts({ project, known }).sort((a, b) =>
+    const { mount, ...local } of seededMounts({ project, known }).sort((a, b) =>
       a.path.length - b.path.length
     )
   ) {
@@ -70,14 +70,14 @@ export async function filledPaths({ project, known, root }: Project): Promise<De
 }
 
 /** Returns the project's local mounts that were deployed as seeded volumes, each with its volume mount. */
-export function filledMounts({ project, known: { folders } }: Omit<Project, "root">) {
+export function seededMounts({ project, known: { folders } }: Omit<Project, "root">) {
   return project.localMounts.flatMap((local) => {
     const mount = folders?.mounts.find((each) =>
       each.service === local.service && each.mount!.target === local.target
     )
       ?.mount;
     const isFilled = mount?.type === "volume" &&
-      isFilledVolume(mount.source, { ...folders!, application: project.application.name });
+      isSeededVolume(mount.source, { ...folders!, application: project.application.name });
     return isFilled ? { ...local, mount } : [];
   });
 }

@@ -9,7 +9,7 @@ import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import { hasBarrier, isBlocked } from "../docker/barrier.ts";
+import { hasDockerBlock, isBlocked } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { composeConfig } from "../docker/network_barrier.ts";
 import { isOfApplication, labelOf, nameOf } from "../docker/project.ts";
@@ -25,7 +25,7 @@ import type { Leaving } from "./leaving.ts";
 export type ReturnedImage = { name: string } & ({ id: string } | { manifestDigest: string });
 
 /** Why Docker would run a different version of a service than the cluster did, and the remedy. */
-interface Obstacle {
+interface Blocker {
   reason: string;
   advice: string;
 }
@@ -41,20 +41,20 @@ export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
   // Skip the images if an earlier run already completed the migration, because the user may have updated them
   // in Docker since.
   const hasLeft = !known.isDeployed && Object.keys(known.folders?.outdated ?? {}).length > 0;
-  if (hasLeft && !await hasBarrier(application.name, io)) return [];
+  if (hasLeft && !await hasDockerBlock(application.name, io)) return [];
   const { images } = await api.client(AppService).listServiceImages({ application: application.name });
   const digests = new Map<string, string>();
   const returned: ReturnedImage[] = [];
-  const obstacles: (Obstacle & { service: string })[] = [];
+  const blockers: (Blocker & { service: string })[] = [];
   const names = await namesInDocker(leaving).catch(({ message }) => {
-    obstacles.push({
+    blockers.push({
       service: application.name,
       reason: message,
       advice: 'fix the error that "docker compose config" reports',
     });
   });
   if (images.length === 0) {
-    obstacles.push({
+    blockers.push({
       service: application.name,
       reason: "the cluster does not know which images it ran",
       advice: 'first run "hypercore up"',
@@ -67,37 +67,37 @@ export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
     if (declared === undefined || name === undefined) continue;
     if (canonical(declared) !== canonical(imageRef)) {
       const reason = `it ran ${imageRef}, but the Compose files specify ${declared}`;
-      obstacles.push({ service, reason, advice: "write the image that ran into the Compose file" });
+      blockers.push({ service, reason, advice: "write the image that ran into the Compose file" });
     } else if (!digests.has(name)) {
       digests.set(name, digest);
       const outcome = await planImage(image, { ...leaving, ...found, name });
       if (outcome === undefined) continue;
-      if ("reason" in outcome) obstacles.push({ ...outcome, service });
+      if ("reason" in outcome) blockers.push({ ...outcome, service });
       else returned.push(outcome);
     } else if (digests.get(name) !== digest) {
       const reason = `another service ran another version of ${name}`;
-      obstacles.push({
+      blockers.push({
         service,
         reason,
         advice: "first deploy them with one version, or with different names",
       });
     }
   }
-  if (obstacles.length > 0) await confirm(obstacles, leaving);
+  if (blockers.length > 0) await confirm(blockers, leaving);
   return returned;
 }
 
 async function confirm(
-  obstacles: readonly (Obstacle & { service: string })[],
+  blockers: readonly (Blocker & { service: string })[],
   leaving: Leaving,
 ): Promise<void> {
-  const lines = obstacles.map(({ service, reason }) =>
+  const lines = blockers.map(({ service, reason }) =>
     `! Docker may open the data of ${service} with a different image version: ${reason}`
   );
   await insist(formatLines(lines), {
     ...leaving,
     reason: "--yes does not confirm a change of image version",
-    advice: `${obstacles[0].advice}, or confirm in a terminal`,
+    advice: `${blockers[0].advice}, or confirm in a terminal`,
   });
 }
 
@@ -124,7 +124,7 @@ export async function returnImages(
 async function planImage(
   image: ServiceImage,
   { name, engine, docker, project, api }: Leaving & Omit<FoundDocker, "project"> & { name: string },
-): Promise<ReturnedImage | Obstacle | undefined> {
+): Promise<ReturnedImage | Blocker | undefined> {
   if (name.includes("@")) return undefined; // pinned by digest, so Compose pulls exactly that version
   const present = (await engine.inspect("image", [name])).at(0);
   if (present?.RepoDigests?.some((each) => each.endsWith(image.digest))) return undefined;

@@ -11,7 +11,7 @@
 
 import { ConnectError } from "@connectrpc/connect";
 import type { PlainCopy } from "../../../../agent/node/root_access.ts";
-import { originalText } from "../../../../agent/spec/home/home_text.ts";
+import { oldDirectoryText } from "../../../../agent/spec/home/home_text.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { allDone } from "../../../../runtime/lib/async.ts";
@@ -26,7 +26,7 @@ import type { TargetOptions } from "../../lifecycle/targets.ts";
 import { composeInput } from "../../project.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { readProject } from "../../apps/project/read_project.ts";
-import type { Departure } from "../../apps/deployment/changes.ts";
+import type { MigrationToDocker } from "../../apps/deployment/changes.ts";
 import { CommandJournal } from "../../apps/journal/mod.ts";
 import { recovery, undoMigration } from "../recovery.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
@@ -39,7 +39,7 @@ import {
   openCopies,
   receiveCopies,
   removeReleased,
-  requireRoom,
+  requireSpace,
 } from "./copies.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { returnImages } from "./images.ts";
@@ -149,14 +149,14 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   await journal.begin(projects);
   try {
     for (const writing of projects) await prepare(writing);
-    await requireRoom(projects.flatMap(({ copies }) => copies), run);
+    await requireSpace(projects.flatMap(({ copies }) => copies), run);
     // A volume that is in use on another node can be copied only after the workloads that use it are removed.
     const usedBefore = usedVolumes(plans.map(({ inventory }) => inventory));
     for (const writing of projects) {
       await beginCopies(writing.copies, writing);
       await receiveCopies(writing.copies.filter((copy) => !isAmong(copy, usedBefore)), writing);
     }
-    const used = usedBefore.union(await depart(projects, run));
+    const used = usedBefore.union(await migrateToDocker(projects, run));
     for (const writing of projects) {
       await receiveCopies(writing.copies.filter((copy) => isAmong(copy, used)), writing);
     }
@@ -198,7 +198,7 @@ function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): bool
 
 /** Creates a project's images, containers and volumes in Docker, and opens the copies of its data. */
 async function prepare(writing: Writing): Promise<void> {
-  const folders = [...writing.covered, ...writing.filled];
+  const folders = [...writing.covered, ...writing.seeded];
   await returnImages(writing.images, writing);
   const destinations = [...folders, ...await volumeDestinations({ ...writing, folders }, writing.signal)];
   await requireStopped(destinations, writing);
@@ -209,8 +209,11 @@ async function prepare(writing: Writing): Promise<void> {
  * Stops the applications, copies the last changes of their volumes on this node, records the migrations in
  * the journal, and removes the applications. Returns the names of the volumes that were in use at the end.
  */
-async function depart(projects: readonly Writing[], { journal, api, io, signal }: Run): Promise<Set<string>> {
-  const departures: Departure[] = [];
+async function migrateToDocker(
+  projects: readonly Writing[],
+  { journal, api, io, signal }: Run,
+): Promise<Set<string>> {
+  const migrations: MigrationToDocker[] = [];
   const deployed: Writing[] = [];
   for (const writing of projects) {
     const { application, project: { folder }, compose, options, copies } = writing;
@@ -223,7 +226,7 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
       options,
       writing.io,
     );
-    departures.push({
+    migrations.push({
       application,
       folder,
       cwd: writing.io.cwd(),
@@ -260,7 +263,7 @@ async function depart(projects: readonly Writing[], { journal, api, io, signal }
     deployed.map(({ application }) => api.client(AppService).getInventory({ application }, { signal })),
   );
   signal.throwIfAborted();
-  journal.changes.departures.push(...departures);
+  journal.changes.departures.push(...migrations);
   await journal.save();
   await allDone(deployed.map((writing) => changeApplication("remove", writing)));
   return usedVolumes(inventories.map(({ volumes }) => volumes));
@@ -297,7 +300,10 @@ async function undo(projects: readonly Writing[], run: Run): Promise<void> {
   );
 }
 
-async function report({ destinations, released, recreates }: Departure, writing: Writing): Promise<void> {
+async function report(
+  { destinations, released, recreates }: MigrationToDocker,
+  writing: Writing,
+): Promise<void> {
   const { application, known, inventory, compose, node, volumes, together, io } = writing;
   const written = new Set([
     ...destinations.map(({ volume }) => volume),
@@ -311,7 +317,9 @@ async function report({ destinations, released, recreates }: Departure, writing:
       all.difference(written),
       (volume) => `warning: only the cluster has the data in ${volume}; "hypercore volume export" fetches it`,
     ),
-    ...(known.home?.node === node ? known.home.folders : []).flatMap(({ folder }) => originalText(folder!)),
+    ...(known.home?.node === node ? known.home.folders : []).flatMap(({ folder }) =>
+      oldDirectoryText(folder!)
+    ),
     ...outdated.length > 0
       ? [
         `the cluster keeps its outdated volumes until "hypercore volume remove" deletes them: ${

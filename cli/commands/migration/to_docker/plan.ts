@@ -15,7 +15,7 @@ import { resolvePath } from "../../../compose/project_path.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { grantConsent } from "../../apps/consent/mod.ts";
 import { type Consent, consentParagraph, reviewConsent } from "../../apps/consent/review.ts";
-import { hasBarrier } from "../docker/barrier.ts";
+import { hasDockerBlock } from "../docker/barrier.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { LABEL } from "../docker/network_barrier.ts";
 import { mountedVolumes, selectedVolumes } from "../from_docker/present.ts";
@@ -23,7 +23,7 @@ import { hostMountsOf } from "../../apps/mounts/home.ts";
 import { mountsOfOthers, requireNoSharers } from "../../apps/mounts/shared_volumes.ts";
 import { insist, textOf } from "../../apps/deployment/question.ts";
 import { requireStopped } from "./docker_project.ts";
-import { coveredFolders, filledMounts, filledPaths } from "./folders.ts";
+import { managedDirectories, seededMounts, seededPaths } from "./folders.ts";
 import { planImages, type ReturnedImage } from "./images.ts";
 import type { Leaving, SelectedProject } from "./leaving.ts";
 import { requirePorts } from "./ports.ts";
@@ -32,7 +32,7 @@ import { strayEntries } from "./stray_entries.ts";
 /** A project to migrate back to Docker, with the directories and images that it gets back. */
 export interface Plan extends Leaving {
   covered: Destination[];
-  filled: Destination[];
+  seeded: Destination[];
   images: ReturnedImage[];
 }
 
@@ -148,8 +148,8 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
       }`,
     );
   }
-  const covered = await coveredFolders(selected);
-  const filled = await filledPaths(selected);
+  const covered = await managedDirectories(selected);
+  const seeded = await seededPaths(selected);
   // Docker runs a single replica of a global service. It gets the data of this node's replica.
   application.services = application.services.map((each) =>
     each.isGlobal ? onNode(each, { id: nodeId }) : each
@@ -157,7 +157,7 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   const { names, slots } = mountedVolumes(application, nodeId);
   const ofPaths = [
     ...(await root.covers()).map(({ volume }) => volume),
-    ...filledMounts({ project, known }).map(({ mount }) => mount.source),
+    ...seededMounts({ project, known }).map(({ mount }) => mount.source),
   ];
   // Look up the mounted volumes too. If version 0.4.0 removed the application, its inventory can lack a
   // volume with a custom name.
@@ -171,13 +171,13 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   requireReadable(leaving);
   await requireOwnVolumes(leaving);
   const images = await planImages(leaving);
-  await requireStopped([...covered, ...filled], leaving).catch((cause) => {
+  await requireStopped([...covered, ...seeded], leaving).catch((cause) => {
     if (covered.length > 0 || !isMigratedBack(leaving)) throw cause;
     throw new Error("it has been migrated back already, and Docker runs it. Nothing is left to do", {
       cause,
     });
   });
-  return { ...leaving, covered, filled, images };
+  return { ...leaving, covered, seeded, images };
 }
 
 /** Reports whether an earlier run has removed the application, and has given Docker the data of all its volumes. */
@@ -216,7 +216,8 @@ async function requireWholeProject(
   mounted: readonly string[],
 ): Promise<void> {
   if (
-    state === undefined && volumes.length + mounted.length === 0 && !await hasBarrier(application.name, io)
+    state === undefined && volumes.length + mounted.length === 0 &&
+    !await hasDockerBlock(application.name, io)
   ) {
     throw new Error("the cluster has neither that application nor its volumes");
   }
@@ -321,7 +322,7 @@ async function consentForDocker(plan: Plan): Promise<Consent> {
 }
 
 function planLines(
-  { project, state, inventory, covered, filled, volumes, node, together, io }: Plan,
+  { project, state, inventory, covered, seeded, volumes, node, together, io }: Plan,
 ): string[] {
   const { name, services } = project.application;
   const isUsed = (volume: string) => inventory.some((each) => each.name === volume && each.state === "used");
@@ -333,7 +334,7 @@ function planLines(
     ...covered.map(({ path }) =>
       `= makes ${path} a plain directory with the same files, and removes its volume`
     ),
-    ...filled.map(({ path, volume }) =>
+    ...seeded.map(({ path, volume }) =>
       `! replaces ${path} with the files of the volume ${volume}; the current directory is set aside, with any edits that you made there`
     ),
     ...volumes.filter((each) => each.node !== node && isUsed(each.name)).map((each) =>

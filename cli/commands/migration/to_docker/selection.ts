@@ -18,10 +18,10 @@ import type { Deployment, ProjectSource } from "../../apps/deployment/deployment
 import { DockerEngine } from "../docker/engine.ts";
 import { inDirectory, sourceOf } from "../from_docker/joint_move.ts";
 import { type ComposeConfig, composeConfig } from "../docker/network_barrier.ts";
-import { projectFolders } from "../coexistence/notice.ts";
-import { foldersOf, projectsNamed, projectsOf } from "../docker/project.ts";
+import { projectDirectories } from "../coexistence/notice.ts";
+import { directoriesOf, projectsNamed, projectsOf } from "../docker/project.ts";
 import { localEngine } from "../from_docker/survey.ts";
-import { knownFolders } from "../../apps/mounts/known_folders.ts";
+import { knownDirectories } from "../../apps/mounts/known_folders.ts";
 import { rootAccess } from "../../apps/deployment/root.ts";
 import { readProject } from "../../apps/project/read_project.ts";
 import type { ProjectInDocker, SelectedProject } from "./leaving.ts";
@@ -48,7 +48,7 @@ export async function selectProject(
 ): Promise<SelectedProject> {
   const { api, options, io } = command;
   const application = asked.application.name;
-  const known = await knownFolders(asked, command);
+  const known = await knownDirectories(asked, command);
   const state = await findApplication(api, application);
   const inventory = (await api.client(AppService).getInventory({ application })).volumes
     .filter(({ state }) => state !== "deleted");
@@ -99,7 +99,7 @@ export async function sourceOfOther(given: string, command: Command): Promise<Pr
     projects: docker === undefined ? [] : projectsOf(docker),
     folders: home === undefined ? [] : [home],
   });
-  const [dockerDirectory] = project === undefined ? [] : foldersOf(project);
+  const [dockerDirectory] = project === undefined ? [] : directoriesOf(project);
   if (dockerDirectory !== undefined && (home === undefined || (!isDeployed && home === dockerDirectory))) {
     return sourceOf(project, { ...command, options });
   }
@@ -234,7 +234,7 @@ async function nameInDocker(selected: SelectedProject, byDefault: string | undef
   const asked = [composeInput(options, io).projectName, io.env("COMPOSE_PROJECT_NAME"), byDefault];
   const present = projectsNamed(application, {
     projects: projectsOf((await localEngine(io)).docker),
-    folders: projectFolders(selected),
+    folders: projectDirectories(selected),
   }).map(({ name }) => name);
   // If the project was migrated on another machine, its former name shows only in the names of the volumes
   // that were copied from Docker.

@@ -164,15 +164,15 @@ export class Heartbeats {
 /** Splits nodes into groups that each fit into a reply. */
 function inPackets(views: readonly NodeView[]): NodeView[][] {
   const packets: NodeView[][] = [];
-  let room = 0;
+  let freeSpace = 0;
   for (const view of views) {
     const bytes = view.id.length + ENTRY_BYTES;
-    if (bytes > room) {
+    if (bytes > freeSpace) {
       packets.push([]);
-      room = REPLY_BYTES;
+      freeSpace = REPLY_BYTES;
     }
     packets.at(-1)!.push(view);
-    room -= bytes;
+    freeSpace -= bytes;
   }
   return packets;
 }

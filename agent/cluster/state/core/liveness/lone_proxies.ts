@@ -174,9 +174,9 @@ export class LoneProxies {
     }
     if (nowMs < this.nextMs()) return;
     const all = [...this.#proxies.values()];
-    let room = MAX_MACHINE_PROBES - all.filter(({ probe }) => probe !== undefined).length;
+    let freeSpace = MAX_MACHINE_PROBES - all.filter(({ probe }) => probe !== undefined).length;
     for (const proxy of all.filter(({ dueMs }) => dueMs <= nowMs)) {
-      if (room-- > 0) this.#probe(proxy);
+      if (freeSpace-- > 0) this.#probe(proxy);
       else proxy.dueMs = nowMs + PROXY_PROBE_MS;
     }
   }
