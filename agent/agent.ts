@@ -23,7 +23,7 @@ import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
 import type { AgentConfig } from "./config.ts";
 import { followResolvers } from "./network/discovery/node_resolvers.ts";
-import { checkIngress, newIngress } from "./network/entry/first_use.ts";
+import { checkIngress, newIngress } from "./network/ingress/first_use.ts";
 import type { Images } from "./storage/images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
 import { markDataFormat } from "./node/data_format.ts";

@@ -34,7 +34,7 @@ import { VmHost } from "./vm/host.ts";
 import { VirtualMachines } from "./vm/mod.ts";
 import { DEFAULT_VM_SETTINGS, type VmSettings } from "./vm/selection.ts";
 import { ContainerMounts } from "./volumes/container_mounts.ts";
-import { DirectoryMounts } from "./volumes/folder_mounts.ts";
+import { DirectoryMounts } from "./volumes/directory_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
 import { Allowlist } from "./allowlist.ts";
 import { type RuntimeProcesses, runtimeProcesses } from "./container/runtime_processes.ts";

@@ -1,5 +1,5 @@
 import { Allowlist } from "./allowlist.ts";
-import { locationOf, ManagedDirectoryStore } from "./covers/cover_store.ts";
+import { locationOf, ManagedDirectoryStore } from "./managed_directories/store.ts";
 import { type WritablePath, WriteHistory } from "./write_history.ts";
 
 /**

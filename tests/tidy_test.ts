@@ -70,15 +70,15 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
     "settings",
   ],
   scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
-  storage: ["covers", "mirrors", "backups", "images", "volumes"],
-  network: ["entry", "certificates", "tunnel", "discovery", "ports"],
+  storage: ["managed_directories", "mirrors", "backups", "images", "volumes"],
+  network: ["ingress", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],
   workloads: [],
   cluster: ["state", "secrets", "members", "subnets", "peer", "records"],
 };
 
 /** What all wings may import, from the top down. */
-const GROUND_FLOOR = ["wing.ts", "settings", "spec", "proxy", "config.ts", "rpc"];
+const GROUND_FLOOR = ["subsystem.ts", "settings", "spec", "proxy", "config.ts", "rpc"];
 
 /** All places of agent/, from the top down. The dashboard runs in the browser, so no wing may import it. */
 const AGENT_ORDER: readonly string[] = [
@@ -337,7 +337,7 @@ Deno.test("the policy engine has no side effects", () => {
 
 Deno.test("the cores of the agent are synchronous and have no side effects", () => {
   const cores = code.filter(({ path }) =>
-    /^agent\/\w+\/(apps|entry|state|loss|records|volumes|moves|placement)\/core\//.test(path)
+    /^agent\/\w+\/(apps(\/\w+)?|ingress|state|loss|records|volumes|moves|placement)\/core\//.test(path)
   );
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>

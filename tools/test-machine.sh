@@ -41,7 +41,7 @@ if [ "${HYPERCORE_STEPS:-release}" = release ]; then
   [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
 fi
 if [ "${HYPERCORE_STEPS:-folders}" = folders ]; then
-  on_each_suite tests/machine/folders.ts
+  on_each_suite tests/machine/directories.ts
   [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
 fi
 if [ "${HYPERCORE_STEPS:-memory}" = memory ]; then

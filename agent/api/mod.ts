@@ -14,7 +14,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import { AuditLog } from "./audit/audit_log.ts";
 import { serveAudit } from "./audit/mod.ts";
 import { recordPeerCalls } from "./audit/record_calls.ts";

@@ -8,7 +8,7 @@
 import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { HopEnd } from "../proxy/mod.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import { Members, type NodeKeys } from "./members/mod.ts";
 import {
   loadPeerCertificate,
@@ -27,7 +27,7 @@ import type { PinnedKeys, Signatures } from "./signatures.ts";
 import type { ClusterCore } from "./state/core/cluster_core.ts";
 import type { StateSigner } from "./state/core/contract.ts";
 import { DurableState } from "./state/durable.ts";
-import { HopPort } from "./state/hop_port.ts";
+import { HopPort } from "./state/routing/hop_port.ts";
 import { Locks } from "./state/locks.ts";
 import { type Cluster, type ClusterOptions, openCluster } from "./state/mod.ts";
 import { RequestRecords, type RequestRecordsOptions } from "./state/request_records.ts";

@@ -13,7 +13,7 @@ import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { Placement } from "../scheduling/placement/mod.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
 import type { TrustSubsystem } from "../trust/mod.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { NodeAddresses } from "./addresses.ts";
 import { ClusterEffects } from "./cluster_effects.ts";

@@ -1,6 +1,6 @@
 /**
  * A node is its wings, opened in the order that {@linkcode startNode} shows. Each wing's mod.ts opens the features in it.
- * later_wings.ts has the calls against that order. cluster_gossip.ts passes what gossip hears to the wings, and cluster_effects.ts what
+ * later_subsystems.ts has the calls against that order. cluster_gossip.ts passes what gossip hears to the wings, and cluster_effects.ts what
  * the cluster's core decides. conditions/ finds out whether the node can do its work.
  */
 
@@ -35,12 +35,12 @@ import type { Images } from "../storage/images/images.ts";
 import { openLocalStorage, openStorage, openStorageRecords } from "../storage/mod.ts";
 import type { RotatableIdentity } from "../trust/beacon/identity_file.ts";
 import { openLocalTrust, openTrust, recordUsage, resumeTrust } from "../trust/mod.ts";
-import { FeatureStack, type NodeContext } from "../wing.ts";
+import { FeatureStack, type NodeContext } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
 import { connectGossip, sayHowToJoin } from "./cluster_gossip.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
-import { LaterSubsystems } from "./later_wings.ts";
+import { LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
 import type { RuntimeProcesses } from "../../runtime/container/runtime_processes.ts";
 import { NodeConditions } from "./conditions/mod.ts";

@@ -11,17 +11,17 @@ import {
   subjectOf,
 } from "../../runtime/allowlist.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { ManagedDirectoryConsent } from "../../runtime/covers/consent.ts";
-import { leadsTo, mountsOfManagedDirectory } from "../../runtime/covers/layers.ts";
-import { deleteOldDirectory, findOldDirectories } from "../../runtime/covers/old_directories.ts";
-import { ManagedDirectoryTransitions, type Remains } from "../../runtime/covers/transitions.ts";
+import { ManagedDirectoryConsent } from "../../runtime/managed_directories/consent.ts";
+import { leadsTo, mountsOfManagedDirectory } from "../../runtime/managed_directories/layers.ts";
+import { deleteOldDirectory, findOldDirectories } from "../../runtime/managed_directories/old_directories.ts";
+import { ManagedDirectoryTransitions, type Remains } from "../../runtime/managed_directories/transitions.ts";
 import {
   locationOf,
   type ManagedDirectory,
   ManagedDirectoryStore,
   type VolumeAtPath,
-} from "../../runtime/covers/cover_store.ts";
-import { type Destination, PlainCopy } from "../../runtime/covers/plain_copy.ts";
+} from "../../runtime/managed_directories/store.ts";
+import { type Destination, PlainCopy } from "../../runtime/managed_directories/plain_copy.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow, missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { SourceDisks } from "../../runtime/volumes/source_disks.ts";
@@ -31,7 +31,7 @@ import { removeAll, syncDirectory } from "../../runtime/lib/files.ts";
 import { copyInto } from "../../runtime/volumes/setuid_files.ts";
 import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
 import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
-import { ManagedMounts } from "../../runtime/covers/mod.ts";
+import { ManagedMounts } from "../../runtime/managed_directories/mod.ts";
 
 export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
 export type { DeclaredPath, Destination, ManagedDirectory };

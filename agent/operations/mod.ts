@@ -17,7 +17,7 @@ import type { Proxy } from "../proxy/types.ts";
 import type { SchedulingSubsystem } from "../scheduling/mod.ts";
 import type { Images } from "../storage/images/images.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { type AdminOptions, openAdmin } from "./admin/mod.ts";
 import { openAlerts } from "./alerts/mod.ts";

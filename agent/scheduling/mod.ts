@@ -10,7 +10,7 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
-import type { Ingress } from "../network/entry/mod.ts";
+import type { Ingress } from "../network/ingress/mod.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
@@ -19,7 +19,7 @@ import { pinIfPrivileged } from "../storage/images/privileged_images.ts";
 import type { StorageSubsystem } from "../storage/mod.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import type { TrustSubsystem } from "../trust/mod.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadsSubsystem } from "../workloads/mod.ts";
 import { AppStore } from "./apps/app_store.ts";
 import { type Apps, openApps } from "./apps/mod.ts";
@@ -37,7 +37,7 @@ import type { Failback } from "./moves/failback.ts";
 import { PlannedShutdowns } from "./moves/planned_shutdowns.ts";
 import { sendUnused } from "./moves/unused_volumes.ts";
 import { openPlacement, type Placement } from "./placement/mod.ts";
-import { requireCompleteVolumes } from "./apps/app_folders.ts";
+import { requireCompleteVolumes } from "./apps/managed_directories/app_directories.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 
 /**

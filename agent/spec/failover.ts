@@ -5,7 +5,7 @@ import {
   type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MAX_HEARTBEAT_GAP_MS } from "../../runtime/mirror/contract.ts";
-import { namedNode, pinnedDirectories } from "./folders.ts";
+import { namedNode, pinnedDirectories } from "./directories.ts";
 import { requestedVolumes } from "./mounts.ts";
 import { usesHttp } from "./routing.ts";
 

@@ -13,7 +13,7 @@ import type { PathRule } from "../proxy/rules/path_rule.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
 import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";
-import { writtenDirectories } from "./folders.ts";
+import { writtenDirectories } from "./directories.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";

@@ -1,6 +1,6 @@
 /**
  * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups (backups/), and images (images/).
- * covers/ shows volumes at the paths from which they came.
+ * managed_directories/ shows volumes at the paths from which they came.
  * It opens in three steps: what is on this disk, what the cluster has recorded about it, and the work with other nodes.
  * After the death of a node, {@linkcode Takeovers} brings its mirrored volumes here.
  */
@@ -10,13 +10,13 @@ import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
-import { blockManagedDirectories } from "../../runtime/covers/transitions.ts";
+import { blockManagedDirectories } from "../../runtime/managed_directories/transitions.ts";
 import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterSubsystem, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { ServiceDependencies, ServiceGroups, VolumeWriters } from "../spec/service_groups.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { BackupRecords } from "./backups/backup_records.ts";
 import {
@@ -34,11 +34,11 @@ import type { CopyFiles } from "./mirrors/copy_files.ts";
 import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.ts";
 import type { Takeovers } from "./mirrors/takeovers.ts";
 import type { VolumeGroups } from "./mirrors/volume_groups.ts";
-import { ManagedDirectories, type ManagedDirectoriesOptions } from "./covers/mod.ts";
-import { DirectorySharers } from "./volumes/folder_sharers.ts";
+import { ManagedDirectories, type ManagedDirectoriesOptions } from "./managed_directories/mod.ts";
+import { DirectorySharers } from "./volumes/directory_sharers.ts";
 import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
 import type { NodeVolumes } from "./volumes/node_volumes.ts";
-import { ReadDirectories, type ReadDirectoriesOptions } from "./volumes/read_folders.ts";
+import { ReadDirectories, type ReadDirectoriesOptions } from "./volumes/read_directories.ts";
 import type { Registers } from "./volumes/registers.ts";
 import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
 import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";

@@ -5,7 +5,7 @@
 
 import type { ClusterSubsystem } from "../cluster/mod.ts";
 import type { Signatures } from "../cluster/signatures.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Attestations } from "./beacon/attestations.ts";
 import type { NodeIdentity } from "./beacon/identity.ts";

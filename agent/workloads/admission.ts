@@ -6,14 +6,14 @@ import type { NetworkRules } from "../../runtime/network/mod.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
 import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
-import { commonDirectory } from "../spec/folders.ts";
+import { commonDirectory } from "../spec/directories.ts";
 import { type LimitUse, MAX_HOST_PORTS, MAX_WORKLOADS, REMEDIES } from "../spec/limits.ts";
 import { allocatedBytes, askedMemoryText, claimedBytes } from "../spec/resources.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
 import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
-import type { FreeMemory } from "./memory_room.ts";
+import type { FreeMemory } from "./free_memory.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 

@@ -9,7 +9,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
-import type { OwnRoutes, RouteUpdate } from "../cluster/state/route_set.ts";
+import type { OwnRoutes, RouteUpdate } from "../cluster/state/routing/route_set.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
@@ -19,7 +19,7 @@ import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
-import { FreeMemory } from "./memory_room.ts";
+import { FreeMemory } from "./free_memory.ts";
 import { encodeLabels, encodeState } from "./labels.ts";
 import {
   isForwarded,
@@ -106,7 +106,7 @@ export interface WorkloadManagerOptions {
   onChange: () => void;
   /**
    * Returns the changed routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
-   * `LaterSubsystems.routes` in agent/node/later_wings.ts adds the others.
+   * `LaterSubsystems.routes` in agent/node/later_subsystems.ts adds the others.
    */
   routes: (own: OwnRoutes) => RouteUpdate;
 }

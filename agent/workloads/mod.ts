@@ -13,7 +13,7 @@ import { impairmentOf } from "../cluster/state/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
 import { agentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
-import type { NodeContext } from "../wing.ts";
+import type { NodeContext } from "../subsystem.ts";
 import { type AdmissionPolicies, NodeDevices } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { workloadState } from "./convert.ts";

@@ -10,7 +10,7 @@ import {
 import { type HostMount, readMountTable } from "../../runtime/volumes/mount_table.ts";
 import { isVolumeName } from "../../runtime/volumes/names.ts";
 import { realPaths } from "../../runtime/volumes/node_paths.ts";
-import { dataPaths } from "../spec/folders.ts";
+import { dataPaths } from "../spec/directories.ts";
 import { isVm } from "../spec/vm.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { VolumeProvider } from "./volume_provider.ts";

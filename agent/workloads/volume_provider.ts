@@ -43,7 +43,7 @@ export interface VolumeProvider {
   /** Deletes a volume and its data. It must not be mounted. */
   remove(name: string): Promise<void>;
   readonly handover: VolumeHandover;
-  /** See `ReadDirectories` in agent/storage/volumes/read_folders.ts. */
+  /** See `ReadDirectories` in agent/storage/volumes/read_directories.ts. */
   readonly readDirectories?: Record<"require" | "note", (request: VmSpawnRequest) => Promise<void>>;
 }
 

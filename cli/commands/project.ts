@@ -13,7 +13,7 @@ import { UsageError } from "../exit.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions, ProjectOptions } from "../options/mod.ts";
 import { isWorkloadId, serviceNameOf } from "../parse/values.ts";
-import { awayDirectory } from "./away_folder.ts";
+import { awayDirectory } from "./away_directory.ts";
 import { homeOfSudoUser } from "./sudo_user.ts";
 
 /** The command for which names are resolved. */

@@ -32,7 +32,7 @@ import { completeRoutes } from "./routes/service_routes.ts";
 import { isTraefik } from "./routes/traefik_service.ts";
 import { readService } from "./service/mod.ts";
 import { linkNetworks } from "./service/namespace_keys.ts";
-import { pinReaders } from "./service/pinned_folders.ts";
+import { pinReaders } from "./service/pinned_directories.ts";
 import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";

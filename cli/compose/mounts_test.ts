@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { pinnedDirectories } from "../../agent/spec/folders.ts";
+import { pinnedDirectories } from "../../agent/spec/directories.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
 import { parseSpawn } from "../../agent/spec/mod.ts";
 

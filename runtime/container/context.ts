@@ -15,7 +15,7 @@ import type { HostSpecBuilder } from "../oci/mod.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
-import type { DirectoryMounts } from "../volumes/folder_mounts.ts";
+import type { DirectoryMounts } from "../volumes/directory_mounts.ts";
 import type { OwnDisks } from "./own_disks.ts";
 import { findInitProcess } from "./processes.ts";
 

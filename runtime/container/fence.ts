@@ -5,7 +5,7 @@ import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
-import { MANAGED_DIRECTORY_PREFIX } from "../covers/cover_store.ts";
+import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
 import { readIfThere } from "./lost_processes.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 

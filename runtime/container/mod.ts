@@ -54,7 +54,7 @@ import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { areApart } from "./network_modes.ts";
-import { PauseCleanupProcesses } from "./pause_guards.ts";
+import { PauseCleanupProcesses } from "./pause_cleanup.ts";
 import { pauseTask } from "./pause_task.ts";
 import { processAgeMs } from "./processes.ts";
 import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";

@@ -22,7 +22,7 @@ import { UserNamespaces } from "../userns/mod.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { VirtualMachines } from "../vm/mod.ts";
 import { ContainerMounts } from "../volumes/container_mounts.ts";
-import { DirectoryMounts } from "../volumes/folder_mounts.ts";
+import { DirectoryMounts } from "../volumes/directory_mounts.ts";
 import { VolumeStore } from "../volumes/mod.ts";
 import { type EngineContext, type Images, listContainers } from "./context.ts";
 import { shimSocket } from "./lost_processes.ts";

@@ -10,7 +10,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
-import { liveMountsIn, openMount } from "../covers/layers.ts";
+import { liveMountsIn, openMount } from "../managed_directories/layers.ts";
 import { mountId, readMountTable } from "../volumes/mount_table.ts";
 import { killSandboxesOn, sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";

@@ -23,7 +23,7 @@ import {
 } from "./contract.ts";
 import { MirrorExport } from "./export.ts";
 import { ExportSockets } from "./export_socket.ts";
-import { PrimaryStack } from "./holder.ts";
+import { PrimaryStack } from "./primary.ts";
 import { Hashing, Image } from "./image.ts";
 import { installedDaemon } from "./path/daemon_check.ts";
 import { missingForCopies } from "./requirements.ts";

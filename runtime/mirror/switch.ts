@@ -4,7 +4,7 @@ import { type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
 import { type CallLimits, callPeer, openLink, type PeerLink } from "./peer_link.ts";
-import type { Resyncs } from "./resync/catch_ups.ts";
+import type { Resyncs } from "./resync/resyncs.ts";
 
 /** The parts of a mounted volume, and the limits of each step of a peer. */
 interface Parts extends Required<CallLimits> {

@@ -3,7 +3,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { openRoot } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { seedFile, seedIfEmpty } from "../volumes/fill.ts";
+import { seedFile, seedIfEmpty } from "../volumes/seed.ts";
 import { run } from "./context.ts";
 import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";

@@ -11,7 +11,7 @@ import type { VolumeStore } from "./mod.ts";
 import { anonymousName } from "./generated_names.ts";
 import { kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
 import { fnv1a } from "../lib/text.ts";
-import { seedFile, seedIfEmpty, seedVolume } from "./fill.ts";
+import { seedFile, seedIfEmpty, seedVolume } from "./seed.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { applicationByLabels } from "./application_label.ts";
 

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import type { LayerAccess } from "../oci/layered_fs.ts";
 import { ContainerMounts } from "./container_mounts.ts";
-import { seedFile } from "./fill.ts";
+import { seedFile } from "./seed.ts";
 import { markOf } from "./seed_mark.ts";
 import { VolumeStore } from "./mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { DirectoryMounts } from "./folder_mounts.ts";
+import { DirectoryMounts } from "./directory_mounts.ts";
 
 function directoriesOf(volumesDir: string): DirectoryMounts {
   return new DirectoryMounts({ volumesDir, allowlist: { paths: () => [] }, calls: {} as MountCalls });

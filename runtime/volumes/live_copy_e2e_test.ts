@@ -4,7 +4,7 @@ import { assertSameTree, RandomFiles } from "../../tests/support/random_files.ts
 import { ChangeWatch } from "./change_watch.ts";
 import { removeWithMounts } from "../../tests/support/containerd.ts";
 import { openRoot } from "../files/foreign_trees.ts";
-import { ManagedMountCalls } from "../covers/cover_calls.ts";
+import { ManagedMountCalls } from "../managed_directories/mount_calls.ts";
 import { LiveCopy } from "./live_copy.ts";
 
 const { signal } = new AbortController();

@@ -13,7 +13,7 @@ import {
   mountsAt,
   needsManagedMount,
 } from "./mount_table.ts";
-import { awayError } from "./foreign_covers.ts";
+import { awayError } from "./foreign_managed_mounts.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;

@@ -4,7 +4,7 @@ import { EngineBench } from "../container/testing.ts";
 import type { ContainerMount } from "../engine.ts";
 import { openRoot } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
-import { seedIfEmpty, seedVolume } from "./fill.ts";
+import { seedIfEmpty, seedVolume } from "./seed.ts";
 
 async function shell(bench: EngineBench, id: string, script: string): Promise<string> {
   await using session = await bench.engine.exec(id, { args: ["sh", "-c", `exec 2>&1; ${script}`] });

@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { LiveAppsView } from "../../agent/scheduling/apps/app_controller.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
-import { BY_CLUSTER } from "../../agent/scheduling/apps/home/token_changes.ts";
+import { BY_CLUSTER } from "../../agent/scheduling/apps/home_node/token_changes.ts";
 import { AppsCore } from "../../agent/scheduling/apps/core/apps_core.ts";
 import { SWEEP_MS } from "../../agent/scheduling/apps/core/limits.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
-import type { MemoryPrimary } from "../../runtime/mirror/testing/memory_holder.ts";
+import type { MemoryPrimary } from "../../runtime/mirror/testing/memory_primary.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import type { TestNode } from "./nodes.ts";

@@ -4,7 +4,7 @@ import type { LayerAccess } from "../../runtime/oci/layered_fs.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import type { MountCalls } from "../../runtime/userns/mount_calls.ts";
 import { ContainerMounts } from "../../runtime/volumes/container_mounts.ts";
-import { DirectoryMounts } from "../../runtime/volumes/folder_mounts.ts";
+import { DirectoryMounts } from "../../runtime/volumes/directory_mounts.ts";
 import { VolumeStore } from "../../runtime/volumes/mod.ts";
 import { removeWithMounts } from "../support/containerd.ts";
 import { fake } from "../support/fake.ts";

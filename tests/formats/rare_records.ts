@@ -17,10 +17,13 @@ import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts
 import {
   DirectoryRecords,
   type DirectoryRecordsOptions,
-} from "../../agent/scheduling/placement/folder_records.ts";
+} from "../../agent/scheduling/placement/directory_records.ts";
 import { ImageRecords } from "../../agent/storage/images/image_records.ts";
-import { HomeNodeRecords } from "../../agent/storage/volumes/home_records.ts";
-import { ReadDirectories, type ReadDirectoriesOptions } from "../../agent/storage/volumes/read_folders.ts";
+import { HomeNodeRecords } from "../../agent/storage/volumes/home_node_records.ts";
+import {
+  ReadDirectories,
+  type ReadDirectoriesOptions,
+} from "../../agent/storage/volumes/read_directories.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { TroubleSchema, WebhookSchema } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppFoldersSchema, ImageVersionSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";

@@ -20,15 +20,18 @@ import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts
 import {
   DirectoryRecords,
   type DirectoryRecordsOptions,
-} from "../../agent/scheduling/placement/folder_records.ts";
+} from "../../agent/scheduling/placement/directory_records.ts";
 import { secretKey } from "../../agent/spec/secrets.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { imageKeyOf, ImageRecords } from "../../agent/storage/images/image_records.ts";
 import { SettingsManager } from "../../agent/storage/mirrors/settings.ts";
 import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import type { Register } from "../../agent/storage/volumes/core/register.ts";
-import { HomeNodeRecords } from "../../agent/storage/volumes/home_records.ts";
-import { ReadDirectories, type ReadDirectoriesOptions } from "../../agent/storage/volumes/read_folders.ts";
+import { HomeNodeRecords } from "../../agent/storage/volumes/home_node_records.ts";
+import {
+  ReadDirectories,
+  type ReadDirectoriesOptions,
+} from "../../agent/storage/volumes/read_directories.ts";
 import { VolumeRecords } from "../../agent/storage/volumes/volume_records.ts";
 import { silentLog as log } from "../../runtime/lib/log.ts";
 import { fake } from "../support/fake.ts";

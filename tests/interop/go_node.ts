@@ -1,6 +1,6 @@
 import { create, fromBinary } from "@bufbuild/protobuf";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
-import { encodeFragments } from "../../agent/cluster/state/core/original_states.ts";
+import { encodeFragments } from "../../agent/cluster/state/core/broadcast/upstream_states.ts";
 import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
 import { HeartbeatSchema, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { joinAs, type TestNode } from "../cluster/nodes.ts";

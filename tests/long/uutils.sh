@@ -6,9 +6,9 @@ cd "$root"
 paths=(
   runtime/files/
   runtime/mirror/
-  runtime/covers/
+  runtime/managed_directories/
   runtime/volumes/
-  agent/network/entry/
+  agent/network/ingress/
   agent/storage/backups/
   agent/operations/backup_files/
   tests/model/
@@ -20,7 +20,7 @@ paths=(
   tests/long/recovery/offsite_test.ts
   tests/long/node/from_docker_test.ts
   tests/long/node/volume_files_test.ts
-  tests/long/clusters/moving_in_test.ts
+  tests/long/clusters/migration_from_docker_test.ts
   tests/long/api/sandbox_test.ts
   tests/long/runtimes/userns_test.ts
   tests/long/runtimes/image_repair_test.ts

@@ -3,7 +3,7 @@ import { type AppEffect, AppsCore, type AppsView } from "../../agent/scheduling/
 import { releasesOf } from "../../agent/scheduling/apps/core/releases.ts";
 import type { AppStep } from "../../agent/scheduling/apps/core/situation.ts";
 import { isHealthy, isRunning } from "../../agent/cluster/state/core/instances.ts";
-import { Serving } from "../../agent/cluster/state/core/service_plan.ts";
+import { Serving } from "../../agent/cluster/state/core/routing/service_plan.ts";
 import { Rendezvous } from "../../agent/cluster/state/core/rendezvous.ts";
 import { numberOf, revisionKey } from "../../agent/cluster/state/core/revision_key.ts";
 import {
@@ -11,8 +11,8 @@ import {
   type DirectoryUse,
   directoryUser,
   isSameUser,
-} from "../../agent/scheduling/placement/folder_choice.ts";
-import { commonDirectory, pinnedDirectories, writtenDirectories } from "../../agent/spec/folders.ts";
+} from "../../agent/scheduling/placement/directory_choice.ts";
+import { commonDirectory, pinnedDirectories, writtenDirectories } from "../../agent/spec/directories.ts";
 import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import { canShareData } from "../../agent/workloads/admission.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";

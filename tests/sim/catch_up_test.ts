@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ResyncOrder } from "../../agent/storage/mirrors/core/catch_up_order.ts";
+import { ResyncOrder } from "../../agent/storage/mirrors/core/resync_order.ts";
 import { seededRandom } from "../../gossip/random.ts";
 
 type Order = Pick<ResyncOrder, "maySend" | "end">;

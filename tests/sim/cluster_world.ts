@@ -1,5 +1,5 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { clusterEventSubject } from "../../agent/cluster/state/core/announcer.ts";
+import { clusterEventSubject } from "../../agent/cluster/state/core/broadcast/state_broadcaster.ts";
 import type { Derive, MachineProbe } from "../../agent/cluster/state/core/contract.ts";
 import { MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/state/core/limits.ts";
 import { SENT_TO_ALL, TRANSIENT_EVENTS } from "../../agent/cluster/state/core/tags.ts";

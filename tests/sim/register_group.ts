@@ -19,7 +19,7 @@ import {
   changeAlone,
   changeInTransaction,
   type Changes,
-} from "../../agent/storage/volumes/core/joint_steps.ts";
+} from "../../agent/storage/volumes/core/transactions.ts";
 import { confirmedStamps } from "../../agent/storage/volumes/core/lease.ts";
 import type { Register } from "../../agent/storage/volumes/core/register.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";

@@ -2,7 +2,7 @@ import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { Batch } from "./core/batch.ts";
-import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/eviction.ts";
+import { RANGE_TOMBSTONE_PREFIX, RangeTombstone, tombstonesToCompact } from "./core/range_tombstone.ts";
 import { journalBytes, readJournal } from "./core/journal.ts";
 import { MAX_VALUE_BYTES, TOMBSTONE_SHARE } from "./core/limits.ts";
 import { kindOf, levelOf, type Quota, type QuotaLevel, quotaOf } from "./core/quotas.ts";

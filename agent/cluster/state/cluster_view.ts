@@ -14,7 +14,7 @@ import {
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { domainsOverlap, publishedDomains } from "../../spec/domain.ts";
 import { failoverOf } from "../../spec/failover.ts";
-import { isPinned } from "../../spec/folders.ts";
+import { isPinned } from "../../spec/directories.ts";
 import { parseIdOrName } from "../../spec/mod.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { compete, type HostPorts, hostPortsOf, tcpPort } from "../../spec/ports.ts";

@@ -16,7 +16,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "./core/contract.ts";
 import type { ServiceDependency } from "./core/liveness/dependency_wait.ts";
-import { publishedWorkload } from "./core/published_workload.ts";
+import { publishedWorkload } from "./core/broadcast/published_workload.ts";
 
 /** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
 const LEFT = "left";

@@ -19,7 +19,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { HostPort } from "../../config.ts";
 import type { PeerLocation } from "../peer/mod.ts";
-import { clusterEventSubject } from "./core/announcer.ts";
+import { clusterEventSubject } from "./core/broadcast/state_broadcaster.ts";
 import type { ClusterMember } from "./core/contract.ts";
 import { GOSSIP, PROTOCOL_VERSION, SENT_TO_ALL, TAG, TRANSIENT_EVENTS } from "./core/tags.ts";
 

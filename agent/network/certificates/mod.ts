@@ -15,7 +15,7 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/
 import type { Log } from "../../../runtime/lib/log.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
-import type { ServedPort } from "../../cluster/state/route_set.ts";
+import type { ServedPort } from "../../cluster/state/routing/route_set.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Proxy } from "../../proxy/types.ts";

@@ -4,7 +4,7 @@ import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { MemberInstance, NetworkMember } from "../../cluster/state/core/routing/network_plan.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { NameClient, NameTable, Proxy } from "../../proxy/mod.ts";

@@ -16,7 +16,7 @@ import {
 import type { ClusterSubsystem } from "../../cluster/mod.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { StorageSubsystem } from "../../storage/mod.ts";
-import type { NodeContext } from "../../wing.ts";
+import type { NodeContext } from "../../subsystem.ts";
 import { Prober, TICK_MS } from "./prober.ts";
 import { diskProbe, networkProbe, proxyProbe, runtimeProbe } from "./probes.ts";
 import { markUnseenExits } from "./unseen_exits.ts";

@@ -23,7 +23,7 @@ import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../cluster/mem
 import { joinTokenText } from "../../cluster/members/join_token.ts";
 import type { Mover } from "../../scheduling/moves/mover.ts";
 import { clientName } from "../../rpc/principal.ts";
-import { ingressNodes, ingressRoles } from "../../network/entry/core/published.ts";
+import { ingressNodes, ingressRoles } from "../../network/ingress/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";

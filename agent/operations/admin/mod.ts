@@ -25,7 +25,7 @@ import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { all, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { managedDirectoriesBlocker } from "../../storage/covers/whole_node.ts";
+import { managedDirectoriesBlocker } from "../../storage/managed_directories/whole_node.ts";
 import type { ContainerTrial } from "../trial/mod.ts";
 import { adminService, type AdminServiceOptions } from "./admin_service.ts";
 import { Revocation } from "./revocation.ts";

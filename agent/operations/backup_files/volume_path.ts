@@ -5,7 +5,7 @@ import type { WorkloadState } from "../../../proto/gen/cluster/services/api/clus
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { anonymousName } from "../../../runtime/volumes/generated_names.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
-import { nearest } from "../../spec/folder_volumes.ts";
+import { nearest } from "../../spec/directory_volumes.ts";
 
 /** Maximum length of a path in a request, as in Linux. */
 const MAX_PATH_LENGTH = 4_096;

@@ -11,7 +11,7 @@ import { peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppWatcher } from "../../scheduling/apps/app_watcher.ts";
-import type { NodeContext } from "../../wing.ts";
+import type { NodeContext } from "../../subsystem.ts";
 import { CatchUp, historyForPeers } from "./catch_up.ts";
 import { HistoryClock } from "./history_clock.ts";
 import { historyApi } from "./history_service.ts";

@@ -16,14 +16,14 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { findSources } from "../../../runtime/volumes/node_paths.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
-import type { AppHomeNodes } from "../../scheduling/apps/app_homes.ts";
-import type { HomeNodeRecords } from "../../storage/volumes/home_records.ts";
+import type { AppHomeNodes } from "../../scheduling/apps/home_node/app_home_nodes.ts";
+import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts";
 import {
   absenceFinding,
   formerHomeNodeFinding,
   homeNodeFindings,
   keptDataFinding,
-} from "./core/home_findings.ts";
+} from "./core/home_node_findings.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
@@ -45,8 +45,8 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import { isForVisitors } from "../../../runtime/network/firewall/visitors.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
-import { MAX_DIRECTORIES } from "../../spec/folder_volumes.ts";
-import { probedPath, unpinnedPaths } from "../../spec/folders.ts";
+import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
+import { probedPath, unpinnedPaths } from "../../spec/directories.ts";
 import { isNearlyUsedUp, type LimitUse } from "../../spec/limits.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { canBeReplaced } from "../../spec/home/replaced_mounts.ts";
@@ -55,7 +55,7 @@ import type { Groundwork, Survey } from "../connectivity/survey.ts";
 import { type AllAnswers, allAnswers } from "./core/answers.ts";
 import { withCauses } from "./core/causes.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
-import { type DomainAddresses, ingressFindings } from "./core/entry_findings.ts";
+import { type DomainAddresses, ingressFindings } from "./core/ingress_findings.ts";
 import { type Finding, identityOf } from "./core/finding.ts";
 import { missingFindings } from "./core/missing_findings.ts";
 import { mountFindings } from "./core/mount_findings.ts";
@@ -76,7 +76,7 @@ import { type Outage, outageOf, strandedWorkloads } from "./core/outage.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import { settingFindings } from "./core/setting_findings.ts";
 import { visitorFindings } from "./core/visitor_findings.ts";
-import { quarantineFindings, renewalFindings, scheduleFindings } from "./core/upkeep_findings.ts";
+import { quarantineFindings, renewalFindings, scheduleFindings } from "./core/maintenance_findings.ts";
 import type { UnconfirmedRecords } from "../admin/unconfirmed_records.ts";
 import type { Certificates } from "../../network/certificates/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";

@@ -1,6 +1,6 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
-import type { DomainAddresses } from "./core/entry_findings.ts";
+import type { DomainAddresses } from "./core/ingress_findings.ts";
 import type { Snapshot } from "./core/snapshot.ts";
 
 /** Maximum number of domains that one check looks up. */

@@ -2,7 +2,7 @@
  * What the loss of a node means: the forecast of `hypercore check`, what happens next in an outage, and the plan and steps of `hypercore node lost`.
  * snapshots.ts collects what the cluster knows, and core/ derives forecast and plan from it without I/O.
  * cluster_check.ts and node_loss.ts carry them out, and list/ keeps the findings current for the webhook and the dashboard.
- * The automatic rescheduling after a failure is in agent/cluster/state/core/failover.ts.
+ * The automatic rescheduling after a failure is in agent/cluster/state/core/failover/failover.ts.
  */
 
 import {
@@ -14,7 +14,7 @@ import {
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Revocation } from "../admin/revocation.ts";
-import type { AppHomeNodes } from "../../scheduling/apps/app_homes.ts";
+import type { AppHomeNodes } from "../../scheduling/apps/home_node/app_home_nodes.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
 import type { AppStates } from "../../scheduling/apps/app_states.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";

@@ -15,7 +15,7 @@ import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
-import { parseIngress } from "../../network/entry/core/published.ts";
+import { parseIngress } from "../../network/ingress/core/published.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";

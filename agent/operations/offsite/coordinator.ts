@@ -15,7 +15,7 @@ import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppInventory } from "../../scheduling/apps/inventory/mod.ts";
-import { type Connect, runInLockstep } from "../../storage/backups/joint_run.ts";
+import { type Connect, runInLockstep } from "../../storage/backups/lockstep.ts";
 import {
   BACKUP_RETRY_MS,
   FIRST_BACKUP_MS,

@@ -1,6 +1,6 @@
 import type { SavedVolume, SetOffsiteRequest } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import type { Principal } from "../../rpc/principal.ts";
-import { checkNewVolumeName, checkVolumeRole } from "../../storage/volumes/covered_access.ts";
+import { checkNewVolumeName, checkVolumeRole } from "../../storage/volumes/managed_directory_access.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";

@@ -16,7 +16,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { Placer } from "../../scheduling/placement/placer.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { isRoot, type Principal } from "../../rpc/principal.ts";
-import { pinnedDirectories } from "../../spec/folders.ts";
+import { pinnedDirectories } from "../../spec/directories.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";

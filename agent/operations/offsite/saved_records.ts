@@ -7,7 +7,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type SavedRecord, SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { applicationAddresses } from "../../scheduling/apps/check_application.ts";
-import { BY_CLUSTER } from "../../scheduling/apps/home/token_changes.ts";
+import { BY_CLUSTER } from "../../scheduling/apps/home_node/token_changes.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";

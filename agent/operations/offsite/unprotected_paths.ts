@@ -1,6 +1,6 @@
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { namedNode, unprotectedPaths } from "../../spec/folders.ts";
-import type { HomeNodeRecords } from "../../storage/volumes/home_records.ts";
+import { namedNode, unprotectedPaths } from "../../spec/directories.ts";
+import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts";
 
 /** Returns the paths of nodes that applications write, and that are neither covered nor excluded. No offsite backup has them. */
 export function allUnprotectedPaths(

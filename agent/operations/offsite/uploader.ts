@@ -16,7 +16,7 @@ import { intervalText } from "../../../runtime/lib/text.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { backUpConsistently, type BackupNode } from "../../storage/backups/consistent_backup.ts";
-import { type Participant, takePart } from "../../storage/backups/joint_run.ts";
+import { type Participant, takePart } from "../../storage/backups/lockstep.ts";
 import type { ResticNode } from "../../storage/backups/restic.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { groupWith } from "../../spec/service_groups.ts";

@@ -18,7 +18,7 @@ import { checkAppName, refusal } from "../../scheduling/apps/check_application.t
 import { isScheduleOf } from "../../scheduling/apps/inventory/other_users.ts";
 import type { Apps } from "../../scheduling/apps/mod.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
-import type { DirectoryRecords } from "../../scheduling/placement/folder_records.ts";
+import type { DirectoryRecords } from "../../scheduling/placement/directory_records.ts";
 import { limitsTokens } from "../../spec/home/project_home.ts";
 import { isPurgeable } from "../../spec/purge.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";

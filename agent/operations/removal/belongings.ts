@@ -3,8 +3,8 @@ import { ReplicaSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/s
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
 import { runRequest } from "../../scheduling/cron/scheduler.ts";
-import { directoryUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
-import { pinnedDirectories } from "../../spec/folders.ts";
+import { directoryUser, isSameUser } from "../../scheduling/placement/directory_choice.ts";
+import { pinnedDirectories } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { listedName, replicaName } from "../../spec/replica_name.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
@@ -12,7 +12,7 @@ import { versionName } from "../../storage/images/image_records.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
 import type { Belongings, User } from "./core/removal_plan.ts";
-import { isSuspended, observe } from "../../scheduling/apps/core/troubles.ts";
+import { isSuspended, observe } from "../../scheduling/apps/core/problems.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
 /** Returns what this node has, after it has caught up with the live members. Throws if one of them does not answer. */

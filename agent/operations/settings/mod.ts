@@ -19,7 +19,7 @@ import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { isSettingName, SETTING_NAMES } from "../../settings/definitions.ts";
 import { coversDomain } from "../../spec/domain.ts";
-import type { NodeContext } from "../../wing.ts";
+import type { NodeContext } from "../../subsystem.ts";
 import { differingNodes } from "./differences.ts";
 import {
   decodeSetting,

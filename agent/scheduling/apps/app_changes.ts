@@ -29,7 +29,7 @@ import type { GetProjectResponse, Project } from "../../../proto/gen/hypercore/v
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isPartial, numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
-import type { DirectoryRecords } from "../placement/folder_records.ts";
+import type { DirectoryRecords } from "../placement/directory_records.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
 import { isAdmin, isRoot, type OnBehalf, type Principal } from "../../rpc/principal.ts";
@@ -37,13 +37,13 @@ import type { Scope } from "../../rpc/scope.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { withHome } from "../../spec/home/project_home.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
-import { withDirectoryVolumes } from "../../spec/folder_volumes.ts";
+import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { choiceProblem } from "../../spec/home/mount_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { AppCopies, type AppCopiesOptions } from "./app_copies.ts";
-import { AppDirectories, sourceNodes } from "./app_folders.ts";
+import { AppDirectories, sourceNodes } from "./managed_directories/app_directories.ts";
 import type { AppGarbage } from "./app_garbage.ts";
 import type { AppLocks } from "./app_locks.ts";
 import { checkProject, projectContent, projectWithOrphans, readProject } from "./app_projects.ts";
@@ -75,31 +75,31 @@ import {
   withDependencies,
 } from "./core/releases.ts";
 import { isSameBackups, joinProblem, withBackups } from "./core/service_groups.ts";
-import { mirroredProject } from "./core/covered_failover.ts";
+import { mirroredProject } from "./managed_directories/core/failover_blockers.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { withTakenImage } from "./core/take_over.ts";
-import { isSuspended, meets, observe } from "./core/troubles.ts";
+import { isSuspended, meets, observe } from "./core/problems.ts";
 import { paceNotes } from "./core/update_pace.ts";
-import { updatedImages, withPresentImages } from "./home/updated_images.ts";
+import { updatedImages, withPresentImages } from "./home_node/updated_images.ts";
 import { dataNotes } from "./origins/data_notes.ts";
 import type { EarlyConversion } from "./early_conversions.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import { claimsToStore } from "./inventory/claims.ts";
-import type { LeftVolumes } from "./left_volumes.ts";
+import type { LeftVolumes } from "./home_node/left_volumes.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { Preflight } from "./preflight.ts";
-import { ProjectGuard } from "./home/project_guard.ts";
+import { ProjectGuard } from "./home_node/project_guard.ts";
 import {
   type Author,
   checkAuthor,
   checkReleases,
   checkTokenSources,
   requireRoot,
-} from "./home/token_changes.ts";
-import { checkEntry } from "./home/token_mounts.ts";
-import { homeNodeAfter, homeNodeAt, type HomeNodeChange } from "./home/home_choice.ts";
-import { withHomeTies } from "./home/staying_services.ts";
+} from "./home_node/token_changes.ts";
+import { checkEntry } from "./managed_directories/token_mounts.ts";
+import { homeNodeAfter, homeNodeAt, type HomeNodeChange } from "./home_node/home_choice.ts";
+import { withHomeTies } from "./home_node/staying_services.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 
 /** Length of the HMAC key from which the names of stored file contents are derived, in bytes. */

@@ -13,18 +13,18 @@ import { parseImage } from "../../spec/mod.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { Adoption } from "./adoption.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
-import type { AppHomeNodes } from "./app_homes.ts";
+import type { AppHomeNodes } from "./home_node/app_home_nodes.ts";
 import type { AppStates } from "./app_states.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import type { AppBackups } from "./backups/mod.ts";
 import { checkAppName } from "./check_application.ts";
 import { convertEarly } from "./early_conversions.ts";
 import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
-import { changeSources, type SourceChangesOptions } from "./home/source_changes.ts";
+import { changeSources, type SourceChangesOptions } from "./home_node/source_changes.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import type { AppInventory } from "./inventory/mod.ts";
-import type { LeftVolumes } from "./left_volumes.ts";
+import type { LeftVolumes } from "./home_node/left_volumes.ts";
 import type { OriginCopies } from "./origins/origin_copies.ts";
 import type { Restarts } from "./restarts.ts";
 import {
@@ -35,7 +35,7 @@ import {
   type RolloutSources,
 } from "./rollout_stream.ts";
 import type { ServiceJobs } from "./service_jobs.ts";
-import type { ReplicaStops } from "./suspensions.ts";
+import type { ReplicaStops } from "./replica_stops.ts";
 
 export interface AppServiceOptions {
   changes: Pick<

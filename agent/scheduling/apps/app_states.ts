@@ -15,9 +15,9 @@ import {
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isRunning } from "../../cluster/state/core/instances.ts";
 import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
-import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
+import { serviceLabel } from "../../cluster/state/core/routing/service_plan.ts";
 import { DEFAULT_BASE_URL, INSTALLED_BASE_URL } from "../../settings/definitions.ts";
-import { pinnedDirectories } from "../../spec/folders.ts";
+import { pinnedDirectories } from "../../spec/directories.ts";
 import { nestedAnonymousTargets } from "../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -42,7 +42,7 @@ import {
   PROBLEMS,
   problemsOf,
   unavailableIds,
-} from "./core/troubles.ts";
+} from "./core/problems.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
 export interface AppStatesOptions {

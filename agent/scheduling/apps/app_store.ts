@@ -24,7 +24,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import { isPartial, numberOf } from "../../cluster/state/core/revision_key.ts";
-import type { ApplicationRules, StoredRules } from "../../cluster/state/service_rules.ts";
+import type { ApplicationRules, StoredRules } from "../../cluster/state/routing/service_rules.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { Amount, Quota, QuotaLevel } from "../../cluster/records/core/quotas.ts";
 import { sizeOf, type StoredRecord } from "../../cluster/records/core/record.ts";
@@ -48,7 +48,7 @@ import type { Garbage, Holdings, QuotaSpace, RevisionSummary } from "./core/rete
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
-import { type Author, checkAuthor, checkReleases } from "./home/token_changes.ts";
+import { type Author, checkAuthor, checkReleases } from "./home_node/token_changes.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -645,7 +645,7 @@ export class AppStore
 
   /**
    * Returns an application's record of host directories as stored, even after the application was removed.
-   * app_folders.ts filters out the obsolete entries.
+   * app_directories.ts filters out the obsolete entries.
    */
   folders(name: string): AppFolders {
     const value = this.#records.get(`${DIRECTORIES}${name}`)?.value ?? new Uint8Array();

@@ -25,7 +25,7 @@ import { AppGarbage, type AppGarbageOptions } from "./app_garbage.ts";
 import { INSTALLED_BASE_URL } from "../../settings/definitions.ts";
 import { AppStates, AppUrls } from "./app_states.ts";
 import { AppStore } from "./app_store.ts";
-import { BY_CLUSTER } from "./home/token_changes.ts";
+import { BY_CLUSTER } from "./home_node/token_changes.ts";
 import { checkApplication } from "./check_application.ts";
 import {
   MAX_APP_REPLICAS,
@@ -41,7 +41,7 @@ import { ImageChoice } from "./image_choice.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { followRollout } from "./rollout_stream.ts";
 import { ServiceJobs } from "./service_jobs.ts";
-import { ReplicaStops } from "./suspensions.ts";
+import { ReplicaStops } from "./replica_stops.ts";
 
 const imageChoice = new ImageChoice(
   {

@@ -4,7 +4,7 @@ import type { Application, Content, Service, TakeOver } from "../../../proto/gen
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
-import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
+import { serviceLabel } from "../../cluster/state/core/routing/service_plan.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
 import { type Address, addressesOf, isOfDomain } from "../placement/uniqueness.ts";

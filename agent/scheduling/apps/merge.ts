@@ -7,10 +7,10 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import type { Merge, Service, ServiceRelease, SharedData } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
-import { commonDirectory, writtenDirectories } from "../../spec/folders.ts";
+import { commonDirectory, writtenDirectories } from "../../spec/directories.ts";
 import { applicationAddresses } from "./check_application.ts";
 import { sharesMounts } from "./core/start_plan.ts";
-import { isSuspended, type Observed } from "./core/troubles.ts";
+import { isSuspended, type Observed } from "./core/problems.ts";
 
 /** The services of an application after a merge. */
 export interface Merged {

@@ -67,7 +67,7 @@ import { newId } from "../../workloads/mod.ts";
 import { Adoption } from "./adoption.ts";
 import { AppChanges } from "./app_changes.ts";
 import { AppController, type WorkloadCalls } from "./app_controller.ts";
-import { AppHomeNodes } from "./app_homes.ts";
+import { AppHomeNodes } from "./home_node/app_home_nodes.ts";
 import { AppLocks } from "./app_locks.ts";
 import { appService } from "./app_service.ts";
 import { AppStates } from "./app_states.ts";
@@ -81,17 +81,17 @@ import { ImageChoice } from "./image_choice.ts";
 import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { AppInventory, type AppInventoryOptions } from "./inventory/mod.ts";
-import { inspectOwnFile } from "./origins/filled_files.ts";
+import { inspectOwnFile } from "./origins/seeded_files.ts";
 import { DataGuard } from "./origins/mod.ts";
 import { OriginCopies } from "./origins/origin_copies.ts";
 import { ORIGIN_FIELDS } from "./origins/origin_scope.ts";
-import { LeftVolumes, type LeftVolumesOptions } from "./left_volumes.ts";
+import { LeftVolumes, type LeftVolumesOptions } from "./home_node/left_volumes.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
 import { Restarts } from "./restarts.ts";
-import { RouteProtections } from "../../cluster/state/route_protections.ts";
+import { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 import { ServiceJobs } from "./service_jobs.ts";
-import { ReplicaStops } from "./suspensions.ts";
+import { ReplicaStops } from "./replica_stops.ts";
 
 const CHANGE = {
   role: "operate",

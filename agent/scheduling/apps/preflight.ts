@@ -19,7 +19,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
-import { hasData, pinnedDirectories } from "../../spec/folders.ts";
+import { hasData, pinnedDirectories } from "../../spec/directories.ts";
 import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { FreeCapacity } from "./core/packing.ts";
@@ -29,7 +29,11 @@ import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
 import { refusal, specOf } from "./check_application.ts";
-import { failoverProblem, type ManagedProject, needsOfNode } from "./core/covered_failover.ts";
+import {
+  failoverProblem,
+  type ManagedProject,
+  needsOfNode,
+} from "./managed_directories/core/failover_blockers.ts";
 import {
   atSources,
   planAtSources,
@@ -37,7 +41,7 @@ import {
   type Predecessor,
   type RollingCapacityPlan,
   type Successor,
-} from "./core/rolling_room.ts";
+} from "./core/rolling_capacity.ts";
 import { desiredReplicas, type Situation } from "./core/situation.ts";
 import {
   ailingPrimary,
@@ -48,7 +52,7 @@ import {
 } from "./core/start_plan.ts";
 import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
-import type { LeftGroup } from "./left_volumes.ts";
+import type { LeftGroup } from "./home_node/left_volumes.ts";
 
 export interface PreflightOptions {
   nodeId: string;

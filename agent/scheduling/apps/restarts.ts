@@ -10,12 +10,12 @@ import { type AppChanges, type ChangeOptions, findService } from "./app_changes.
 import type { AppLocks } from "./app_locks.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
-import { checkEntry } from "./home/token_mounts.ts";
+import { checkEntry } from "./managed_directories/token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
 import type { DesiredReplica } from "./core/situation.ts";
-import { observe, type Observed, problemsOf } from "./core/troubles.ts";
+import { observe, type Observed, problemsOf } from "./core/problems.ts";
 import { followRollout, outcomeOf, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
-import type { ReplicaStops } from "./suspensions.ts";
+import type { ReplicaStops } from "./replica_stops.ts";
 
 /** How often the uptime of a restarted replica is checked, in milliseconds. */
 const POLL_MS = 250;

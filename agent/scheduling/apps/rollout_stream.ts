@@ -19,8 +19,8 @@ import type { AppWatcher } from "./app_watcher.ts";
 import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
-import { observe, problemsOf } from "./core/troubles.ts";
-import type { RouteProtections } from "../../cluster/state/route_protections.ts";
+import { observe, problemsOf } from "./core/problems.ts";
+import type { RouteProtections } from "../../cluster/state/routing/route_protections.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;

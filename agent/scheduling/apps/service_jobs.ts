@@ -16,13 +16,13 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
-import { withDirectoryVolumes } from "../../spec/folder_volumes.ts";
-import { commonDirectory, pinnedDirectories } from "../../spec/folders.ts";
+import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
+import { commonDirectory, pinnedDirectories } from "../../spec/directories.ts";
 import { mountName } from "../../spec/home/mount_sources.ts";
 import { requireUnbegunTtl } from "../../spec/ttl.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
-import { AppDirectories, type AppDirectoriesOptions } from "./app_folders.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "./managed_directories/app_directories.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import {
@@ -37,13 +37,13 @@ import { withCopies } from "./core/copies.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 import type { DataGuard, Guarded } from "./origins/mod.ts";
-import type { LeftVolumes } from "./left_volumes.ts";
+import type { LeftVolumes } from "./home_node/left_volumes.ts";
 import { nameOf } from "./origins/present_data.ts";
-import { ProjectGuard } from "./home/project_guard.ts";
-import { checkAuthor, checkTokenSources } from "./home/token_changes.ts";
+import { ProjectGuard } from "./home_node/project_guard.ts";
+import { checkAuthor, checkTokenSources } from "./home_node/token_changes.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { withHomeTies } from "./home/staying_services.ts";
+import { withHomeTies } from "./home_node/staying_services.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions {
   nodeId: string;

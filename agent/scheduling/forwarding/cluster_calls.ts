@@ -21,7 +21,7 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
-import { UpstreamNodes } from "../placement/original_nodes.ts";
+import { UpstreamNodes } from "../placement/upstream_nodes.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";

@@ -20,7 +20,7 @@ import type { Evictions } from "../placement/eviction.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
 import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
-import { dataPaths, howToLeave, pinnedDirectories } from "../../spec/folders.ts";
+import { dataPaths, howToLeave, pinnedDirectories } from "../../spec/directories.ts";
 import { MAX_GRACE_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";

@@ -10,7 +10,7 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
-import type { GroupOfHome, Home } from "../../storage/volumes/home_records.ts";
+import type { GroupOfHome, Home } from "../../storage/volumes/home_node_records.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import { afterFailedMove, awaitedBy, observed, waitMs, type Whereabouts } from "./core/failback.ts";
 import { type IdleTakeoverOptions, takeIdleVolumes } from "./idle_takeovers.ts";

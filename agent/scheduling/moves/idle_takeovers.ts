@@ -4,7 +4,7 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import { copiesOf, isInSyncOn } from "../../storage/volumes/core/mirroring.ts";
-import type { Home } from "../../storage/volumes/home_records.ts";
+import type { Home } from "../../storage/volumes/home_node_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
 /** Statuses of the replicas that neither run nor fail over. */

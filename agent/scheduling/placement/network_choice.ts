@@ -1,10 +1,10 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { namedNode, pinnedDirectories } from "../../spec/folders.ts";
+import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
 import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import type { DirectoryRecords } from "./folder_records.ts";
+import type { DirectoryRecords } from "./directory_records.ts";
 
 /** What tells where the workloads that share a network are. */
 interface Sources {

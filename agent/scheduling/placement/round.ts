@@ -7,7 +7,7 @@ import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { REMEDIES } from "../../spec/limits.ts";
 import { allocatedBytes } from "../../spec/resources.ts";
-import { hasData } from "../../spec/folders.ts";
+import { hasData } from "../../spec/directories.ts";
 import { parseSpawn } from "../../spec/mod.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import { hasTag } from "../../../runtime/lib/error_tags.ts";

@@ -2,13 +2,13 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
-import { namedNode, nodeSetting, pinnedHome } from "../../spec/folders.ts";
+import { namedNode, nodeSetting, pinnedHome } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import type { Home } from "../../storage/volumes/home_records.ts";
+import type { Home } from "../../storage/volumes/home_node_records.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 
 export interface VolumeNodesOptions {

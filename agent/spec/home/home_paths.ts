@@ -1,7 +1,7 @@
 /** Small read-only paths of a project, which are real paths at its home and copies on other nodes. See `Mount.home`. */
 
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isPinned } from "../folders.ts";
+import { isPinned } from "../directories.ts";
 import { invalid } from "../invalid.ts";
 
 /** Returns the name of the node on which a workload reads real paths instead of their copies; undefined if it has no such paths. */

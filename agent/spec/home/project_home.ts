@@ -6,7 +6,7 @@ import type { AppFolders, Service, ServiceMount } from "../../../proto/gen/hyper
 import type { ProjectHome } from "../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
 import { checkoutCommand } from "../advice.ts";
-import { overlaps } from "../folders.ts";
+import { overlaps } from "../directories.ts";
 import { mountName, mountsOf } from "./mount_sources.ts";
 import { belongsToNode } from "../system_paths.ts";
 

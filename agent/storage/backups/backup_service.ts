@@ -5,7 +5,7 @@ import { findBackedUp } from "./backup_records.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { forwarded, principalOf } from "../../rpc/principal.ts";
-import { checkNewVolumeName, checkVolumeRole } from "../volumes/covered_access.ts";
+import { checkNewVolumeName, checkVolumeRole } from "../volumes/managed_directory_access.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";

@@ -8,7 +8,7 @@ import { isReplaced, NO_REWIND, rewind } from "../volumes/core/epochs.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { Backups, type BackupsOptions, LostPlaces, type LostPlacesOptions } from "./backups.ts";
-import { type Connect, takePart } from "./joint_run.ts";
+import { type Connect, takePart } from "./lockstep.ts";
 import { MAX_AHEAD_MS, REPLACE_PLACE_MS } from "./limits.ts";
 import type { CatalogChange } from "./repository_store.ts";
 import type { ResticRun } from "./restic.ts";

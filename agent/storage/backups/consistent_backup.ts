@@ -12,8 +12,8 @@ import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volu
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { backUpFiles, type VolumeSource } from "./backup_pass.ts";
-import { backUpDirectories, type Destination } from "./folder_backup.ts";
-import type { Participant, Report } from "./joint_run.ts";
+import { backUpDirectories, type Destination } from "./directory_backup.ts";
+import type { Participant, Report } from "./lockstep.ts";
 import { MAX_PAUSED_WAIT_MS, MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 

@@ -12,7 +12,7 @@ import {
   type ConsistentBackupOptions,
   type VolumeBackup,
 } from "./consistent_backup.ts";
-import type { Report } from "./joint_run.ts";
+import type { Report } from "./lockstep.ts";
 import { MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
 

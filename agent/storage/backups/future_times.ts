@@ -12,7 +12,7 @@ import type { Registers } from "../volumes/registers.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { isManaged, MAX_DATE_MS, type Retention } from "./catalog.ts";
-import type { Participant } from "./joint_run.ts";
+import type { Participant } from "./lockstep.ts";
 import { MAX_AHEAD_MS } from "./limits.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";

@@ -11,7 +11,7 @@ import { isRegister, plain, type VolumeRecords } from "../volumes/volume_records
 import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
-import { type Connect, type Participant, type Report, runInLockstep } from "./joint_run.ts";
+import { type Connect, type Participant, type Report, runInLockstep } from "./lockstep.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
 import type { Offer } from "../volumes/core/restore_steps.ts";
 

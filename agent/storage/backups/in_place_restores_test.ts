@@ -5,7 +5,7 @@ import { untilAborted } from "../../../runtime/lib/async.ts";
 import { until } from "../../../tests/support/until.ts";
 import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
-import { type Connect, takePart } from "./joint_run.ts";
+import { type Connect, takePart } from "./lockstep.ts";
 import { isReplaced, takeBack } from "../volumes/core/epochs.ts";
 
 const AT_MS = 1_000;

@@ -30,7 +30,7 @@ import { Backups, type BackupScope } from "./backups.ts";
 import type { BackupNode } from "./consistent_backup.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
 import { Scrubber } from "./integrity/scrubber.ts";
-import { type Connect, type Participant, takePart } from "./joint_run.ts";
+import { type Connect, type Participant, takePart } from "./lockstep.ts";
 import { recreateVolume, type Recreation } from "./recreation.ts";
 import { volumeOf } from "./repository.ts";
 import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";

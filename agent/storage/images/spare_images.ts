@@ -9,7 +9,7 @@ import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { isPortable } from "../../spec/folders.ts";
+import { isPortable } from "../../spec/directories.ts";
 import { failoverOf } from "../../spec/failover.ts";
 import { copiesOf } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";

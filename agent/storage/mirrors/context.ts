@@ -11,8 +11,8 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
 import type { CopyNodes } from "./copy_nodes.ts";
-import type { ResyncOrder } from "./core/catch_up_order.ts";
-import type { EligibleNodes } from "./fit_nodes.ts";
+import type { ResyncOrder } from "./core/resync_order.ts";
+import type { EligibleNodes } from "./eligible_nodes.ts";
 import type { MirrorSpread } from "./mirror_spread.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 

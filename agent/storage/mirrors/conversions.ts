@@ -5,7 +5,7 @@ import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { imageUsage, volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { hasImage, wantsImage } from "../volumes/core/mirroring.ts";
-import { SPACE_CHECK_MS } from "../volumes/folder_copies.ts";
+import { SPACE_CHECK_MS } from "../volumes/directory_copies.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { suffices } from "./core/data_mode.ts";

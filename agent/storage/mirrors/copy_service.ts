@@ -17,7 +17,7 @@ import { isDisputed } from "./core/disputes.ts";
 import { hasDiverged } from "./core/lineage.ts";
 import { admits, isSameEpoch } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
-import { idleTimes } from "./holder_writes.ts";
+import { idleTimes } from "./primary_writes.ts";
 import type { Takeovers } from "./takeovers.ts";
 import type { Witness } from "./witness.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
@@ -169,7 +169,7 @@ export function copyService(
   };
 }
 
-/** Throws `precondition` for a copy that must not be overwritten. `file_upkeep.ts` sets it aside, and the holder then asks for a new one. */
+/** Throws `precondition` for a copy that must not be overwritten. `file_maintenance.ts` sets it aside, and the holder then asks for a new one. */
 async function refuseDiverged(mirror: Mirror, { id, value }: { id: string; value: Register }): Promise<void> {
   const isKept = isDisputed(value, id) && !mirrorsInSync(value).some((copy) => copy.id === id);
   if (!isKept && !hasDiverged((await mirror.inspect()).stamp, value)) return;

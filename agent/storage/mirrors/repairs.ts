@@ -17,7 +17,7 @@ import {
 } from "./core/copy_plan.ts";
 import { isDisputed } from "./core/disputes.ts";
 import { addCopy, amend, beginMirroring, recordComparison } from "./core/steps.ts";
-import type { MirroredGroup } from "./fit_nodes.ts";
+import type { MirroredGroup } from "./eligible_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /** Rate limit of the data that a comparison reads. */

@@ -3,7 +3,7 @@ import { allDone, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { MirrorReport } from "../../cluster/state/core/contract.ts";
-import { EVACUATION_MS } from "../../cluster/state/core/reschedule.ts";
+import { EVACUATION_MS } from "../../cluster/state/core/failover/reschedule.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -14,7 +14,7 @@ import { isOutdated } from "./core/lineage.ts";
 import { giveBack, promote, promoteUnchanged } from "./core/steps.ts";
 import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
-import { askMirrors, findReadierMirror } from "./holder_writes.ts";
+import { askMirrors, findReadierMirror } from "./primary_writes.ts";
 
 /** Interval at which a queued takeover asks for its turn, milliseconds. */
 const POLL_MS = 50;

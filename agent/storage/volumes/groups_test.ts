@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
 import { abandon, firstValue, nextCopy } from "./core/epochs.ts";
-import { changeInTransaction, decidedValue } from "./core/joint_steps.ts";
+import { changeInTransaction, decidedValue } from "./core/transactions.ts";
 import type { Register } from "./core/register.ts";
 import { MAX_TRANSACTION_ATTEMPTS } from "./registers.ts";
 import { type VolumeNode, volumeScene } from "./testing.ts";

@@ -20,9 +20,9 @@ import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
-import { boundPaths, type DirectorySharers } from "./folder_sharers.ts";
+import { boundPaths, type DirectorySharers } from "./directory_sharers.ts";
 import { requirePaths } from "./missing_paths.ts";
-import type { ReadDirectories } from "./read_folders.ts";
+import type { ReadDirectories } from "./read_directories.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
 import { createCopy, restoreNotice, Restores } from "./restores.ts";
@@ -36,7 +36,7 @@ import { SINGLE_IMAGE } from "./core/restore_steps.ts";
 import { hasImage, overriddenCopies, wantsImage } from "./core/mirroring.ts";
 import type { Mirroring } from "./core/register.ts";
 import type { VolumeContent } from "./volume_content.ts";
-import { MANAGED_DIRECTORY_PREFIX } from "../../../runtime/covers/cover_store.ts";
+import { MANAGED_DIRECTORY_PREFIX } from "../../../runtime/managed_directories/store.ts";
 import { adviseEndOfHome } from "../../spec/advice.ts";
 
 /** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */

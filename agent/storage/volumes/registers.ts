@@ -12,7 +12,7 @@ import {
   changeInTransaction,
   type Changes,
   decidedValue,
-} from "./core/joint_steps.ts";
+} from "./core/transactions.ts";
 import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,

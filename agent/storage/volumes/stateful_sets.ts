@@ -4,7 +4,7 @@
  */
 
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { writtenDirectories } from "../../spec/folders.ts";
+import { writtenDirectories } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 

@@ -20,7 +20,7 @@ import { isMirrored } from "./core/mirroring.ts";
 import { compareValues, majorityOf, type Register, type Voter } from "./core/register.ts";
 import { type Electorate, nextVoters, wantedVoters } from "./core/voter_choice.ts";
 import type { MirroredVolumes } from "./mirrored_volumes.ts";
-import type { ManagedDirectoryVolumes } from "./covering_volumes.ts";
+import type { ManagedDirectoryVolumes } from "./managed_directory_volumes.ts";
 import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
 import { withImage } from "./core/restore_steps.ts";

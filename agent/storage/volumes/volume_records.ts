@@ -6,7 +6,7 @@ import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { copiesOf, stagedOf } from "./core/mirroring.ts";
 import { compareValues, type Register, type Transaction } from "./core/register.ts";
-import { HomeNodeRecords } from "./home_records.ts";
+import { HomeNodeRecords } from "./home_node_records.ts";
 import type { VoteStore } from "./vote_store.ts";
 
 const PREFIX = "volume/";

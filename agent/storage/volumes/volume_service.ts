@@ -25,7 +25,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
-import { checkNewVolumeName, checkVolumeRole } from "./covered_access.ts";
+import { checkNewVolumeName, checkVolumeRole } from "./managed_directory_access.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
 import {
   capacityOf,

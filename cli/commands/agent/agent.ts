@@ -134,7 +134,9 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
  * to the managed directories until their volumes are mounted.
  */
 export async function guardDirectories({ dataDir }: AgentOptions, io: Io): Promise<number> {
-  const { blockAtBoot, endLeftJobs } = await import("../../../agent/storage/covers/whole_node.ts");
+  const { blockAtBoot, endLeftJobs } = await import(
+    "../../../agent/storage/managed_directories/whole_node.ts"
+  );
   if (await isSystemStopping()) {
     await endLeftJobs(managedDirectoriesRoot(dataDir));
     return exitCode.ok;
@@ -155,7 +157,9 @@ export async function guardDirectories({ dataDir }: AgentOptions, io: Io): Promi
  * {@linkcode CommandError}.
  */
 export async function releaseDirectories({ dataDir }: AgentOptions, io: Io): Promise<number> {
-  const { releaseManagedDirectories } = await import("../../../agent/storage/covers/whole_node.ts");
+  const { releaseManagedDirectories } = await import(
+    "../../../agent/storage/managed_directories/whole_node.ts"
+  );
   try {
     await checkDataFormat(dataDir);
     for await (const line of releaseManagedDirectories(managedDirectoriesRoot(dataDir))) {

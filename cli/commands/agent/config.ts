@@ -8,7 +8,7 @@ import {
 import { SETTINGS } from "../../../agent/settings/definitions.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
-import { ingressConfig } from "./entry_options.ts";
+import { ingressConfig } from "./ingress_options.ts";
 import { type AgentOptions, DEFAULT_CNI_PATH } from "./options.ts";
 
 /**

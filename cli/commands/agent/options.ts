@@ -29,7 +29,7 @@ import {
   parsePair,
   parseSubnet,
 } from "../../parse/values.ts";
-import { floatingAddressOption, ingressCommandOption } from "./entry_options.ts";
+import { floatingAddressOption, ingressCommandOption } from "./ingress_options.ts";
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";

@@ -6,7 +6,7 @@
 
 import type { Io } from "../../io.ts";
 import { hasDockerCommand } from "./deployment/docker_command.ts";
-import type { MigrationRecovery } from "./journal/guard.ts";
+import type { MigrationRecovery } from "./journal/cleanup_process.ts";
 
 /** Loads the migration from and to Docker. */
 export function loadMigration() {

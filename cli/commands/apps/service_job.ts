@@ -26,18 +26,18 @@ import { isRootOnNode } from "./deployment/root.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
-import { knownDirectories } from "./mounts/known_folders.ts";
+import { knownDirectories } from "./mounts/known_directories.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
 import { nodePathOf } from "./mounts/path_reaches.ts";
 import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
-import { allowPaths, createPaths } from "./mounts/real_paths.ts";
+import { allowPaths, createPaths } from "./mounts/bind_mounts.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import { build, validate } from "./images/prepare.ts";
 import { followRollout } from "./rollout/rollout.ts";
 import { withExistingBuilds } from "./project/up_flags.ts";
-import { originOf, planSeeding, seedPaths } from "./mounts/filled.ts";
+import { originOf, planSeeding, seedPaths } from "./mounts/seeded.ts";
 import { sendImage } from "./mounts/sent_image.ts";
 
 /**

@@ -4,7 +4,7 @@ import type { ListedInstance } from "../../../agent/cluster/state/core/reads.ts"
 import { ClusterCheck, type ClusterCheckOptions } from "../../../agent/operations/loss/cluster_check.ts";
 import type { VolumeInfo, WorkloadInfo } from "../../../agent/operations/loss/core/snapshot.ts";
 import { NOW_MS, Scene } from "../../../agent/operations/loss/core/testing.ts";
-import { observe, problemsOf, unavailableIds } from "../../../agent/scheduling/apps/core/troubles.ts";
+import { observe, problemsOf, unavailableIds } from "../../../agent/scheduling/apps/core/problems.ts";
 import { PLAIN } from "../../../agent/storage/volumes/core/mirroring.ts";
 import {
   type AppState,

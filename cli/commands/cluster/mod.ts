@@ -429,7 +429,7 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
   )
     .argument("<journal>", "path of the deploy's journal file")
     .action(async (path) => {
-      const { runCleanupProcess } = await import("../apps/journal/guard.ts");
+      const { runCleanupProcess } = await import("../apps/journal/cleanup_process.ts");
       const { loadRecovery } = await import("../apps/docker.ts");
       finish(await runCleanupProcess(path, { loadRecovery, io }));
     });

@@ -16,7 +16,7 @@ import { ownExecutable, readCandidate } from "../install/executable.ts";
 import { dataDirProblem } from "../install/layout.ts";
 import { assignments } from "../install/proxy.ts";
 import { joinText } from "./join.ts";
-import { ingressFlagsForNode } from "./node_entry.ts";
+import { ingressFlagsForNode } from "./node_ingress.ts";
 import { proxyForNode } from "./node_proxy.ts";
 import { makeUploadDirectory, SshLogin } from "./ssh_login.ts";
 

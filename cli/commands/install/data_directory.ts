@@ -7,7 +7,7 @@ import { BOOT_DATA_DIR, type DataDisk } from "../../../agent/node/data_disk.ts";
 import { FORMAT_FILE } from "../../../agent/node/data_format.ts";
 import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
-import { managedDirectoriesBlocker } from "../../../agent/storage/covers/whole_node.ts";
+import { managedDirectoriesBlocker } from "../../../agent/storage/managed_directories/whole_node.ts";
 import { mountsAt } from "../../../runtime/volumes/mount_table.ts";
 import { statOf } from "../../compose/local_files.ts";
 import { realPath } from "../../compose/reaches.ts";

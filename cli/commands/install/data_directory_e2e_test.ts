@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { awaitDisk } from "../../../agent/node/data_disk.ts";
-import { shell } from "../../../runtime/covers/testing.ts";
+import { shell } from "../../../runtime/managed_directories/testing.ts";
 import { runCli } from "../../testing/run_cli.ts";
 
 Deno.test("install puts the data on a second disk, and nothing works below it", async ({ step }) => {

@@ -29,11 +29,11 @@ import {
   systemctl,
 } from "./machine.ts";
 import { checkReadsData, isSameFile, ownExecutable, readCandidate } from "./executable.ts";
-import { ingressConfig, type IngressFlags } from "../agent/entry_options.ts";
+import { ingressConfig, type IngressFlags } from "../agent/ingress_options.ts";
 import { WARNING } from "../agent/options.ts";
 import { chooseDataDisk, planDataDirectory } from "./data_directory.ts";
-import { checkDockerBlocks } from "./docker_barriers.ts";
-import { checkGivenIngress } from "./entry.ts";
+import { checkDockerBlocks } from "./docker_blocks.ts";
+import { checkGivenIngress } from "./ingress.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
   DEFAULT_LAYOUT,
@@ -53,7 +53,7 @@ import { type ClientOptions, DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
-import { managedDirectoriesBlocker } from "../../../agent/storage/covers/whole_node.ts";
+import { managedDirectoriesBlocker } from "../../../agent/storage/managed_directories/whole_node.ts";
 import { RELEASE_DIRECTORIES } from "../../../agent/spec/advice.ts";
 
 const NO_CHANGE = "nothing to change\n";

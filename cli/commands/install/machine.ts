@@ -17,7 +17,7 @@ import type { Io } from "../../io.ts";
 import { DEFAULT_API, DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { parseHostPort } from "../../parse/host_port.ts";
-import { parseFloatingAddress } from "../agent/entry_options.ts";
+import { parseFloatingAddress } from "../agent/ingress_options.ts";
 import {
   DEFAULT_CLUSTER_BIND,
   DEFAULT_CNI_PATH,

@@ -10,7 +10,7 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addLocalOptions, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
-import { floatingAddressOption, ingressCommandOption } from "../agent/entry_options.ts";
+import { floatingAddressOption, ingressCommandOption } from "../agent/ingress_options.ts";
 import { advertiseOption } from "../agent/options.ts";
 import { DEFAULT_LAYOUT } from "./layout.ts";
 

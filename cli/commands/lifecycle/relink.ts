@@ -8,7 +8,7 @@ import { relative } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { create } from "@bufbuild/protobuf";
 import { type DeclaredPath, RootAccess, subjectOf } from "../../../agent/node/root_access.ts";
-import { overlaps } from "../../../agent/spec/folders.ts";
+import { overlaps } from "../../../agent/spec/directories.ts";
 import { hostPathOf } from "../../../agent/spec/home/project_home.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -21,7 +21,7 @@ import {
 import type { InspectResponse } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import { Contents } from "../../compose/contents.ts";
-import { enteredDirectory, managedDirectories } from "../../compose/covered_folders.ts";
+import { enteredDirectory, managedDirectories } from "../../compose/managed_directories.ts";
 import { fileProblem } from "../../compose/local_files.ts";
 import { type ResolvedPath, resolvePath } from "../../compose/project_path.ts";
 import type { Reach } from "../../compose/types.ts";

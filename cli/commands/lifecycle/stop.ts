@@ -7,7 +7,7 @@ import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
-import { removeUnneededDockerBlock } from "../migration/docker/barrier.ts";
+import { removeUnneededDockerBlock } from "../migration/docker/docker_block.ts";
 import { ambiguity, resolveApplication } from "../project.ts";
 import { type ProjectPart, projectPart } from "./project_part.ts";
 import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";

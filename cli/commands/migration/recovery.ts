@@ -3,9 +3,9 @@
 import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import type { Changes } from "../apps/deployment/changes.ts";
-import type { MigrationRecovery } from "../apps/journal/guard.ts";
+import type { MigrationRecovery } from "../apps/journal/cleanup_process.ts";
 import { type Undo, undoChanges } from "../apps/journal/undo.ts";
-import { restoreDockerBlock } from "./docker/barrier.ts";
+import { restoreDockerBlock } from "./docker/docker_block.ts";
 import { DockerEngine } from "./docker/engine.ts";
 import { returnToDocker } from "./from_docker/undo.ts";
 import { completeMigrationsToDocker, removeRemaining } from "./to_docker/completion.ts";

@@ -1,6 +1,6 @@
 import { MAX_CREDENTIAL_BYTES } from "../../../agent/operations/offsite/limits.ts";
 import { parseTargetAddress, type Target } from "../../../agent/operations/offsite/target.ts";
-import { howToSave } from "../../../agent/spec/folders.ts";
+import { howToSave } from "../../../agent/spec/directories.ts";
 import {
   OffsiteService,
   type OffsiteStatusResponse,

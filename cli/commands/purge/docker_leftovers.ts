@@ -8,7 +8,7 @@ import { volumeSize } from "../../../agent/node/root_access.ts";
 import { isWithin } from "../../../agent/spec/mounts.ts";
 import type { DockerRemains } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
-import { isBlocked, removeDockerBlock } from "../migration/docker/barrier.ts";
+import { isBlocked, removeDockerBlock } from "../migration/docker/docker_block.ts";
 import { isAnonymous } from "../migration/from_docker/choices.ts";
 import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from "../migration/docker/engine.ts";
 import { isOfApplication, labelOf, nameOf } from "../migration/docker/project.ts";

@@ -18,7 +18,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Api } from "../../client/mod.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { hasDockerBlock } from "../migration/docker/barrier.ts";
+import { hasDockerBlock } from "../migration/docker/docker_block.ts";
 import { type DockerContainer, DockerEngine, storedContainers } from "../migration/docker/engine.ts";
 import {
   containersUsing,

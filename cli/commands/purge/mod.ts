@@ -18,7 +18,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
 import { loadRecovery } from "../apps/docker.ts";
 import { JOURNALS, openJournals } from "../apps/journal/files.ts";
-import { awaitJournal } from "../apps/journal/guard.ts";
+import { awaitJournal } from "../apps/journal/cleanup_process.ts";
 import { isRootOnNode } from "../apps/deployment/root.ts";
 import { resolveApplication, resolveNames } from "../project.ts";
 import { deleteLocalData, findLocalData, type PurgeCommand } from "./local_data.ts";

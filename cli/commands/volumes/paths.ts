@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import type { DirectoryPaths } from "../../../agent/spec/home/directory_names.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { connectApi } from "../../client/mod.ts";
-import { enteredDirectory, managedDirectories } from "../../compose/covered_folders.ts";
+import { enteredDirectory, managedDirectories } from "../../compose/managed_directories.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";

@@ -4,7 +4,7 @@ import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { CoverService } from "../../../proto/gen/hypercore/v1/cover_pb.ts";
 import { managedMounts } from "../../../runtime/volumes/mount_table.ts";
 import { connectApi } from "../../client/mod.ts";
-import { enteredDirectory } from "../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../compose/managed_directories.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";

@@ -12,7 +12,7 @@ import { FileService } from "../../../proto/gen/hypercore/v1/files_pb.ts";
 import { ignoreMissing } from "../../../runtime/lib/files.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { showProgress } from "../../client/operations.ts";
-import { enteredDirectory } from "../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../compose/managed_directories.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -20,7 +20,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { writeArchive } from "../../output/archive.ts";
 import { formatBytes, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
-import { awayDirectory } from "../away_folder.ts";
+import { awayDirectory } from "../away_directory.ts";
 import { resolveNames } from "../project.ts";
 import { findManagedPath } from "../volumes/paths.ts";
 import {

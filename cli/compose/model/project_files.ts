@@ -3,7 +3,7 @@ import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
-import { managedDirectories } from "../covered_folders.ts";
+import { managedDirectories } from "../managed_directories.ts";
 import { isLink, statOf } from "../local_files.ts";
 import { Reaches } from "../reaches.ts";
 import type { ComposeInput } from "../types.ts";

@@ -17,7 +17,7 @@ import { readHealthCheck } from "./health.ts";
 import { completeNamespaces, NAMESPACE_KEYS } from "./namespace_keys.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS, PROCESS_KEYS, RESOURCE_KEYS, SECURITY_KEYS } from "./keys.ts";
-import { completeDirectories } from "./pinned_folders.ts";
+import { completeDirectories } from "./pinned_directories.ts";
 import { PULL_KEYS } from "./pull_policy.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";

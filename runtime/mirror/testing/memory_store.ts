@@ -4,7 +4,7 @@ import { exists, writeAtomically } from "../../lib/files.ts";
 import { checkedId } from "../context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
 import type { Exports } from "./memory_channel.ts";
-import { MemoryPrimary } from "./memory_holder.ts";
+import { MemoryPrimary } from "./memory_primary.ts";
 import { MemoryImage } from "./memory_image.ts";
 import { MemoryMirror } from "./memory_mirror.ts";
 

@@ -4,7 +4,7 @@ import { IDENTITY_FILE, readIdentity } from "../../../agent/trust/beacon/identit
 import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
 import { USER_EVENT_LIMIT } from "../../../agent/cluster/state/serf_member.ts";
 import { ClusterSecrets } from "../../../agent/cluster/members/cluster_secrets.ts";
-import { forwardingKey } from "../../../agent/cluster/state/hop_port.ts";
+import { forwardingKey } from "../../../agent/cluster/state/routing/hop_port.ts";
 import { makeNodeCertificate } from "../../../agent/proxy/hop/test_node.ts";
 import { callWith, credentialsOf, hopsWith } from "../../cluster/intruder.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../../agent/rpc/cluster_messages.ts";

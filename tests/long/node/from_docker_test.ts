@@ -1,4 +1,4 @@
-/** `up --from-docker` with a real Docker engine beside one agent. tests/long/clusters/moving_in_test.ts has the cases that take longer. */
+/** `up --from-docker` with a real Docker engine beside one agent. tests/long/clusters/migration_from_docker_test.ts has the cases that take longer. */
 import assert from "node:assert/strict";
 import { TestDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";

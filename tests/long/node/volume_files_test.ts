@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { backUpDirectories } from "../../../agent/storage/backups/folder_backup.ts";
+import { backUpDirectories } from "../../../agent/storage/backups/directory_backup.ts";
 import { RepositoryStore } from "../../../agent/storage/backups/repository_store.ts";
 import { Restic } from "../../../agent/storage/backups/restic.ts";
 import { packFiles, unpackFiles } from "../../../runtime/volumes/file_tools.ts";

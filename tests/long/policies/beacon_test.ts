@@ -11,7 +11,7 @@ import {
   rootHash,
   signedBytes,
   stateRoot,
-} from "../../../agent/cluster/state/core/state_digest.ts";
+} from "../../../agent/cluster/state/core/broadcast/state_digest.ts";
 import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
 import { verifyBeacon } from "../../../agent/trust/beacon/testing.ts";
 import { DEEDS } from "../../../agent/trust/beacon/reputation.ts";

@@ -7,7 +7,7 @@ import { withoutShell } from "../../../runtime/testing/memory_engine.ts";
 import { until } from "../../support/until.ts";
 import { MirroredShop, VOLUME } from "../../cluster/mirrored_shop.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "../../cluster/nodes.ts";
-import { MemoryPrimary } from "../../../runtime/mirror/testing/memory_holder.ts";
+import { MemoryPrimary } from "../../../runtime/mirror/testing/memory_primary.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { copiesOf, isSingleImage } from "../../../agent/storage/volumes/core/mirroring.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";

@@ -1,7 +1,7 @@
 /** Part of `make test-long NAME=recovery`: a covered project with real PostgreSQL outlives its owner's chores, its home and its cluster. */
 import assert from "node:assert/strict";
 import { shellWord } from "../../../runtime/lib/text.ts";
-import { FAILS } from "../../../runtime/covers/testing.ts";
+import { FAILS } from "../../../runtime/managed_directories/testing.ts";
 import { boot, failWithLogs, untilProtected } from "../../e2e/site/machines.ts";
 import { invocation } from "../../e2e/support/deno_args.ts";
 import { joinAddress, step } from "../../e2e/support/live_cluster.ts";

@@ -6,7 +6,7 @@
  */
 import assert from "node:assert/strict";
 import { dirname } from "node:path";
-import { FAILS, OpenShell } from "../../../runtime/covers/testing.ts";
+import { FAILS, OpenShell } from "../../../runtime/managed_directories/testing.ts";
 import { TestLan } from "../../support/lan.ts";
 import { makeStateDir } from "../../support/state_dir.ts";
 import { until } from "../../support/until.ts";

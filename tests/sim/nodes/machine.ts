@@ -5,7 +5,7 @@ import { openKeys } from "../../../agent/node/keys.ts";
 import { type NodeOptions, type RunningNode, startNode } from "../../../agent/node/mod.ts";
 import type { Mirrors } from "../../../agent/storage/mirrors/mod.ts";
 import type { Register } from "../../../agent/storage/volumes/core/register.ts";
-import type { HomeNodeRecords } from "../../../agent/storage/volumes/home_records.ts";
+import type { HomeNodeRecords } from "../../../agent/storage/volumes/home_node_records.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { type CliResult, runCli } from "../../../cli/testing/run_cli.ts";
 import { diskFull, reasonOf } from "../../../runtime/lib/errors.ts";

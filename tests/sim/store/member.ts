@@ -9,7 +9,7 @@ import { memoryStore } from "../../../agent/cluster/records/testing.ts";
 import { AppChanges, type AppChangesOptions } from "../../../agent/scheduling/apps/app_changes.ts";
 import { AppGarbage } from "../../../agent/scheduling/apps/app_garbage.ts";
 import { AppStore } from "../../../agent/scheduling/apps/app_store.ts";
-import { BY_CLUSTER } from "../../../agent/scheduling/apps/home/token_changes.ts";
+import { BY_CLUSTER } from "../../../agent/scheduling/apps/home_node/token_changes.ts";
 import { pulledVersion } from "../../../agent/scheduling/apps/core/image_versions.ts";
 import { revisionKey } from "../../../agent/cluster/state/core/revision_key.ts";
 import { ImageChoice, type ImageChoiceOptions } from "../../../agent/scheduling/apps/image_choice.ts";
@@ -32,7 +32,7 @@ import {
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../support/fake.ts";
 import type { Sample } from "./samples.ts";
-import { HomeNodeRecords } from "../../../agent/storage/volumes/home_records.ts";
+import { HomeNodeRecords } from "../../../agent/storage/volumes/home_node_records.ts";
 
 /** A record file in memory, to which an append costs only its own size. */
 export class PieceDisk implements RecordDisk {

@@ -18,7 +18,7 @@ import { formatTime } from "../format.ts";
 import { removalText } from "./removal_text.ts";
 import { linkTo } from "../route.ts";
 import { Status } from "../components/status.tsx";
-import { ProblemList } from "./trouble_list.tsx";
+import { ProblemList } from "./problem_list.tsx";
 import { useFetched, usePeriod } from "../components/use_fetched.ts";
 import { WorkloadTable } from "./workload_list.tsx";
 

@@ -6,7 +6,7 @@ import { formatCount, formatCpus, formatMib, formatRate } from "../format.ts";
 import { linkTo } from "../route.ts";
 import { Meter, Status } from "../components/status.tsx";
 import { AppCards } from "./app_list.tsx";
-import { ProblemList } from "./trouble_list.tsx";
+import { ProblemList } from "./problem_list.tsx";
 import { Incidents } from "./incident_list.tsx";
 import { LatestEvents } from "./timeline.tsx";
 

@@ -1,4 +1,4 @@
-import { RangeTombstone } from "./eviction.ts";
+import { RangeTombstone } from "./range_tombstone.ts";
 import { MAX_COUNTER_STEP, MERGE_FACTOR } from "./limits.ts";
 import {
   type Amount,

@@ -1,5 +1,5 @@
 import { crc32 } from "node:zlib";
-import { RangeTombstone, type Revision } from "./eviction.ts";
+import { RangeTombstone, type Revision } from "./range_tombstone.ts";
 import { BUCKETS, MAX_HISTORY, MAX_HISTORY_BYTES, PARTS } from "./limits.ts";
 import { PrefixIndex } from "./prefix_index.ts";
 import { type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";

@@ -6,7 +6,7 @@ import {
   type StateUpdate,
   StateUpdateSchema,
 } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { StateBroadcaster } from "./announcer.ts";
+import { StateBroadcaster } from "./broadcast/state_broadcaster.ts";
 import { type ClusterCoreOptions, CoreContext } from "./context.ts";
 import {
   type ClusterEffect,
@@ -20,22 +20,22 @@ import {
   type StateVersion,
 } from "./contract.ts";
 import { DuplicateWatch } from "./instances.ts";
-import { Failover } from "./failover.ts";
+import { Failover } from "./failover/failover.ts";
 import { FailureDetector } from "./liveness/failure_detector.ts";
 import { Heartbeats } from "./liveness/heartbeats.ts";
 import { LoneProxies } from "./liveness/lone_proxies.ts";
 import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
-import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
-import { UpstreamStates } from "./original_states.ts";
+import { type NetworkMember, NetworkPlan } from "./routing/network_plan.ts";
+import { UpstreamStates } from "./broadcast/upstream_states.ts";
 import type { Headcount } from "./rank.ts";
 import { type Found, type ListedInstance, type NodeSummary, Reads } from "./reads.ts";
 import { Rendezvous } from "./rendezvous.ts";
-import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
-import { Serving, type ServingRevision } from "./service_plan.ts";
+import { type PlannedRoute, RoutePlan } from "./routing/route_plan.ts";
+import { Serving, type ServingRevision } from "./routing/service_plan.ts";
 import type { NodeView } from "./state_table.ts";
-import { StateTracker } from "./state_tracker.ts";
-import { TemporaryUnavailability } from "./switching.ts";
+import { StateTracker } from "./broadcast/state_tracker.ts";
+import { TemporaryUnavailability } from "./routing/temporary_unavailability.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./liveness/witnesses.ts";

@@ -2,7 +2,7 @@ import { eventName } from "../../../spec/replica_name.ts";
 import type { Random } from "../../../../gossip/random.ts";
 import { Rank, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { StateUpdate } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { AbsentNodes } from "./absent_nodes.ts";
+import { AbsentNodes } from "./failover/absent_nodes.ts";
 import type {
   ClusterEffect,
   Derive,
@@ -13,7 +13,7 @@ import type {
 } from "./contract.ts";
 import { InstanceIndex, ReplicaIndex } from "./instances.ts";
 import { MAX_CLOCK_STEP_MS } from "./limits.ts";
-import { OwnState, type QuietPace, quietPaceOf } from "./own_state.ts";
+import { OwnState, type QuietPace, quietPaceOf } from "./broadcast/own_state.ts";
 import { type Headcount, OwnRank, rankOf } from "./rank.ts";
 import { Rendezvous } from "./rendezvous.ts";
 import { type NodeView, StateTable } from "./state_table.ts";

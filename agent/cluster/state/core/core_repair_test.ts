@@ -3,7 +3,7 @@ import { fromBinary } from "@bufbuild/protobuf";
 import { NodeStateResponseSchema, Rank } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "./cluster_core.ts";
 import { HEARTBEAT_MS, QUORUM_REGAINED_MS, TAKEOVER_MS } from "./limits.ts";
-import { encodeFragments } from "./original_states.ts";
+import { encodeFragments } from "./broadcast/upstream_states.ts";
 import { GOSSIP } from "./tags.ts";
 import { Bench, core, local, member, spawnRequest, START_MS, workload } from "./testing.ts";
 

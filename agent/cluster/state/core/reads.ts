@@ -6,7 +6,7 @@ import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
 import { type Impairment, impairmentOf } from "./liveness/impairment.ts";
 import { isRunning } from "./instances.ts";
-import { headerDigest, stateRoot } from "./state_digest.ts";
+import { headerDigest, stateRoot } from "./broadcast/state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
 import type { Condition } from "./liveness/conditions.ts";
 

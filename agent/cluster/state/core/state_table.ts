@@ -25,7 +25,14 @@ import {
   MAX_STATES,
   MAX_UNNOTICED_MS,
 } from "./limits.ts";
-import { headerDigest, headerOf, rootHash, signedBytes, stateRoot, workloadDigest } from "./state_digest.ts";
+import {
+  headerDigest,
+  headerOf,
+  rootHash,
+  signedBytes,
+  stateRoot,
+  workloadDigest,
+} from "./broadcast/state_digest.ts";
 import { isForeign, isRefused } from "./tags.ts";
 import { VersionSummary } from "./liveness/version_summary.ts";
 

@@ -12,7 +12,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { StateSigner, StateVerifier } from "./contract.ts";
 import { MAX_SHARED, MAX_STATE_WORKLOADS, MAX_STATED_TOMBSTONES, MAX_STATES } from "./limits.ts";
-import { OwnState } from "./own_state.ts";
+import { OwnState } from "./broadcast/own_state.ts";
 import { Interner, type Outcome, StateTable } from "./state_table.ts";
 import { local, member, spawnRequest, workload } from "./testing.ts";
 

@@ -19,7 +19,7 @@ import type {
   StoredNode,
   StoredRequests,
 } from "./contract.ts";
-import type { ServingRevision } from "./service_plan.ts";
+import type { ServingRevision } from "./routing/service_plan.ts";
 import { PROTOCOL_VERSION, TAG } from "./tags.ts";
 
 /** Returns a running workload of generation 1 on host port 80. */

@@ -1,5 +1,5 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
-import { writtenDirectories } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
 import type { Answer } from "./knowledge.ts";
 import { lateBackups, ownerOf } from "./findings.ts";
 import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";

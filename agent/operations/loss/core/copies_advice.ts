@@ -1,4 +1,4 @@
-import { writtenDirectories } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 

@@ -1,7 +1,7 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { divergedFrom, isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
-import { writtenDirectories } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
 import type { Answer, Knowledge } from "./knowledge.ts";
 import { LOSS_REPORTED_MS } from "./backup_damage.ts";
 import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";

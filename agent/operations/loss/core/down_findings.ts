@@ -7,7 +7,7 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { mergeSentences, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
-import { absenceOf, isKnownToServe, isOnlyUnhealthy } from "../../../scheduling/apps/core/troubles.ts";
+import { absenceOf, isKnownToServe, isOnlyUnhealthy } from "../../../scheduling/apps/core/problems.ts";
 import type { Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;

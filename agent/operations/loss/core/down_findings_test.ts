@@ -3,7 +3,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppStateSchema, ServiceReleaseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { impairmentOf, type NodeFacts } from "../../../cluster/state/core/liveness/impairment.ts";
-import { observe, problemsOf, unavailableIds } from "../../../scheduling/apps/core/troubles.ts";
+import { observe, problemsOf, unavailableIds } from "../../../scheduling/apps/core/problems.ts";
 import { downFindings } from "./down_findings.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema>;

@@ -11,7 +11,7 @@ import {
   probedPath,
   unpinnedPaths,
   writtenDirectories,
-} from "../../../spec/folders.ts";
+} from "../../../spec/directories.ts";
 import {
   copiesOf,
   isInSyncOn,
@@ -78,7 +78,7 @@ const ADD_NODE = "add a node, or start one that is down";
 const SEE_COPIES =
   `wait until "hypercore volume list" shows a second copy in sync; it also shows what prevents that`;
 
-/** Predicts what the failover (`agent/cluster/state/core/failover.ts`, then the placement) does if one node dies. */
+/** Predicts what the failover (`agent/cluster/state/core/failover/failover.ts`, then the placement) does if one node dies. */
 export class Forecast {
   readonly #snapshot: Snapshot;
   /** Live nodes, the one with the most free memory first. */

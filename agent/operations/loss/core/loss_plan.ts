@@ -3,7 +3,7 @@ import { isAnonymous } from "../../../../runtime/volumes/generated_names.ts";
 import { isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { commonTimes } from "../../../storage/backups/catalog.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
-import { howToLeave, namedNode, pinnedDirectories } from "../../../spec/folders.ts";
+import { howToLeave, namedNode, pinnedDirectories } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
 import { isInSyncOn, loweredWarning, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";

@@ -15,7 +15,7 @@ import { groupsOf } from "../../../spec/service_groups.ts";
 import { allocatedMib, reservedMilliCpus } from "../../../spec/resources.ts";
 import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import { type NodeReach, reachOf } from "../../../storage/volumes/core/node_reach.ts";
-import type { Home } from "../../../storage/volumes/home_records.ts";
+import type { Home } from "../../../storage/volumes/home_node_records.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
 import type { ProbeReport } from "../../connectivity/survey.ts";

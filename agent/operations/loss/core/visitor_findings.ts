@@ -1,13 +1,13 @@
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
 import { isPrivateAddress, SNAT_ADDRESS } from "../../../../runtime/network/private_address.ts";
 import { isRoutable } from "../../../cluster/state/core/instances.ts";
-import { holderAmong } from "../../../network/entry/core/election.ts";
-import { candidatesFor, COMMAND, subjectsOf } from "../../../network/entry/core/published.ts";
+import { holderAmong } from "../../../network/ingress/core/election.ts";
+import { candidatesFor, COMMAND, subjectsOf } from "../../../network/ingress/core/published.ts";
 import { isInGroup } from "../../../scheduling/moves/core/home_groups.ts";
-import { isPortable } from "../../../spec/folders.ts";
+import { isPortable } from "../../../spec/directories.ts";
 import { type HostPorts, hostPortsOf, hostPortsText } from "../../../spec/ports.ts";
 import { checkoutCommand } from "../../../spec/advice.ts";
-import { ingressNodes } from "./entry_findings.ts";
+import { ingressNodes } from "./ingress_findings.ts";
 import type { Finding } from "./finding.ts";
 import { ownerOf } from "./findings.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";

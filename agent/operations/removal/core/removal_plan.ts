@@ -6,7 +6,7 @@
 import { ownerByName } from "../../../../runtime/volumes/names.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
-import { howToLeave } from "../../../spec/folders.ts";
+import { howToLeave } from "../../../spec/directories.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
 import { copiesOf, hasImage, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
 import { type Blocker, noCapacity, nodeCheck } from "../../loss/core/forecast.ts";

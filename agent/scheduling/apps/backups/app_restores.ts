@@ -11,7 +11,7 @@ import {
   type RestoredInPlace,
   UndecidedRestore,
 } from "../../../storage/backups/in_place_restores.ts";
-import { checkVolumeRole } from "../../../storage/volumes/covered_access.ts";
+import { checkVolumeRole } from "../../../storage/volumes/managed_directory_access.ts";
 import type { Registers } from "../../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
 import type { AppLocks } from "../app_locks.ts";

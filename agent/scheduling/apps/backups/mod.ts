@@ -4,7 +4,7 @@
  */
 
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
-import { writtenDirectories } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import type { Backups } from "../../../storage/backups/backups.ts";
 import type { RestorePoint } from "../../../storage/backups/catalog.ts";

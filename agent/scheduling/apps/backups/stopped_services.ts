@@ -7,7 +7,7 @@ import type { AppWatcher } from "../app_watcher.ts";
 import { refusal } from "../check_application.ts";
 import type { RunImage } from "../core/image_versions.ts";
 import { POLL_MS } from "../rollout_stream.ts";
-import type { ReplicaStops } from "../suspensions.ts";
+import type { ReplicaStops } from "../replica_stops.ts";
 import type { DataImages, ReplicaImage } from "./data_images.ts";
 import { WAY_OUT } from "./restore_points.ts";
 

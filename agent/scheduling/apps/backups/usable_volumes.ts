@@ -2,13 +2,13 @@
 
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../../cluster/state/core/instances.ts";
-import { commonDirectory, dataPaths } from "../../../spec/folders.ts";
+import { commonDirectory, dataPaths } from "../../../spec/directories.ts";
 import { isWithin, requestedVolumes } from "../../../spec/mounts.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import type { Registers } from "../../../storage/volumes/registers.ts";
 import type { VolumePrimary } from "../../../storage/volumes/volume_records.ts";
-import { AppDirectories, type AppDirectoriesOptions } from "../app_folders.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
 import { refusal } from "../check_application.ts";
 import { outdatedProblem } from "../origins/mount_rules.ts";
 import { WAY_OUT } from "./restore_points.ts";

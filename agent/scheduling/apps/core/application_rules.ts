@@ -4,8 +4,8 @@ import {
   type VmSpawnRequest,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { serviceLabel } from "../../../cluster/state/core/service_plan.ts";
-import type { ApplicationRules } from "../../../cluster/state/service_rules.ts";
+import { serviceLabel } from "../../../cluster/state/core/routing/service_plan.ts";
+import type { ApplicationRules } from "../../../cluster/state/routing/service_rules.ts";
 import type { PathRule } from "../../../proxy/rules/path_rule.ts";
 import { publishedDomains } from "../../../spec/domain.ts";
 import { MAX_ROUTES } from "../../../spec/limits.ts";

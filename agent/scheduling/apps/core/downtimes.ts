@@ -1,5 +1,5 @@
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { absenceOf, isAvailable, type Observed, type Problem, unhealthyProblem } from "./troubles.ts";
+import { absenceOf, isAvailable, type Observed, type Problem, unhealthyProblem } from "./problems.ts";
 
 /**
  * How long a rollout may leave a service without a serving replica before this is reported as a problem, in

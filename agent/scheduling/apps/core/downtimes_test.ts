@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ServiceReleaseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { BRIEF_UPDATE_MS, Downtimes } from "./downtimes.ts";
-import { observe } from "./troubles.ts";
+import { observe } from "./problems.ts";
 
 const services = [create(ServiceReleaseSchema, { service: { name: "db" }, replicaIds: ["old"] })];
 

@@ -12,7 +12,7 @@ import {
   type NodeAttributes,
   parseConstraints,
 } from "../../../cluster/state/constraints.ts";
-import { writtenDirectories } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
 
 /** A reachable node. */
 export interface LiveNode extends NodeAttributes {

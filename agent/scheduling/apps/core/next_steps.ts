@@ -43,7 +43,7 @@ import {
   type Situation,
 } from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
-import { isSuspended } from "./troubles.ts";
+import { isSuspended } from "./problems.ts";
 
 /** Returns the next steps for an application, depending on the phase of its rollout. */
 export function nextSteps(situation: Situation): AppStep[] {
@@ -83,7 +83,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
  * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are ready, direct requests to
  * them; a rolling update does so replica by replica. If one of the replicas fails, the rollout has failed.
  *
- * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/state/core/failover.ts`, during a
+ * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/state/core/failover/failover.ts`, during a
  * rollout as at any other time. See docs/explanations/failover.md.
  */
 function roll(situation: Situation): AppStep[] {

@@ -18,7 +18,7 @@ import type {
 import { isRunning, isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { isPartial, numberOf, partialKey } from "../../../cluster/state/core/revision_key.ts";
-import { hasData } from "../../../spec/folders.ts";
+import { hasData } from "../../../spec/directories.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import { conflicts } from "../../placement/uniqueness.ts";

@@ -1,7 +1,7 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, isRunning, servesUnchecked } from "../../../cluster/state/core/instances.ts";
-import { hasData } from "../../../spec/folders.ts";
+import { hasData } from "../../../spec/directories.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import {
   FIRST_UPTIME_MS,

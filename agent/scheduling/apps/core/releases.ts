@@ -9,7 +9,7 @@ import {
   ServiceReleaseSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
-import { hasData } from "../../../spec/folders.ts";
+import { hasData } from "../../../spec/directories.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { type LiveNode, nodesFor } from "./global_services.ts";
 import { desiredReplicas, replicaOn } from "./situation.ts";

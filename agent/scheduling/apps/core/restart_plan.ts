@@ -11,7 +11,7 @@ import { FIRST_UPTIME_MS, MAX_LONE_RESTARTS, OPTIONAL_HEALTH_MS, READY_MS } from
 import { endOf } from "./readiness.ts";
 import { inOrder, inStages } from "./releases.ts";
 import { type DesiredReplica, desiredReplicas } from "./situation.ts";
-import type { Observed } from "./troubles.ts";
+import type { Observed } from "./problems.ts";
 
 /** A step of a restart. The steps run one after another. */
 export type RestartStep =

@@ -2,7 +2,7 @@ import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded, isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
-import { receiverIds } from "../../../cluster/state/core/service_plan.ts";
+import { receiverIds } from "../../../cluster/state/core/routing/service_plan.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { ARRIVAL_MS, DRAIN_MS } from "./limits.ts";
 import { isReady } from "./readiness.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { READY_MS } from "./limits.ts";
-import { planRollingCapacity } from "./rolling_room.ts";
+import { planRollingCapacity } from "./rolling_capacity.ts";
 import { AppBench, servicesOf } from "./testing.ts";
-import { observe, problemsOf, unavailableIds } from "./troubles.ts";
+import { observe, problemsOf, unavailableIds } from "./problems.ts";
 
 const web = (tag: string, more: object = {}) => ({ web: { image: `web:${tag}`, replicas: 4, ...more } });
 const all = (tag: string, length = 4) => Array.from({ length }, (_, at) => `web.${at + 1} ${tag}`);

@@ -3,7 +3,7 @@ import { failoverOf } from "../../../spec/failover.ts";
 import { create } from "@bufbuild/protobuf";
 import { MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRecordSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { Serving } from "../../../cluster/state/core/service_plan.ts";
+import { Serving } from "../../../cluster/state/core/routing/service_plan.ts";
 import { AppMemory } from "./app_memory.ts";
 import { AppsCore } from "./apps_core.ts";
 import {

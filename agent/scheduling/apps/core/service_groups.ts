@@ -5,7 +5,7 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isSamePolicy, parseBackup } from "../../../spec/backup_plan.ts";
-import { pinnedDirectories } from "../../../spec/folders.ts";
+import { pinnedDirectories } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import { groupsOf, type ServiceGroup } from "../../../spec/service_groups.ts";

@@ -18,8 +18,8 @@ import {
   namedNode,
   pinnedDirectories,
   writtenDirectories,
-} from "../../../spec/folders.ts";
-import { asBindMounts } from "../../../spec/folder_volumes.ts";
+} from "../../../spec/directories.ts";
+import { asBindMounts } from "../../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupWith } from "../../../spec/service_groups.ts";

@@ -10,8 +10,8 @@ import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { httpPortsOf } from "../../../spec/routing.ts";
 import type { FreeCapacities } from "./packing.ts";
 import { replicaCount } from "./releases.ts";
-import type { Successor } from "./rolling_room.ts";
-import { planCapacity } from "./room_plan.ts";
+import type { Successor } from "./rolling_capacity.ts";
+import { planCapacity } from "./capacity_plan.ts";
 
 /**
  * Returns why the host names and image digests of a migration from Docker do not fit the application, or

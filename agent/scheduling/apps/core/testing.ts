@@ -14,7 +14,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { revisionKey } from "../../../cluster/state/core/revision_key.ts";
-import { receiverIds } from "../../../cluster/state/core/service_plan.ts";
+import { receiverIds } from "../../../cluster/state/core/routing/service_plan.ts";
 import { type AppEffect, AppsCore, type AppsView, type Origin } from "./apps_core.ts";
 import type { LiveNode } from "./global_services.ts";
 import { READY_MS } from "./limits.ts";

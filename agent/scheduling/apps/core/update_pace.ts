@@ -1,7 +1,7 @@
 /** Which services are updated a few replicas at a time. See docs/explanations/applications.md. */
 
 import type { AppRevision, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { writtenDirectories } from "../../../spec/folders.ts";
+import { writtenDirectories } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 

@@ -15,7 +15,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { isNamedAfter } from "../../../../runtime/volumes/names.ts";
 import { requestedSecrets } from "../../../cluster/secrets/requested_secrets.ts";
-import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../app_store.ts";

@@ -9,7 +9,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Fake, fake } from "../../../../tests/support/fake.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
-import type { ManagingNode } from "../../../storage/volumes/home_records.ts";
+import type { ManagingNode } from "../../../storage/volumes/home_node_records.ts";
 import { claimsToStore } from "./claims.ts";
 import { AppInventory, type AppInventoryOptions } from "./mod.ts";
 

@@ -14,7 +14,7 @@ import {
 } from "../../../../runtime/volumes/names.ts";
 import { requestedSecrets } from "../../../cluster/secrets/requested_secrets.ts";
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
-import { dataPaths, namedNode, overlaps } from "../../../spec/folders.ts";
+import { dataPaths, namedNode, overlaps } from "../../../spec/directories.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { owningApplication } from "../../../spec/replica_name.ts";
 import type { Schedule } from "../../cron/schedule_records.ts";

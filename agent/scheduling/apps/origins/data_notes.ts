@@ -1,6 +1,11 @@
 import type { Plan, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { commonDirectory, namedNode, pinnedDirectories, writtenDirectories } from "../../../spec/folders.ts";
-import type { DirectoryUse } from "../../placement/folder_choice.ts";
+import {
+  commonDirectory,
+  namedNode,
+  pinnedDirectories,
+  writtenDirectories,
+} from "../../../spec/directories.ts";
+import type { DirectoryUse } from "../../placement/directory_choice.ts";
 import { replicaCount } from "../core/releases.ts";
 import { tiedGroups } from "../core/service_groups.ts";
 

@@ -6,13 +6,13 @@
  */
 
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/directory_volumes.ts";
 import { guardsOf } from "../../../spec/home/mount_sources.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
-import { requireCompleteVolumes, requireCurrentVolumes } from "../app_folders.ts";
+import { requireCompleteVolumes, requireCurrentVolumes } from "../managed_directories/app_directories.ts";
 import type { AppStore } from "../app_store.ts";
 import { refusal } from "../check_application.ts";
-import { checkEditedFiles, type SeededFilesOptions, withoutUnwrittenFiles } from "./filled_files.ts";
+import { checkEditedFiles, type SeededFilesOptions, withoutUnwrittenFiles } from "./seeded_files.ts";
 import {
   outdatedProblem,
   type Proposal,

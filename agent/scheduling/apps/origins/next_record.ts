@@ -12,7 +12,7 @@ import {
   VolumeOriginSchema,
 } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { isVolumeName } from "../../../../runtime/volumes/names.ts";
-import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/directory_volumes.ts";
 import { entryFor, isDirectoryVolume, isSeededVolume, mountName } from "../../../spec/home/mount_sources.ts";
 import { refusal } from "../check_application.ts";
 import { placedMounts, type Proposal } from "./mount_rules.ts";

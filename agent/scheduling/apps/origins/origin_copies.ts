@@ -11,13 +11,13 @@ import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
 import { EXPIRY_WAIT_MS, type Locks, takeWithin } from "../../../cluster/state/locks.ts";
 import type { OnBehalf, Principal } from "../../../rpc/principal.ts";
-import { MAX_DIRECTORIES } from "../../../spec/folder_volumes.ts";
+import { MAX_DIRECTORIES } from "../../../spec/directory_volumes.ts";
 import type { WorkloadCalls } from "../app_controller.ts";
-import { AppDirectories, type AppDirectoriesOptions } from "../app_folders.ts";
+import { AppDirectories, type AppDirectoriesOptions } from "../managed_directories/app_directories.ts";
 import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";
 import { checkAppName, refusal } from "../check_application.ts";
-import { checkAuthor, checkTokenSources } from "../home/token_changes.ts";
+import { checkAuthor, checkTokenSources } from "../home_node/token_changes.ts";
 import { isReplaced } from "./mount_rules.ts";
 import { checkSources } from "./next_record.ts";
 

@@ -4,7 +4,7 @@ import { type HomeGroup, HomeGroupSchema } from "../../../../proto/gen/hypercore
 import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { ServiceGroup, ServiceGroups } from "../../../spec/service_groups.ts";
-import type { Home } from "../../../storage/volumes/home_records.ts";
+import type { Home } from "../../../storage/volumes/home_node_records.ts";
 
 export interface GroupLookup extends ServiceGroups {
   groupWith(application: string, volume: string): ServiceGroup | undefined;

@@ -66,7 +66,7 @@ export interface Register {
   priorLeaseMs: number;
   /** Id of the latest joint step that has taken effect; empty if there was none. */
   stepId: string;
-  /** Step in progress that also changes other volumes; see `joint_steps.ts`. */
+  /** Step in progress that also changes other volumes; see `transactions.ts`. */
   joint?: Transaction;
   /** Absent for a volume that was never set to have copies. */
   mirroring?: Mirroring;

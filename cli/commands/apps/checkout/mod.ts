@@ -1,5 +1,5 @@
 /**
- * `hypercore checkout`: writes a deployed project to a local directory. new_home.ts makes this node the
+ * `hypercore checkout`: writes a deployed project to a local directory. new_home_node.ts makes this node the
  * application's home node, and stored_files.ts writes the files that are not in a volume. See
  * docs/guides/files.md.
  */
@@ -24,7 +24,13 @@ import { checkoutConsent } from "../consent/review.ts";
 import { recordCheckout } from "../consent/writers.ts";
 import { requireClosedDirectory } from "../mounts/home.ts";
 import { isRootOnNode } from "../deployment/root.ts";
-import { lackingPaths, type NewHomeNode, planNewHomeNode, takeHome, withoutLiveFiles } from "./new_home.ts";
+import {
+  lackingPaths,
+  type NewHomeNode,
+  planNewHomeNode,
+  takeHome,
+  withoutLiveFiles,
+} from "./new_home_node.ts";
 import { type Checkout, compareStoredFiles, writeStoredFiles } from "./stored_files.ts";
 
 /**

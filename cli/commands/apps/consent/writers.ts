@@ -15,7 +15,7 @@ import {
   writersOf,
 } from "../../../../runtime/write_history.ts";
 import type { Api } from "../../../client/mod.ts";
-import { managedDirectories } from "../../../compose/covered_folders.ts";
+import { managedDirectories } from "../../../compose/managed_directories.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import type { ResolvedPath } from "../../../compose/project_path.ts";
 import { realPath } from "../../../compose/reaches.ts";

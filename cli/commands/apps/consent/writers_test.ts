@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { Allowlist } from "../../../../runtime/allowlist.ts";
-import { ManagedDirectoryStore } from "../../../../runtime/covers/cover_store.ts";
+import { ManagedDirectoryStore } from "../../../../runtime/managed_directories/store.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";

@@ -15,7 +15,7 @@ import { hasTag } from "../../../../runtime/lib/error_tags.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
 import { copiesOf, protectionOf } from "../deployment/protection.ts";
-import type { RequiredSpace } from "./room.ts";
+import type { RequiredSpace } from "./required_space.ts";
 
 /** The planned copy of a directory into a volume. */
 export interface Transfer extends CopiedDirectory {

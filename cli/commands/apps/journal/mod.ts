@@ -15,7 +15,7 @@ import { rootAccess } from "../deployment/root.ts";
 import type { Changes, Journal } from "../deployment/changes.ts";
 import { JOURNALS, lockLog, openJournals, startCleanupProcess, type StoredJournal } from "./files.ts";
 import { LoggedOutput } from "./logged_output.ts";
-import type { Recovering } from "./guard.ts";
+import type { Recovering } from "./cleanup_process.ts";
 
 /** The undo journal of one command. It is kept only in memory until {@linkcode begin} is called. */
 export class CommandJournal implements Journal, AsyncDisposable {
@@ -50,7 +50,7 @@ export class CommandJournal implements Journal, AsyncDisposable {
    */
   async awaitEarlier(application: string): Promise<void> {
     for (const path of this.#directory === undefined ? [] : openJournals(this.#directory)) {
-      const { awaitJournal } = await import("./guard.ts");
+      const { awaitJournal } = await import("./cleanup_process.ts");
       await awaitJournal(path, { application, loadRecovery: this.#loadRecovery, io: this.output.io });
     }
   }

@@ -21,7 +21,7 @@ import { printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
 import { hasFiles, smallContent } from "./content.ts";
 import type { PathMount, PathRow } from "./decide.ts";
-import type { SeededPath } from "./filled.ts";
+import type { SeededPath } from "./seeded.ts";
 import { describeImage, type SentImage } from "./sent_image.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import { nodePathOf } from "./path_reaches.ts";

@@ -4,7 +4,7 @@ import { CopyRequestSchema, type VolumeOrigin } from "../../../../proto/gen/hype
 import type { Interrupt } from "../../../interrupt.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment/deployment.ts";
-import { originOf, type SeededPath } from "./filled.ts";
+import { originOf, type SeededPath } from "./seeded.ts";
 import type { Paragraph } from "../deployment/question.ts";
 
 /**

@@ -1,8 +1,8 @@
 /** Decides what each bind mount of a Compose file becomes. See docs/guides/files.md. */
 
-import { overlaps } from "../../../../agent/spec/folders.ts";
+import { overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { directoriesToManage, type ManagedDirectoryFacts } from "./folders_to_cover.ts";
+import { directoriesToManage, type ManagedDirectoryFacts } from "./directories_to_manage.ts";
 
 /** A service's bind mount, as written in the Compose file. */
 export interface PathMount {

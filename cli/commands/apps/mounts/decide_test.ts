@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { decideMounts, type MountFacts, type PathFacts, type PathMount } from "./decide.ts";
-import type { ManagedDirectoryFacts } from "./folders_to_cover.ts";
+import type { ManagedDirectoryFacts } from "./directories_to_manage.ts";
 
 /** What the machine has; other paths are those of other nodes. The project is /p. */
 const MACHINE: Record<string, Partial<PathFacts>> = {

@@ -1,7 +1,7 @@
 /** `--exclude-folder`, `--include-folder`, and the same choices in the Compose files. */
 
 import { resolve } from "node:path";
-import { commonDirectory } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { UsageError } from "../../../exit.ts";

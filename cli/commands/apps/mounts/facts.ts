@@ -7,7 +7,7 @@ import {
   isPinned,
   namedNode,
   overlaps,
-} from "../../../../agent/spec/folders.ts";
+} from "../../../../agent/spec/directories.ts";
 import { entryFor } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";

@@ -1,25 +1,25 @@
 /**
  * Plans how services get the paths that they mount: as bind mounts, managed directories or copies. facts.ts
- * inspects the paths, and decide.ts classifies them without I/O. real_paths.ts, covering.ts and copies.ts act
+ * inspects the paths, and decide.ts classifies them without I/O. bind_mounts.ts, managed_directories.ts and copies.ts act
  * on the result, and plan_text.ts prints it. See docs/guides/files.md.
  */
 
 import { create } from "@bufbuild/protobuf";
-import { withDirectoryVolumes } from "../../../../agent/spec/folder_volumes.ts";
+import { withDirectoryVolumes } from "../../../../agent/spec/directory_volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { type Protection, protectionOf } from "../deployment/protection.ts";
 import type { Paragraph } from "../deployment/question.ts";
-import { managedDirectoryFacts, type ManagedDirectoryRequest } from "./cover_facts.ts";
+import { managedDirectoryFacts, type ManagedDirectoryRequest } from "./managed_directory_facts.ts";
 import {
   applyManagedDirectoryPlan,
   type ManagedDirectoryPlan,
   planManagedDirectories,
-} from "./cover_plan.ts";
-import { requireManageable } from "./cover_refusals.ts";
+} from "./managed_directory_plan.ts";
+import { requireManageable } from "./managed_directory_refusals.ts";
 import { decideMounts, type MountFacts, type PathMount, type PathRow } from "./decide.ts";
 import { inspectElsewhere, pathFactsOf, pathMountsOf } from "./facts.ts";
-import { requireLivePaths } from "./known_folders.ts";
+import { requireLivePaths } from "./known_directories.ts";
 import { reachesWith } from "./path_reaches.ts";
 import {
   type Allowance,
@@ -27,12 +27,12 @@ import {
   planAllowances,
   planMissingPaths,
   useBindMounts,
-} from "./real_paths.ts";
+} from "./bind_mounts.ts";
 import { refuseSecondName } from "./second_name.ts";
-import { sharingParagraph, useSharedDirectories } from "./shared_folders.ts";
+import { sharingParagraph, useSharedDirectories } from "./shared_directories.ts";
 import { useSharedVolumes } from "./shared_volumes.ts";
 import { type CopyPlan, planCopies, reachesOfCopies, useCopies } from "./copies.ts";
-import { planSeeding, type SeededPath } from "./filled.ts";
+import { planSeeding, type SeededPath } from "./seeded.ts";
 import { planKeptMounts } from "./kept.ts";
 import type { SentImage } from "./sent_image.ts";
 import { GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";

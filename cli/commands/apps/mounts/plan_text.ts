@@ -1,7 +1,7 @@
 /** Formats the table in a deployment plan that shows how each mounted path is provided. */
 
 import { relative } from "node:path";
-import { commonDirectory } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
@@ -12,7 +12,7 @@ import type { Paragraph } from "../deployment/question.ts";
 import type { PathRow } from "./decide.ts";
 import type { MountPlan } from "./mod.ts";
 import { nodePathOf } from "./path_reaches.ts";
-import { bindsIn } from "./real_paths.ts";
+import { bindsIn } from "./bind_mounts.ts";
 import { sizeOf } from "./sizes.ts";
 
 /** A row of the plan, and an entry of `paths` in the result of `deploy --json`. */

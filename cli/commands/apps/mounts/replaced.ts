@@ -19,7 +19,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
 import { insist, type Paragraph } from "../deployment/question.ts";
 import type { PathRow } from "./decide.ts";
-import { rowsAtHome } from "./real_paths.ts";
+import { rowsAtHome } from "./bind_mounts.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /** Maximum number of replicas that are inspected at the same time. */

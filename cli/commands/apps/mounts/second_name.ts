@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { commonDirectory, writtenDirectories } from "../../../../agent/spec/folders.ts";
+import { commonDirectory, writtenDirectories } from "../../../../agent/spec/directories.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
@@ -9,7 +9,7 @@ import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { PathRow } from "./decide.ts";
 import type { Mounting } from "../deployment/deployment.ts";
-import { rowsAtHome } from "./real_paths.ts";
+import { rowsAtHome } from "./bind_mounts.ts";
 
 /**
  * Throws {@linkcode CommandError} if a first deployment would write to a path that another application from

@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { howToSave, unprotectedPaths } from "../../../../agent/spec/folders.ts";
+import { howToSave, unprotectedPaths } from "../../../../agent/spec/directories.ts";
 import { OffsiteService } from "../../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 import { realPath } from "../../../compose/reaches.ts";

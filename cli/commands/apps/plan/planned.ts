@@ -7,7 +7,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Consent } from "../consent/review.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
-import type { ManagedDirectoryPlan } from "../mounts/cover_plan.ts";
+import type { ManagedDirectoryPlan } from "../mounts/managed_directory_plan.ts";
 import { type MountPlan, pendingPaths } from "../mounts/mod.ts";
 import type { Paragraph } from "../deployment/question.ts";
 

@@ -5,7 +5,7 @@
 
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { exitCode } from "../../../exit.ts";
-import { awaitManagedDirectories } from "../data/covering.ts";
+import { awaitManagedDirectories } from "../data/managed_directories.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { checkAll } from "./prepare.ts";

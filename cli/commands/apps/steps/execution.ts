@@ -6,7 +6,7 @@ import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { printForecast } from "../../cluster/check.ts";
 import { awaitCopies } from "../data/await_copies.ts";
-import { reportManagedDirectories, withdrawUnusedConsents } from "../data/covering.ts";
+import { reportManagedDirectories, withdrawUnusedConsents } from "../data/managed_directories.ts";
 import { takeFirstBackup, volumesToBackUp } from "../data/first_backup.ts";
 import type { CommandJournal } from "../journal/mod.ts";
 import { type Undo, undoChanges } from "../journal/undo.ts";

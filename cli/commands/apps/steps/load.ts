@@ -12,7 +12,7 @@ import type { CommandJournal } from "../journal/mod.ts";
 import { chooseKind } from "../mounts/choice.ts";
 import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
-import { knownDirectories, readSettled } from "../mounts/known_folders.ts";
+import { knownDirectories, readSettled } from "../mounts/known_directories.ts";
 import { offerBackup } from "../plan/backup_offer.ts";
 import { type ReadOptions, readProject, selectServices } from "../project/read_project.ts";
 import { projectForUp } from "../project/up_flags.ts";

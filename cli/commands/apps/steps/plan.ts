@@ -10,7 +10,7 @@ import type { Deployment } from "../deployment/deployment.ts";
 import { textOf } from "../deployment/question.ts";
 import { planCopyRecord } from "../mounts/copy_record.ts";
 import { diskChangeParagraph } from "../mounts/disks.ts";
-import type { ForeignPath } from "../mounts/folders_to_cover.ts";
+import type { ForeignPath } from "../mounts/directories_to_manage.ts";
 import { checkProjectDirectory, hostMountsOf } from "../mounts/home.ts";
 import { confirmReverts } from "../mounts/home_questions.ts";
 import { planMounts } from "../mounts/mod.ts";

@@ -6,7 +6,7 @@
 
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { DockerPlanner } from "../../apps/steps/plan.ts";
-import { hasDockerBlock, removeUnneededDockerBlock } from "../docker/barrier.ts";
+import { hasDockerBlock, removeUnneededDockerBlock } from "../docker/docker_block.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { confirmFormerVersions } from "../docker/versions.ts";
 import { noticeDockerData } from "./notice.ts";

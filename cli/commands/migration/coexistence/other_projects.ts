@@ -1,7 +1,7 @@
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import type { ForeignPath } from "../../apps/mounts/folders_to_cover.ts";
+import type { ForeignPath } from "../../apps/mounts/directories_to_manage.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { labelOf, nameOf } from "../docker/project.ts";
 import type { GroupMigration } from "../from_docker/survey.ts";

@@ -5,16 +5,16 @@
 
 import { existsSync } from "node:fs";
 import { basename } from "node:path";
-import { commonDirectory, dataPaths } from "../../../../agent/spec/folders.ts";
+import { commonDirectory, dataPaths } from "../../../../agent/spec/directories.ts";
 import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { enteredDirectory } from "../../../compose/covered_folders.ts";
+import { enteredDirectory } from "../../../compose/managed_directories.ts";
 import { realPath } from "../../../compose/reaches.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { addDockerBlocks, dockerBlockOf, isBlocked } from "../docker/barrier.ts";
+import { addDockerBlocks, dockerBlockOf, isBlocked } from "../docker/docker_block.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";
 import { isOfApplication, labelOf, nameOf, writtenPaths } from "../docker/project.ts";
 

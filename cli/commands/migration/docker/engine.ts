@@ -92,7 +92,7 @@ export interface DockerNetwork {
   Name: string;
   Driver: string;
   Internal: boolean;
-  /** Set for a network that only holds settings, such as a placeholder of network_barrier.ts. */
+  /** Set for a network that only holds settings, such as a placeholder of network_block.ts. */
   ConfigOnly?: boolean;
   IPAM: { Config: { Subnet?: string; Gateway?: string }[] | null };
   Labels: Record<string, string> | null;

@@ -4,7 +4,7 @@
  */
 
 import { posix } from "node:path";
-import { commonDirectory } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";

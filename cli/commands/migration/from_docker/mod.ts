@@ -1,6 +1,6 @@
 /**
  * Migrates projects from Docker Compose into the cluster: `up --from-docker`. migrate.ts has the steps.
- * joint_move.ts finds the projects that must migrate together, and survey.ts plans each migration with the
+ * group_migration.ts finds the projects that must migrate together, and survey.ts plans each migration with the
  * rules in choices.ts. docker_move.ts does Docker's part, and undo.ts reverses that part. See
  * docs/explanations/compose.md.
  */

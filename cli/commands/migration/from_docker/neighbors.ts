@@ -1,6 +1,6 @@
 /** Finds what Docker's projects share, and the order in which they must start. Does no I/O. */
 
-import { overlaps } from "../../../../agent/spec/folders.ts";
+import { overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { portsOf } from "./choices.ts";

@@ -10,7 +10,7 @@ import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Undoing } from "../../apps/journal/undo.ts";
 import type { BegunTakeOver, Changes, Journal } from "../../apps/deployment/changes.ts";
-import { addDockerBlocks, removeDockerBlock } from "../docker/barrier.ts";
+import { addDockerBlocks, removeDockerBlock } from "../docker/docker_block.ts";
 import { restoreProject } from "../docker/containers.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { selectedVolumes } from "./present.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { ManagedDirectoryStore } from "../../../../runtime/covers/cover_store.ts";
-import { PlainCopy } from "../../../../runtime/covers/plain_copy.ts";
+import { ManagedDirectoryStore } from "../../../../runtime/managed_directories/store.ts";
+import { PlainCopy } from "../../../../runtime/managed_directories/plain_copy.ts";
 import { type IdMaps, privateView } from "../../../../runtime/userns/private_view.ts";
 import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
 import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";

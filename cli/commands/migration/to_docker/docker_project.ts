@@ -7,7 +7,7 @@ import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isDirectoryVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { composeFlags, composeInput } from "../../project.ts";
-import { removeDockerBlock, withoutDockerBlock } from "../docker/barrier.ts";
+import { removeDockerBlock, withoutDockerBlock } from "../docker/docker_block.ts";
 import { containersOf, volumesOf } from "../from_docker/choices.ts";
 import { DockerEngine, type DockerState, type DockerVolume } from "../docker/engine.ts";
 import { projectDirectories } from "../coexistence/notice.ts";
@@ -20,7 +20,7 @@ import {
   writtenPaths,
 } from "../docker/project.ts";
 import { findDocker, idMapsOfEngine, localEngine } from "../from_docker/survey.ts";
-import { commonDirectory } from "../../../../agent/spec/folders.ts";
+import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";

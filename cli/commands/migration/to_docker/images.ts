@@ -9,9 +9,9 @@ import { AppService, type ServiceImage } from "../../../../proto/gen/hypercore/v
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import { hasDockerBlock, isBlocked } from "../docker/barrier.ts";
+import { hasDockerBlock, isBlocked } from "../docker/docker_block.ts";
 import { DockerEngine } from "../docker/engine.ts";
-import { composeConfig } from "../docker/network_barrier.ts";
+import { composeConfig } from "../docker/network_block.ts";
 import { isOfApplication, labelOf, nameOf } from "../docker/project.ts";
 import { type FoundDocker, localEngine } from "../from_docker/survey.ts";
 import { variantOf } from "../docker/versions.ts";

@@ -1,6 +1,6 @@
 /**
  * `down --to-docker`: migrates applications back to Docker. Managed directories and seeded volumes become
- * plain directories (folders.ts), and all other volumes become Docker volumes (docker_project.ts). Bind
+ * plain directories (directories.ts), and all other volumes become Docker volumes (docker_project.ts). Bind
  * mounts stay as they are. selection.ts reads the projects, and plan.ts checks them before anything stops.
  *
  * No path changes until all copies are complete and the cluster has marked its volumes as outdated. From then

@@ -21,7 +21,7 @@ import { runCommand } from "../../../../runtime/lib/command.ts";
 import { parseSocket } from "../../../../runtime/network/probe/listening_sockets.ts";
 import { PROXY_USER } from "../../../../runtime/lib/processes.ts";
 import { formatLines } from "../../../output/mod.ts";
-import type { ComposeConfig } from "../docker/network_barrier.ts";
+import type { ComposeConfig } from "../docker/network_block.ts";
 import type { Leaving } from "./leaving.ts";
 
 /**

@@ -211,7 +211,7 @@ export const CoverStatusSchema: GenMessage<CoverStatus> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cover, 6);
 
 /**
- * The managed directories of the called node. No call can add one. Implemented in agent/storage/covers/mod.ts.
+ * The managed directories of the called node. No call can add one. Implemented in agent/storage/managed_directories/mod.ts.
  *
  * @generated from service hypercore.v1.CoverService
  */

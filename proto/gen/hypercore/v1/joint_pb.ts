@@ -424,7 +424,7 @@ export const RestoreOffer_ImageSchema: GenMessage<RestoreOffer_Image> = /*@__PUR
 export const JointService: GenService<{
   /**
    * Makes the callee take part in a backup or restore that spans several nodes. The callee answers each
-   * JointOrder with one JointReport; see agent/storage/backups/joint_run.ts.
+   * JointOrder with one JointReport; see agent/storage/backups/lockstep.ts.
    *
    * @generated from rpc hypercore.v1.JointService.TakePart
    */

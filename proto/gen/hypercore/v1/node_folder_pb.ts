@@ -99,7 +99,7 @@ export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PUR
 
 /**
  * Copies directories of the called node into new volumes on the same node; see docs/explanations/files.md.
- * Only root on that node may call this service. Implemented in agent/storage/volumes/node_folder_service.ts.
+ * Only root on that node may call this service. Implemented in agent/storage/volumes/node_directory_service.ts.
  *
  * @generated from service hypercore.v1.NodeFolderService
  */

@@ -388,7 +388,7 @@ export const MarkOutdatedResponseSchema: GenMessage<MarkOutdatedResponse> = /*@_
 
 /**
  * Inspects files in seeded volumes, for other nodes. Implemented in
- * agent/scheduling/apps/origins/filled_files.ts.
+ * agent/scheduling/apps/origins/seeded_files.ts.
  *
  * @generated from service hypercore.v1.FilledFileService
  */

@@ -10,7 +10,7 @@ import {
   ROLL_CALL_BATCH,
 } from "../limits.ts";
 import { type NodeView, versionOf } from "../state_table.ts";
-import type { StateTracker } from "../state_tracker.ts";
+import type { StateTracker } from "../broadcast/state_tracker.ts";
 import { bucketOf, BUCKETS } from "./version_summary.ts";
 
 /**

@@ -644,7 +644,7 @@ export const VmSpawnRequestSchema: GenMessage<VmSpawnRequest> = /*@__PURE__*/
 
 /**
  * Says why a service cannot leave the home node of its application. See
- * agent/scheduling/apps/home/staying_services.ts.
+ * agent/scheduling/apps/home_node/staying_services.ts.
  *
  * @generated from message cluster.services.api.HomeTie
  */

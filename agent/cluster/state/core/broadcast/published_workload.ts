@@ -1,0 +1,140 @@
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPinned } from "../../../../spec/directories.ts";
+import { isOfManagedDirectory } from "../../../../../runtime/volumes/generated_names.ts";
+import { isPublicPath } from "../../../../../runtime/volumes/names.ts";
+import { withoutRoutes } from "../../../../spec/routing.ts";
+import { isVm, needsKvm, providerOf } from "../../../../spec/vm.ts";
+import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "../limits.ts";
+import { workloadDigest } from "./state_digest.ts";
+
+/** A workload as this node publishes it in its state: without secrets, and limited in size. */
+export interface PublishedWorkload {
+  state: WorkloadState;
+  digest: string;
+  /** Size of the encoded state, in bytes. */
+  bytes: number;
+}
+
+/**
+ * Returns the published form of a workload's state, with at most {@linkcode MAX_WORKLOAD_BYTES}. Omits the fields that are needed
+ * only to start the workload: entrypoint, arguments, values of environment variables, health check command, policy, seccomp
+ * profile and routes. `requestIsCut` marks an incomplete request. Labels are included if they fit, because placement policies use them to
+ * count workloads.
+ */
+export function publishedWorkload(given: WorkloadState): PublishedWorkload {
+  const source = given.sourceRequest;
+  const state = create(WorkloadStateSchema, {
+    ...given,
+    reason: given.reason.slice(0, MAX_REASON_LENGTH),
+    backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
+    lastSleep: given.lastSleep.slice(0, MAX_REASON_LENGTH),
+    stall: given.stall && { ...given.stall, reason: given.stall.reason.slice(0, MAX_REASON_LENGTH) },
+    sourceRequest: source && publishedRequest(source),
+    requestIsCut: given.requestIsCut || hasSecrets(source),
+  });
+  const published = { state, ...workloadDigest(state) };
+  if (published.bytes <= MAX_WORKLOAD_BYTES || source === undefined) return published;
+  const { labels } = source;
+  const short = create(VmSpawnRequestSchema, essentials(source));
+  const cut = { ...state, proof: undefined, requestIsCut: true };
+  const labelled = create(WorkloadStateSchema, {
+    ...cut,
+    sourceRequest: create(VmSpawnRequestSchema, { ...short, labels }),
+  });
+  const marked = { state: labelled, ...workloadDigest(labelled) };
+  if (marked.bytes <= MAX_WORKLOAD_BYTES) return marked;
+  const bare = create(WorkloadStateSchema, { ...cut, sourceRequest: short });
+  return { state: bare, ...workloadDigest(bare) };
+}
+
+/** Returns the published request of a workload if another node can start the workload with it; otherwise undefined. */
+export function completeRequest({ sourceRequest, requestIsCut }: WorkloadState): VmSpawnRequest | undefined {
+  return requestIsCut || hasSecrets(sourceRequest) ? undefined : sourceRequest;
+}
+
+/**
+ * Reports whether a spawn request has fields that its published form omits, such as arguments or values of environment variables.
+ */
+function hasSecrets(request: VmSpawnRequest | undefined): boolean {
+  return request !== undefined &&
+    (request.env.length > 0 || request.args.length > 0 || request.entrypoint.length > 0 ||
+      request.policyJson !== "" || request.seccomp !== "" || request.routing !== undefined ||
+      (request.health?.test.length ?? 0) > 1);
+}
+
+/** Returns the fields of a spawn request that every node needs for routing and listing. */
+function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequestSchema> {
+  const { imageRef, imageDigest, ports, name, cores, memory, milliCpus, requestId, restart } = source;
+  const { domains, responseTimeoutMs, idleTimeoutMs, stopGraceMs, mounts, job, backup, networks } = source;
+  const { replica, ownPorts, aliases, files, secretEnv, sleepAfterMs } = source;
+  const volumes = mounts.filter(({ type }) => type === "volume");
+  return {
+    imageRef,
+    imageDigest,
+    name,
+    cores,
+    memory,
+    milliCpus,
+    requestId,
+    restart,
+    job,
+    ports,
+    networks,
+    replica,
+    ownPorts,
+    aliases,
+    exceedsDefaults: source.exceedsDefaults,
+    memoryReservationBytes: source.memoryReservationBytes,
+    networkMode: source.networkMode,
+    homeTie: source.homeTie,
+    ttlSeconds: source.ttlSeconds,
+    expiresAtMs: source.expiresAtMs,
+    hostname: source.hostname,
+    publish: source.publish,
+    http2Ports: source.http2Ports,
+    domains,
+    routing: withoutRoutes(source),
+    responseTimeoutMs,
+    idleTimeoutMs,
+    sleepAfterMs,
+    backup,
+    stopGraceMs,
+    ...isVm(source) && {
+      runtime: {
+        name: source.runtime!.name,
+        options: { provider: providerOf(source), ...needsKvm(source) && { accelerator: "kvm" } },
+      },
+    },
+    // Included, so that every node can refuse to remove a secret that the workload uses.
+    files: files.map(({ record }) => ({ record })),
+    secretEnv,
+    // Keep at most two mounts. One volume and one pinned directory are enough to keep the workload on the
+    // node with its data. Prefer a managed directory and include a host path, because either one tells other
+    // nodes that API tokens may not enter the workload.
+    mounts: [
+      volumes.find(({ source }) => isOfManagedDirectory(source)) ?? volumes.at(0),
+      mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),
+    ]
+      .filter((mount) => mount !== undefined).map((mount) => ({ ...mount, target: "" })),
+  };
+}
+
+function publishedRequest(request: VmSpawnRequest): VmSpawnRequest {
+  if (!hasSecrets(request)) return request;
+  return create(VmSpawnRequestSchema, {
+    ...request,
+    policyJson: "",
+    seccomp: "",
+    args: [],
+    entrypoint: [],
+    routing: withoutRoutes(request),
+    health: request.health && { ...request.health, test: request.health.test.slice(0, 1) },
+    env: request.env.map((entry) => `${entry.split("=", 1)[0]}=***`),
+  });
+}

@@ -1,0 +1,456 @@
+import type { Random } from "../../../../../gossip/random.ts";
+import type { Replica } from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { backoffMs } from "../../../../../runtime/lib/backoff.ts";
+import type { CoreContext } from "../context.ts";
+import type { ClusterEffect } from "../contract.ts";
+import type { DependencyWait } from "../liveness/dependency_wait.ts";
+import {
+  DEATH_SETTLE_MS,
+  MAX_RESCHEDULERS,
+  MAX_RESCHEDULES,
+  MAX_STANDBY_MS,
+  QUORUM_LOOK_MS,
+  RESCHEDULE_APPEAR_MS,
+  RESCHEDULE_RETRY_MAX_MS,
+  RESCHEDULE_RETRY_MS,
+  RESCHEDULE_TIMEOUT_MS,
+  TAKEOVER_MS,
+} from "../limits.ts";
+import { NextDeadline } from "../../../../../runtime/lib/next_deadline.ts";
+import type { Rendezvous } from "../rendezvous.ts";
+
+/** A workload that must be rescheduled, because its node has failed or has evicted it. */
+export interface LostWorkload {
+  id: string;
+  /** Id of the failed node that ran the workload. */
+  from: string;
+  /** Monotonic time at which the failure was detected, in milliseconds. */
+  deadMs: number;
+  /** Highest generation of all known instances. */
+  generation: bigint;
+  /**
+   * Grace period for the failed node to come back before the workload is rescheduled, in milliseconds.
+   * Default: 0.
+   */
+  waitMs?: number;
+}
+
+/** Queries about the cluster that {@linkcode Rescheduler} depends on; implemented by `Failover`. */
+export interface RescheduleView {
+  /** Returns the workload if it has no live instance and must be rescheduled; undefined otherwise. */
+  lost(id: string): LostWorkload | undefined;
+  /** Reports whether this node has the complete spawn request of a workload. */
+  canStart(id: string): boolean;
+  /**
+   * Returns the number of a lost workload's direct and indirect dependencies. A dependency always has a lower
+   * count than its dependents, so sorting by it gives a valid start order.
+   */
+  dependencyCount(id: string): number;
+  /**
+   * Returns the dependency that a workload must wait for; undefined if there is none. `replica` must be
+   * passed if the workload is not lost.
+   */
+  dependencyWait(id: string, replica?: Replica): DependencyWait | undefined;
+  /** Returns the ranking of the members that reschedule a lost workload. */
+  ranking(id: string): Rendezvous;
+  /** Reports whether this node may reschedule a workload now: the failure is confirmed and the required quorum is reached. */
+  isAllowed(lost: LostWorkload): boolean;
+}
+
+/** Decision about a lost workload. */
+export type RescheduleAction =
+  | { kind: "start"; lost: LostWorkload; generation: bigint }
+  /** The workload begins to wait for a dependency. */
+  | { kind: "wait"; lost: LostWorkload; wait: DependencyWait }
+  /** This node is responsible, but does not have the complete spawn request. */
+  | { kind: "cannot"; lost: LostWorkload };
+
+/** The outcome of an attempt to reschedule a workload. */
+export interface RescheduleResult {
+  generation: bigint;
+  ok: boolean;
+  /** Whether the attempt was skipped because another attempt is already in progress. */
+  isContended?: boolean;
+}
+
+interface Case {
+  /**
+   * Time since which the workload has had no live instance. Undefined once it has one again; the entry is then kept only for its
+   * exponential backoff.
+   */
+  lostMs: number | undefined;
+  /** Earliest time at which the workload may be rescheduled: after {@linkcode DEATH_SETTLE_MS} and the grace period (`waitMs`). */
+  settledMs: number;
+  /**
+   * Time since which this node has been allowed to reschedule the workload (see {@linkcode RescheduleView.isAllowed}); undefined
+   * while it is not allowed.
+   */
+  allowedMs: number | undefined;
+  isRefused: boolean;
+  /** Time at which the workload began to wait for its dependencies; absent if it has not. */
+  waitingMs?: number;
+  /** Position of this node in the ranking of the nodes that can reschedule the workload, from 0. */
+  position: number;
+  /**
+   * Number of the workload's direct and indirect dependencies; see {@linkcode
+   * RescheduleView.dependencyCount}.
+   */
+  dependencies: number;
+  /** Earliest time of the next attempt. */
+  notBeforeMs: number;
+  failures: number;
+  /** Attempt in progress: its start time, and the generation of the new instance. */
+  under?: { sinceMs: number; generation: bigint };
+  /** Whether the local node made the latest known attempt. */
+  isOwn: boolean;
+  isReported: boolean;
+}
+
+/** Time after which the backoff of a recovered workload is reset, in milliseconds. */
+const FORGET_FAILURES_MS = 120_000;
+
+export interface ReschedulerOptions {
+  selfId: string;
+  random: Random;
+  view: RescheduleView;
+}
+
+/**
+ * Decides which lost workloads this node reschedules, and when. All nodes rank the candidate nodes for a
+ * workload identically. The k-th candidate, counted from 0, starts the workload if there is no live instance
+ * after k takeover delays. The delays restart whenever other nodes make progress, because a slow node has not
+ * failed.
+ */
+export class Rescheduler {
+  readonly #options: ReschedulerOptions;
+  readonly #cases = new Map<string, Case>();
+  readonly #deadline = new NextDeadline(() => this.#nextMs());
+  #underWay = 0;
+  /**
+   * When another node last made progress on rescheduling a workload for which the local node is a fallback
+   * candidate.
+   */
+  #progressMs = -Infinity;
+
+  constructor(options: ReschedulerOptions) {
+    this.#options = options;
+  }
+
+  /** Number of tracked workloads: lost ones, and live ones whose backoff has not been reset yet. */
+  get size(): number {
+    return this.#cases.size;
+  }
+
+  get underWay(): number {
+    return this.#underWay;
+  }
+
+  /** Re-evaluates a workload after a change of its instances or the members. */
+  check(id: string, nowMs: number): void {
+    const lost = this.#options.view.lost(id);
+    const position = lost === undefined ? -1 : this.#position(lost);
+    const known = this.#cases.get(id);
+    if (lost === undefined || position < 0) {
+      if (known === undefined) return;
+      this.#deadline.changed();
+      const isStandingBy = known.position > 0 && known.lostMs !== undefined && !known.isOwn;
+      if (lost === undefined && isStandingBy) this.#progressMs = nowMs;
+      known.lostMs = known.allowedMs = known.waitingMs = undefined;
+      known.isRefused = false;
+      if (known.under === undefined && known.failures === 0) this.#cases.delete(id);
+      return;
+    }
+    this.#deadline.changed();
+    const each = known ?? this.#newCase(id);
+    each.lostMs ??= nowMs;
+    each.position = position;
+    each.settledMs = Math.max(lost.deadMs, each.lostMs) + DEATH_SETTLE_MS + (lost.waitMs ?? 0);
+  }
+
+  /** Shortens the backoff after failed rescheduling attempts, because resources may have become available. */
+  nudge(nowMs: number): void {
+    this.#deadline.changed();
+    for (const each of this.#cases.values()) {
+      if (each.failures === 0 || each.under !== undefined) continue;
+      const soonMs = nowMs + RESCHEDULE_RETRY_MS * (0.5 + this.#options.random.float());
+      each.notBeforeMs = Math.min(each.notBeforeMs, soonMs);
+    }
+  }
+
+  /**
+   * Returns the actions that are due. Each workload with the action `start` is recorded as being rescheduled until {@linkcode done}
+   * is called.
+   */
+  due(nowMs: number): RescheduleAction[] {
+    const { view } = this.#options;
+    const actions: RescheduleAction[] = [];
+    if (nowMs < this.nextMs()) return actions;
+    this.#deadline.changed();
+    for (const [id, each] of [...this.#cases].sort(byUrgency)) {
+      if (each.under !== undefined) {
+        if (nowMs - each.under.sinceMs < RESCHEDULE_TIMEOUT_MS) continue;
+        this.done(id, { generation: each.under.generation, ok: false, nowMs });
+      }
+      if (each.lostMs === undefined) {
+        if (nowMs - each.notBeforeMs > FORGET_FAILURES_MS) this.#cases.delete(id);
+        continue;
+      }
+      if (this.#dueMs(each) > nowMs) continue;
+      const lost = view.lost(id);
+      if (lost === undefined) {
+        this.check(id, nowMs);
+        continue;
+      }
+      if (!view.isAllowed(lost)) {
+        postpone(each, nowMs);
+        continue;
+      }
+      // A workload that waits for a dependency does not count as in progress, so it blocks neither its
+      // dependencies nor other applications.
+      const wait = view.dependencyWait(id);
+      if (wait !== undefined && nowMs - (each.waitingMs ?? nowMs) < wait.limitMs) {
+        if (each.waitingMs === undefined && each.position === 0) actions.push({ kind: "wait", lost, wait });
+        each.waitingMs ??= nowMs;
+        postpone(each, nowMs);
+        continue;
+      }
+      each.allowedMs ??= each.isRefused ? nowMs : each.settledMs;
+      if (this.#dueMs(each) > nowMs) continue;
+      if (!view.canStart(id)) {
+        each.notBeforeMs = nowMs + RESCHEDULE_RETRY_MAX_MS;
+        if (!each.isReported) actions.push({ kind: "cannot", lost });
+        each.isReported = true;
+      } else if (this.#underWay < MAX_RESCHEDULES) {
+        const generation = lost.generation + 1n;
+        each.under = { sinceMs: nowMs, generation };
+        each.isOwn = true;
+        this.#underWay++;
+        actions.push({ kind: "start", lost, generation });
+      }
+    }
+    return actions;
+  }
+
+  /** Handles the end of a rescheduling, successful or not. */
+  done(id: string, result: RescheduleResult & { nowMs: number }): void {
+    const each = this.#cases.get(id);
+    if (each?.under?.generation !== result.generation) return;
+    this.#deadline.changed();
+    each.under = undefined;
+    this.#underWay--;
+    const { nowMs } = result;
+    if (result.ok) {
+      // Give the new instance's state time to arrive. If it does not arrive, the workload is rescheduled
+      // again.
+      each.failures = 0;
+      each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
+    } else if (result.isContended) {
+      each.isOwn = false;
+      each.notBeforeMs = nowMs + TAKEOVER_MS;
+      this.#progressMs = nowMs;
+    } else {
+      const pauseMs = backoffMs(each.failures, {
+        firstMs: RESCHEDULE_RETRY_MS,
+        maxMs: RESCHEDULE_RETRY_MAX_MS,
+      });
+      each.notBeforeMs = nowMs + pauseMs * (0.5 + this.#options.random.float());
+      each.failures++;
+    }
+    this.check(id, nowMs);
+  }
+
+  /** Returns the time at which {@linkcode due} must be called next. */
+  nextMs(): number {
+    return this.#deadline.atMs;
+  }
+
+  #nextMs(): number {
+    let next = Infinity;
+    const isFull = this.#underWay >= MAX_RESCHEDULES;
+    for (const each of this.#cases.values()) {
+      if (each.under !== undefined) next = Math.min(next, each.under.sinceMs + RESCHEDULE_TIMEOUT_MS);
+      else if (each.lostMs === undefined) next = Math.min(next, each.notBeforeMs + FORGET_FAILURES_MS + 1);
+      else if (!isFull) next = Math.min(next, this.#dueMs(each));
+    }
+    return next;
+  }
+
+  /**
+   * Returns when {@linkcode due} must handle a lost workload next. While rescheduling is not allowed, this is the time of the next
+   * check. Once it is allowed, this node starts the workload after one takeover delay for each higher-ranked node.
+   */
+  #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
+    const fromMs = Math.max(settledMs, allowedMs ?? 0);
+    if (allowedMs === undefined || position === 0) return Math.max(fromMs, notBeforeMs);
+    const progressMs = Math.min(this.#progressMs, fromMs + MAX_STANDBY_MS);
+    return Math.max(Math.max(fromMs, progressMs) + position * TAKEOVER_MS, notBeforeMs);
+  }
+
+  /** Returns this node's position among the nodes that can reschedule a workload; -1 if it is not one of them. */
+  #position({ id, from }: LostWorkload): number {
+    const { selfId, view } = this.#options;
+    const ranking = view.ranking(id);
+    const position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
+    if (position >= MAX_RESCHEDULERS) return -1;
+    // Skip the node that evicted the workload, which is still live but does not take a turn.
+    return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;
+  }
+
+  #newCase(id: string): Case {
+    const each: Case = {
+      lostMs: undefined,
+      settledMs: Infinity,
+      allowedMs: undefined,
+      isRefused: false,
+      position: 0,
+      dependencies: this.#options.view.dependencyCount(id),
+      notBeforeMs: -Infinity,
+      failures: 0,
+      isOwn: false,
+      isReported: false,
+    };
+    this.#cases.set(id, each);
+    return each;
+  }
+}
+
+/**
+ * Schedules another check of a workload that may not start yet. The candidate nodes' turns begin only once
+ * the workload may start.
+ */
+function postpone(each: Case, nowMs: number): void {
+  each.allowedMs = undefined;
+  each.isRefused = true;
+  each.notBeforeMs = nowMs + QUORUM_LOOK_MS;
+}
+
+/**
+ * Sorts lost workloads by urgency. Workloads with fewer failed attempts come first, so that a failing
+ * workload blocks no others. Next come the workloads for which this node ranks highest, and then dependencies
+ * before their dependents.
+ */
+function byUrgency([, a]: [string, Case], [, b]: [string, Case]): number {
+  return a.failures - b.failures || a.position - b.position || a.dependencies - b.dependencies;
+}
+
+/** How long an evacuation is retried while the old node still has the workload, in milliseconds. */
+export const EVACUATION_MS = 60_000;
+
+type Reschedule = ClusterEffect & { kind: "reschedule" };
+
+interface Evacuation {
+  effect: Reschedule;
+  askedMs: number;
+  /** Time of the next attempt. Infinity while an attempt is in progress. */
+  dueMs: number;
+  failures: number;
+  /** Whether the effect is held back until the old node has removed its instance. */
+  isStandingBy: boolean;
+  /** Time at which the workload began to wait for its dependencies; absent if it has not. */
+  waitingMs?: number;
+}
+
+/**
+ * Reschedules the workloads of a node that has not failed, but whose mirrors must take over its volumes. The
+ * spawn requests are kept in memory here, because the node removes its instances as soon as it has lost their
+ * volumes.
+ */
+export class Evacuations {
+  readonly #context: Pick<CoreContext, "nowMs" | "instances" | "tombstones" | "emit">;
+  readonly #view: Pick<RescheduleView, "dependencyWait">;
+  readonly #pending = new Map<string, Evacuation>();
+
+  constructor(
+    context: Pick<CoreContext, "nowMs" | "instances" | "tombstones" | "emit">,
+    view: Pick<RescheduleView, "dependencyWait">,
+  ) {
+    this.#context = context;
+    this.#view = view;
+  }
+
+  /** Returns the replicas of an application that are being evacuated, by workload id. */
+  replicasOf(application: string): Map<string, Pick<Replica, "service">> {
+    const found = new Map<string, Pick<Replica, "service">>();
+    for (const [id, { effect: { request: { replica } } }] of this.#pending) {
+      if (replica?.application === application) found.set(id, { service: replica.service });
+    }
+    return found;
+  }
+
+  /**
+   * Queues a `reschedule` effect, which {@linkcode tick} emits repeatedly until it succeeds or becomes
+   * obsolete.
+   */
+  add(effect: Reschedule): void {
+    const { nowMs } = this.#context;
+    this.#pending.set(effect.id, {
+      dueMs: nowMs,
+      failures: 0,
+      ...this.#pending.get(effect.id),
+      effect,
+      askedMs: nowMs,
+      isStandingBy: false,
+    });
+  }
+
+  /**
+   * Remembers the effect of an ordinary failover that has just been emitted, so that it can be retried. A
+   * failover can take over the volumes and then fail, for example while `min_copies` cannot be met without
+   * the failed node. When that node comes back, it removes its instance, and the workload would no longer
+   * count as lost.
+   */
+  standBy(effect: Reschedule): void {
+    if (this.#pending.get(effect.id)?.isStandingBy === false) return;
+    const askedMs = this.#context.nowMs;
+    this.#pending.set(effect.id, { effect, askedMs, dueMs: Infinity, failures: 0, isStandingBy: true });
+  }
+
+  /** Handles the result of an effect. */
+  done(id: string, { ok }: { ok: boolean }): void {
+    const each = this.#pending.get(id);
+    if (ok || each === undefined) return void this.#pending.delete(id);
+    each.dueMs = this.#context.nowMs +
+      backoffMs(each.failures++, { firstMs: RESCHEDULE_RETRY_MS, maxMs: RESCHEDULE_RETRY_MAX_MS });
+  }
+
+  /** Emits the effects that are due. */
+  tick(): void {
+    const { nowMs, instances } = this.#context;
+    for (const [id, each] of this.#pending) {
+      if (each.dueMs > nowMs || this.#isFull) continue;
+      each.dueMs = Infinity;
+      const waits = each.isStandingBy && instances.of(id).length > 0;
+      if (waits && instances.live(id).length === 0) each.askedMs = nowMs;
+      if (this.#isObsolete(each)) this.#pending.delete(id);
+      else if (waits) each.dueMs = nowMs + RESCHEDULE_RETRY_MS;
+      else if (this.#awaitsDependency(each)) each.dueMs = nowMs + QUORUM_LOOK_MS;
+      else this.#context.emit(each.effect);
+    }
+  }
+
+  #awaitsDependency(each: Evacuation): boolean {
+    const { nowMs } = this.#context;
+    const wait = this.#view.dependencyWait(each.effect.id, each.effect.request.replica);
+    if (wait === undefined || nowMs - (each.waitingMs ??= nowMs) >= wait.limitMs) return false;
+    // Restart the timeout, so that time spent waiting for a dependency does not count toward EVACUATION_MS.
+    each.askedMs = nowMs;
+    return true;
+  }
+
+  nextMs(): number {
+    if (this.#pending.size === 0 || this.#isFull) return Infinity;
+    return Math.min(...this.#pending.values().map(({ dueMs }) => dueMs));
+  }
+
+  get #isFull(): boolean {
+    return [...this.#pending.values()].filter(({ dueMs }) => dueMs === Infinity).length >= MAX_RESCHEDULES;
+  }
+
+  #isObsolete({ effect: { id, from, generation }, askedMs }: Evacuation): boolean {
+    const { nowMs, instances, tombstones } = this.#context;
+    const status = instances.instanceOf(id, from)?.state.status ?? "stopping";
+    const isReplaced = instances.live(id).some(({ state }) => state.generation >= generation);
+    return isReplaced || tombstones.has(id) || status === "stopped" ||
+      nowMs - askedMs > (status === "stopping" ? RESCHEDULE_TIMEOUT_MS : EVACUATION_MS);
+  }
+}

@@ -1,0 +1,192 @@
+import type { WorkloadState } from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Absence,
+  AGENT_GRACE_MS,
+  type FailoverFacts,
+  failoverOf,
+  judgeWrites,
+} from "../../../../spec/failover.ts";
+import type { CoreContext } from "../context.ts";
+import type { PrimaryReport } from "../contract.ts";
+import type { Instance } from "../instances.ts";
+import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "../limits.ts";
+
+/** A mirrored workload whose agent is away, or has not shown yet that it is back for good. Times are monotonic milliseconds. */
+interface Case {
+  nodeId: string;
+  /** Start of the time that counts towards {@linkcode AGENT_GRACE_MS}. */
+  countedMs: number;
+  /** Whether the agent is reachable, and the time at which that has changed or the agent has started. */
+  isLive: boolean;
+  changedMs: number;
+  /** Number of the agent's starts. */
+  starts: number;
+  /** What is known of the present absence. Set only on the nodes that would reschedule the workload. */
+  evidence?: Pick<Absence, "writes" | "isCutOff">;
+  /** The latest write to its mirrors since the absence was detected. */
+  writtenMs?: number;
+  isReported?: boolean;
+}
+
+/**
+ * Gathers the facts by which `decideFailover` times the failover of mirrored workloads, which run on without their agent.
+ * See docs/explanations/failover.md.
+ */
+export class UnattendedWorkloads {
+  readonly #context: CoreContext;
+  readonly #cases = new Map<string, Case>();
+  /** Node and agent that each mirrored workload of another node last had. */
+  readonly #agents = new Map<string, { nodeId: string; incarnation: bigint | undefined }>();
+  /** Where each replica has last had an address, and since when. */
+  readonly #places = new Map<string, { nodeId: string; address: string; sinceMs: number }>();
+  /** Ids of the nodes about which a question is in flight. */
+  readonly #asked = new Set<string>();
+  #pollMs = 0;
+
+  /** `hasProxy` reports whether the proxy of an unreachable node serves. */
+  constructor(context: CoreContext, private readonly hasProxy: (nodeId: string) => boolean) {
+    this.#context = context;
+  }
+
+  /** Re-evaluates a workload. `instance` is its best one, if there is any. */
+  check(id: string, instance: Instance | undefined): void {
+    const { nowMs, selfId, table, instances } = this.#context;
+    this.#notePlace(id, instance);
+    const before = this.#agents.get(id);
+    if (before !== undefined && before.nodeId !== instance?.nodeId) {
+      this.#agents.delete(id);
+      this.#cases.delete(id);
+    }
+    if (!instance?.state.mirrored || instance.nodeId === selfId) return;
+    const { nodeId } = instance;
+    const incarnation = table.get(nodeId)?.state?.incarnation;
+    const isLive = instances.isLive(nodeId);
+    const hasStarted = isLive && before?.nodeId === nodeId && before.incarnation !== incarnation;
+    this.#agents.set(id, { nodeId, incarnation });
+    const known = this.#cases.get(id);
+    if (!hasStarted && isLive === (known?.isLive ?? true)) return;
+    const { countedMs = nowMs, starts = 0 } = known ?? {};
+    this.#cases.set(id, { nodeId, countedMs, isLive, changedMs: nowMs, starts: starts + Number(hasStarted) });
+  }
+
+  /** Reports whether the time has come for an instance on an unreachable node. From the first call on, its mirrors are asked. */
+  isDue(instance: Instance): boolean {
+    const { nodeId, state } = instance;
+    if (!state.mirrored) return true;
+    this.check(state.id, instance);
+    const each = this.#cases.get(state.id)!;
+    each.evidence ??= { writes: "arriving" };
+    const absence = {
+      agent: this.#predictedOutcomeOf(nodeId),
+      isProxyGone: !this.hasProxy(nodeId),
+      ...each.evidence,
+    };
+    const sinceMs = this.#context.table.get(nodeId)?.lastAliveMs ?? each.changedMs;
+    const waitMs = this.#waitMs(state, { ...absence, sinceMs });
+    return this.#context.nowMs >= each.countedMs + waitMs;
+  }
+
+  /** Handles the result of the effect `ask-mirrors`. */
+  answered(nodeId: string, { workloads, isCutOff }: PrimaryReport): void {
+    const { nowMs, instances } = this.#context;
+    this.#asked.delete(nodeId);
+    for (const { id, idleMs, hasMajority } of workloads) {
+      const each = this.#cases.get(id);
+      const instance = instances.instanceOf(id, nodeId);
+      if (each?.nodeId !== nodeId || each.evidence === undefined || instance === undefined) continue;
+      if (!hasMajority) each.countedMs = nowMs;
+      if (idleMs === "unanswered") continue;
+      const awayMs = nowMs - each.changedMs;
+      each.evidence = {
+        writes: judgeWrites({ idleMs, awayMs, agent: this.#predictedOutcomeOf(nodeId) }),
+        isCutOff,
+      };
+      if (idleMs !== "unknown" && idleMs < awayMs) each.writtenMs = nowMs - idleMs;
+      if (each.isReported || idleMs === "unknown" || idleMs >= awayMs || this.isDue(instance)) continue;
+      const text =
+        `Workload "${id}" stays on its node, which is still writing to the mirror. It fails over ` +
+        `once that node's agent has been down for ${
+          AGENT_GRACE_MS / 1000
+        } s, if a majority of the nodes is up`;
+      each.isReported = true;
+      this.#context.note(nodeId, text);
+    }
+  }
+
+  /** Returns when the machine of a workload has last written to its mirrors without its agent; undefined if this node knows of no write. */
+  writtenMs(id: string): number | undefined {
+    return this.#cases.get(id)?.writtenMs;
+  }
+
+  /** Emits the effects that are due: questions to mirrors, and the end of crash loops. */
+  tick(): void {
+    const { nowMs, instances, rank } = this.#context;
+    if (nowMs < this.nextMs()) return;
+    this.#pollMs = nowMs + MIRROR_POLL_MS;
+    const wanted: Instance[] = [];
+    for (const [id, each] of this.#cases) {
+      const instance = instances.instanceOf(id, each.nodeId);
+      if (!rank.hasMajority) each.countedMs = nowMs;
+      if (instance === undefined) this.#cases.delete(id);
+      else if (each.isLive) this.#watchReturn(instance, each);
+      else if (each.evidence !== undefined && !this.#asked.has(each.nodeId)) wanted.push(instance);
+    }
+    for (const [nodeId, group] of Map.groupBy(wanted, (instance) => instance.nodeId)) {
+      this.#asked.add(nodeId);
+      this.#context.emit({ kind: "ask-mirrors", nodeId, workloads: group.map(({ state }) => state) });
+    }
+  }
+
+  nextMs(): number {
+    return this.#cases.size === 0 ? Infinity : this.#pollMs;
+  }
+
+  /**
+   * Closes a case once the agent stays, or reports a workload that does well without it or never fails over. An agent that restarts faster than gossip
+   * detects failures is always reachable, so its other workloads are evacuated.
+   */
+  #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
+    const { nowMs, instances } = this.#context;
+    const isWell = instances.isCurrent(nodeId, changedMs) &&
+      this.#waitMs(state, { agent: "failed", writes: "arriving", sinceMs: countedMs }) > 0;
+    if (isWell || nowMs - changedMs >= STEADY_AGENT_MS) return void this.#cases.delete(state.id);
+    if (starts < CRASH_LOOP_STARTS || changedMs - countedMs < AGENT_GRACE_MS) return;
+    this.#cases.delete(state.id);
+    this.#context.note(nodeId, `Workload "${state.id}" needs the agent of its node, which keeps restarting`);
+    this.#context.emit({ kind: "relieve", nodeId, workload: state });
+  }
+
+  #predictedOutcomeOf(nodeId: string): Absence["agent"] {
+    const { absent, table } = this.#context;
+    const node = absent.get(nodeId);
+    return node?.isAwaited || (node ?? table.get(nodeId))?.deadMs === undefined ? "stopped" : "failed";
+  }
+
+  /** `sinceMs` is the time until which its agent has followed the cluster. */
+  #waitMs(state: WorkloadState, { sinceMs, ...absence }: Absence & { sinceMs: number }): number {
+    const group = this.#context.requests.sharersOf(state);
+    const failover = failoverOf(state, { group, dependencies: this.#dependencies(state, sinceMs), absence });
+    return failover.failsOver ? failover.afterMs : Infinity;
+  }
+
+  #dependencies({ sourceRequest }: WorkloadState, sinceMs: number): FailoverFacts["dependencies"] {
+    const { requests, replicas, instances } = this.#context;
+    const replica = sourceRequest?.replica;
+    const services = replica === undefined
+      ? []
+      : requests.dependenciesOf(replica).map(({ service }) => service);
+    if (services.length === 0) return undefined;
+    const hasMoved = (id: string) =>
+      (this.#places.get(id)?.sinceMs ?? -Infinity) > sinceMs &&
+      instances.of(id).some(({ state }) => services.includes(state.sourceRequest?.replica?.service ?? ""));
+    return replicas.of(replica!.application).some(hasMoved) ? "moved" : "unmoved";
+  }
+
+  #notePlace(id: string, instance: Instance | undefined): void {
+    if (instance?.state.sourceRequest?.replica === undefined) return void this.#places.delete(id);
+    const { nodeId, state: { address } } = instance;
+    const before = this.#places.get(id);
+    if (address === "" || (before?.nodeId === nodeId && before.address === address)) return;
+    this.#places.set(id, { nodeId, address, sinceMs: this.#context.nowMs });
+  }
+}

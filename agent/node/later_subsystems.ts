@@ -1,0 +1,140 @@
+import type { DiskLevels, Reclaim } from "../../runtime/disk_level.ts";
+import type { Subnets } from "../cluster/subnets/mod.ts";
+import type { HandlerContext } from "@connectrpc/connect";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Api } from "../api/mod.ts";
+import type { ClusterSubsystem } from "../cluster/mod.ts";
+import { type OwnRoutes, type RouteUpdate, withoutCluster } from "../cluster/state/routing/route_set.ts";
+import type { SerfMember } from "../cluster/state/serf_member.ts";
+import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
+import type { NetworkSubsystem } from "../network/mod.ts";
+import type { AppStore } from "../scheduling/apps/app_store.ts";
+import type { SchedulingSubsystem } from "../scheduling/mod.ts";
+import { ownCandidate } from "../scheduling/placement/mod.ts";
+import type { ReplicaSpec } from "../spec/mod.ts";
+import type { OffsiteBackups } from "../storage/backups/restorer.ts";
+import type { GroupEligibility } from "../storage/mirrors/eligible_nodes.ts";
+import type { StorageSubsystem } from "../storage/mod.ts";
+import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
+import type { Candidate } from "../trust/policy/candidates.ts";
+import type { NodeContext } from "../subsystem.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { Workload } from "../workloads/workload.ts";
+
+/** The wings that need a cluster. */
+interface ClusterSubsystems {
+  cluster: ClusterSubsystem;
+  network: NetworkSubsystem;
+  storage: StorageSubsystem;
+  scheduling: SchedulingSubsystem;
+  operations: { offsite: OffsiteBackups };
+}
+
+/**
+ * All calls from a wing to one that opens after it. Each wing declares those that it makes as its option `later`, and `startNode` fills
+ * in {@linkcode opened} as it goes.
+ */
+export class LaterSubsystems {
+  readonly opened: {
+    manager?: WorkloadManager;
+    discovery?: PrivateNetworks;
+    subsystems?: ClusterSubsystems;
+    api?: Promise<Api>;
+  } = {};
+  /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
+  isServing = false;
+  /** Resolved once the node has joined, and knows the claims of the other nodes. */
+  readonly subnets = Promise.withResolvers<Pick<Subnets, "claimFurther">>();
+  readonly #node: NodeContext;
+  readonly #start = Promise.withResolvers<void>();
+  /** Resolves once the node serves clients and its API. Work for each workload that can wait does so until then. */
+  readonly started = this.#start.promise;
+  readonly endStart = () => this.#start.resolve();
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+  }
+
+  // Workloads run before the cluster is there, so these have an answer without it.
+
+  /** Publishes this node's state, and tells the name server. */
+  readonly onChange = () => {
+    this.opened.discovery?.workloadsChanged();
+    this.opened.subsystems?.scheduling.placement.local.changed();
+  };
+  readonly conditions = () => this.opened.subsystems?.cluster.core.barringConditions ?? [];
+  readonly addressSupply = () => this.opened.subsystems?.cluster.subnets.supply;
+  /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */
+  readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();
+  readonly checkPlatform = async (request: VmSpawnRequest) =>
+    await this.opened.subsystems?.storage.platforms.check(request);
+  readonly reclaim: Reclaim = async (disk, bytes) =>
+    await this.opened.subsystems?.storage.garbage.reclaim(disk, bytes);
+  readonly reclaimIfLow = (levels: DiskLevels) =>
+    this.opened.subsystems?.storage.garbage.reclaimIfLow(levels) ?? false;
+  readonly hopPort = () => this.opened.subsystems?.cluster.hop.port;
+  readonly transfers = () => this.opened.subsystems?.scheduling.transfers.calls;
+  readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
+  readonly areNetworksReady = () => this.opened.discovery?.isReady ?? false;
+  readonly isReplaced = (id: string) => this.opened.subsystems?.cluster.core.isReplaced(id) ?? false;
+  readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
+  readonly isRollingOut: AppStore["isRollingOut"] = (id, replica) =>
+    this.#apps?.isRollingOut(id, replica) ?? false;
+  readonly hasRollout = () => this.#apps?.hasRollout ?? false;
+  readonly isHome = () =>
+    this.opened.subsystems?.storage.registers.records.homes.nodeIds().has(this.#node.nodeId) ?? false;
+  readonly isRemoving = ({ application }: ReplicaSpec) =>
+    this.#apps?.record(application)?.isRemoving === true;
+  readonly routes = (own: OwnRoutes): RouteUpdate => ({
+    ...(this.opened.subsystems?.network.routes(own) ?? withoutCluster(own)),
+    isInternal: !this.isServing,
+  });
+
+  candidates(beacon: NodeBeacon): readonly Candidate[] {
+    const { config, nodeId } = this.#node;
+    return this.opened.subsystems?.scheduling.placement.policies.candidates() ??
+      [ownCandidate({ config, nodeId, manager: this.manager, beacon, isCordoned: false })];
+  }
+
+  // To use one of these before its wing is open is a bug.
+
+  readonly isAddressOf = (nodeId: string, address: string) =>
+    this.#require("subsystems").cluster.subnets.isAddressOf(nodeId, address);
+  readonly nodeSubnets = () => this.#require("subsystems").cluster.subnets.claimed;
+  readonly scopesOf = (workload: Workload) =>
+    this.#require("subsystems").scheduling.apps.replicaBackups.scopesOf(workload);
+  readonly contextsOf = (names: readonly string[]) =>
+    this.#require("subsystems").scheduling.apps.restorePoints.contextsOf(names);
+  readonly move = (id: string, signal: AbortSignal) =>
+    this.#require("subsystems").scheduling.moves.mover.move(id, { to: "", signal });
+  readonly eligibility: GroupEligibility = {
+    ofGroup: (members, asked) =>
+      this.#require("subsystems").scheduling.placement.eligibility.ofGroup(members, asked),
+  };
+  readonly offsite: OffsiteBackups = {
+    listBackups: (signal) => this.#require("subsystems").operations.offsite.listBackups(signal),
+    readContexts: (id, signal) => this.#require("subsystems").operations.offsite.readContexts(id, signal),
+    openBackup: (volume, choice) => this.#require("subsystems").operations.offsite.openBackup(volume, choice),
+  };
+  readonly apiPin = async () => await (await this.#require("api")).pin();
+  readonly createLogin = async (_request: unknown, context: HandlerContext) =>
+    (await this.#require("api")).createLogin(context);
+
+  get manager(): WorkloadManager {
+    return this.#require("manager");
+  }
+
+  get membership(): SerfMember {
+    return this.#require("subsystems").cluster.membership;
+  }
+
+  get #apps(): AppStore | undefined {
+    return this.opened.subsystems?.scheduling.desired.apps;
+  }
+
+  #require<Name extends keyof LaterSubsystems["opened"]>(name: Name) {
+    const part = this.opened[name];
+    if (part === undefined) throw new Error(`Cannot use the node's ${name} this early in its start`);
+    return part;
+  }
+}

@@ -1,0 +1,60 @@
+import type { AppHome } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import type { InventoryVolume } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { homeDirectoryText } from "../../../spec/home/home_text.ts";
+import type { ManagingNode } from "../../../storage/volumes/home_node_records.ts";
+import type { Finding } from "./finding.ts";
+import { someOf } from "./snapshot.ts";
+
+/** Returns a finding for each covered folder. Nobody reads those of a lost home, so they are no warning. */
+export function homeNodeFindings(application: string, home: AppHome | undefined): Finding[] {
+  if (home === undefined) return [];
+  return home.folders.flatMap((state): Finding[] => {
+    const line = { topic: "folder", subject: application, text: homeDirectoryText(state, home), remedy: "" };
+    const directory = state.folder!;
+    const hasLateChanges = directory.lateChanges.length > 0;
+    if (home.isLost) return [{ ...line, status: "ok", isNote: true }];
+    if (state.absence === "") return [{ ...line, status: "ok", isNote: hasLateChanges }];
+    const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
+    const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
+    if (hasLateChanges) return [warning];
+    // The old directory has nothing to do with the problem.
+    const text = homeDirectoryText({ ...state, folder: { ...directory, original: "" } }, home);
+    return [{ ...warning, text, summary }];
+  });
+}
+
+/** Returns the warning about the failing mounts that a former home keeps. `checkout` is the quoted command that makes it the home again. */
+export function formerHomeNodeFinding(
+  { application, node, folders }: ManagingNode,
+  checkout: string,
+): Finding {
+  return {
+    status: "warning",
+    topic: "folder",
+    subject: application,
+    aspect: node,
+    text: `${node} is no longer its home node, so every access to ${
+      someOf(folders.map(({ path }) => path))
+    } fails there`,
+    remedy: `as root on ${node}, ${checkout} makes ${node} the home node again. Or ` +
+      `"hypercore volume remove ${folders[0].path}" frees that path, and deletes no data`,
+  };
+}
+
+/** Returns the finding about an application that is down and still has volumes. That is what `down` is for, so it is no warning. */
+export function keptDataFinding(application: string, volumes: readonly InventoryVolume[]): Finding {
+  const places = volumes.map(({ name, directory, node }) => `${directory || name} on ${node!.name}`);
+  return {
+    status: "ok",
+    topic: "data",
+    subject: application,
+    text: `it is not deployed, and keeps its data: ${someOf(places)}`,
+    remedy:
+      `"hypercore up" in its directory starts it, and "hypercore remove --purge ${application}" deletes all its data`,
+  };
+}
+
+/** Returns the finding about replicas that are away from their home. They can serve elsewhere, so it is no warning. */
+export function absenceFinding(application: string, text: string): Finding {
+  return { status: "ok", topic: "home", subject: application, text, remedy: "" };
+}

@@ -1,0 +1,241 @@
+import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { HomeService } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { slotId, slotOfVolume } from "../../../../runtime/volumes/generated_names.ts";
+import { NO_TIMEOUT } from "../../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../../cluster/peer/network.ts";
+import type { RecordSync } from "../../../cluster/records/record_sync.ts";
+import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
+import { commonDirectory, namedNode, pinnedDirectories } from "../../../spec/directories.ts";
+import { isWithin, requestedVolumes } from "../../../spec/mounts.ts";
+import { groupsOf } from "../../../spec/service_groups.ts";
+import { copiesOf, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import { hasLiveMajority, type Register } from "../../../storage/volumes/core/register.ts";
+import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
+import type { AppStore } from "../app_store.ts";
+import { refusal } from "../check_application.ts";
+
+export interface LeftVolumesOptions {
+  nodeId: string;
+  store: Pick<AppStore, "folders">;
+  core: Pick<ClusterCore, "list" | "replicas" | "unreachable" | "isStopped">;
+  volumeRecords: Pick<VolumeRecords, "homes" | "registers">;
+  network: Pick<PeerNetwork, "client">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  /** Moves unused volumes of this node. */
+  sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
+  /** Makes this node the primary of mirrored volumes whose primary is unreachable. */
+  takeOverUnused(names: string[], signal: AbortSignal): Promise<void>;
+}
+
+/** Volumes that must move before the replicas in these slots can start. `from`, `to` and `mirror` are ids of nodes. */
+export interface LeftGroup {
+  slotIds: string[];
+  volumes: string[];
+  from: string;
+  to: string;
+  /** Set if `from` is unreachable. This node has copies in sync, and takes the volumes over first. */
+  mirror?: string;
+}
+
+/** The place of a replica in a revision. A service without replicas has one slot too. */
+interface Slot {
+  id: string;
+  service: Service;
+  /** Whether the revision has a replica for the slot that no node has yet. */
+  isStarting: boolean;
+}
+
+/**
+ * Moves volumes that no running workload would bring along, before a deployment or a job needs them. There are three cases:
+ *
+ * - A service with a bind mount, or with another application's managed directory, follows that path to a new home node.
+ * - A service needs a volume together with a managed directory that has moved while the volume was unused.
+ * - The primary of a mirrored volume is unreachable, and has no running workload whose failover would take the volume over.
+ */
+export class LeftVolumes {
+  constructor(private readonly options: LeftVolumesOptions) {}
+
+  /** Returns what must move for these services. Throws `precondition` if a volume is needed and cannot move. */
+  find(application: string, releases: readonly ServiceRelease[], action: string): LeftGroup[] {
+    const { volumeRecords } = this.options;
+    const registers = Map.groupBy(
+      volumeRecords.registers().filter(({ holder }) => holder !== ""),
+      ({ name }) => name,
+    );
+    const volumesOf = ({ id, service }: Slot) => [
+      ...requestedVolumes(service.template!),
+      ...registers.keys().filter((name) => slotOfVolume(name) === id),
+    ];
+    return groupsOf(this.#slots(application, releases), volumesOf).flatMap(({ members, volumes }) => {
+      // After a partition, two volumes can have one name. The owner has to choose between them.
+      const held = volumes.map((name) => registers.get(name) ?? []).filter(({ length }) => length === 1);
+      return this.#movesOf(members, { application, action, held: held.flat() });
+    });
+  }
+
+  /** Moves a group's volumes. Throws `unavailable` if they stay. */
+  async bring(
+    { volumes, from, to, mirror }: Omit<LeftGroup, "slotIds">,
+    { action, signal = new AbortController().signal }: { action: string; signal?: AbortSignal },
+  ): Promise<void> {
+    const { nodeId, network, recordSync, sendUnused, takeOverUnused } = this.options;
+    const call = { signal, timeoutMs: NO_TIMEOUT };
+    try {
+      if (mirror === nodeId) await takeOverUnused(volumes, signal);
+      else if (mirror !== undefined) {
+        await network.client(HomeService, mirror).takeOverUnused({ volumes }, call);
+      }
+    } catch (error) {
+      const reason = `no mirror has taken over ${volumes.join(" and ")}: ${reasonOf(error)}`;
+      throw refusal(action, "unavailable", `${reason}. Try again, after upgrading any node that runs 0.4.0`);
+    }
+    const source = mirror ?? from;
+    try {
+      if (source !== to && source === nodeId) await sendUnused(volumes, { to, signal });
+      else if (source !== to) await network.client(HomeService, source).sendUnused({ volumes, to }, call);
+    } catch (error) {
+      throw refusal(action, "unavailable", `${volumes.join(" and ")} cannot move: ${reasonOf(error)}`);
+    }
+    if (to !== nodeId) await recordSync.catchUpAll(to);
+  }
+
+  /**
+   * Lets mirrors take over those of an application's volumes whose primary is unreachable, as far as they can. The volumes then get new
+   * mirrors, and can be backed up and exported. Leaves those to a failover whose node still has a running replica of the application.
+   */
+  async takeOverIdle(
+    application: string,
+    { names, ...call }: { names: readonly string[]; action: string; signal?: AbortSignal },
+  ): Promise<void> {
+    const { nodeId, core, volumeRecords, volumeRecords: { homes } } = this.options;
+    const slotIds = core.replicas(application).map(({ workload }) => workload.sourceRequest!.replica!.slotId);
+    // The home node itself fetches a managed directory, with the volumes that its services share.
+    const idle = volumeRecords.registers().filter((each) =>
+      names.includes(each.name) && each.holder !== "" && !this.#isLive(each.holder) &&
+      !this.#isUsed(each, slotIds) && homes.groupWith([each.name])?.group.isCovered !== true
+    );
+    for (const register of idle) {
+      const mirror = this.#successor([register], nodeId);
+      if (mirror === undefined) continue;
+      await this.bring({ volumes: [register.name], from: register.holder, to: mirror, mirror }, call);
+    }
+  }
+
+  /** Reports whether a path is in a folder that is covered on the node of this name. */
+  isInPlace(path: string, node: string): boolean {
+    return this.options.volumeRecords.homes.all().some((home) =>
+      !home.isLost && home.node === node && home.folders.some((each) => isWithin(path, each.path))
+    );
+  }
+
+  #slots(application: string, releases: readonly ServiceRelease[]): Slot[] {
+    const present = new Set(this.options.core.replicas(application).map(({ workload }) => workload.id));
+    return releases.flatMap(({ service, replicaIds }) => {
+      const ids = replicaIds.length === 0 || service!.isGlobal ? [undefined] : replicaIds;
+      return ids.map((id, at) => ({
+        id: slotId({ application, service: service!.name, slot: at + 1 }),
+        service: service!,
+        isStarting: id !== undefined && !present.has(id),
+      }));
+    });
+  }
+
+  /** Returns the moves that bring the volumes (`held`) of a group of slots to one reachable node. */
+  #movesOf(
+    slots: readonly Slot[],
+    { application, action, held }: { application: string; action: string; held: Register[] },
+  ): LeftGroup[] {
+    const slotIds = slots.map(({ id }) => id);
+    const home = slots.map(({ service }) => this.#followedHomeNode(service, application)).find(Boolean);
+    const isStarting = slots.some((slot) => slot.isStarting);
+    if (home === undefined && !isStarting) return [];
+    let to = home?.nodeId ?? this.#gatheringNode(held);
+    const away = held.filter(({ holder }) =>
+      this.#isLive(holder) ? to !== undefined && holder !== to : isStarting && holder !== to
+    );
+    const used = away.find((volume) => this.#isUsed(volume, slotIds));
+    if (used !== undefined) {
+      if (home === undefined) return [];
+      const services = [...new Set(slots.map(({ service }) => service.name))];
+      const reason = `${services.join(" and ")} must follow ${home.application} to ${home.node}, with ` +
+        `volumes that are in use on ${used.holderName}; run "hypercore down ${application}" first`;
+      throw refusal(action, "precondition", reason);
+    }
+    const moves: LeftGroup[] = [];
+    for (const [from, registers] of Map.groupBy(away, ({ holder }) => holder)) {
+      let mirror: string | undefined;
+      if (!this.#isLive(from)) {
+        // The placement explains that plain volumes need their node.
+        if (home === undefined && !registers.every(isMirrored)) return [];
+        const preferred = to ?? this.options.volumeRecords.homes.nodeOf(application)?.nodeId;
+        mirror = this.#successor(registers, preferred);
+        if (mirror === undefined) throw refusal(action, "precondition", this.#takeoverProblem(registers));
+      }
+      to ??= mirror!;
+      moves.push({ slotIds, volumes: registers.map(({ name }) => name), from, to, mirror });
+    }
+    return moves;
+  }
+
+  /** Returns the id of the node that has the group's managed directory or, if a primary is unreachable, any of the other volumes. */
+  #gatheringNode(held: readonly Register[]): string | undefined {
+    const { homes } = this.options.volumeRecords;
+    const reachable = held.filter(({ holder }) => this.#isLive(holder));
+    const managed = reachable.find(({ name }) => homes.ofVolumes([name]) !== undefined);
+    return (managed ?? (reachable.length < held.length ? reachable.at(0) : undefined))?.holder;
+  }
+
+  /** Reports whether a workload on the volume's node mounts the volume or is in one of these slots. On an unreachable node, a stopped one does not count. */
+  #isUsed({ name, holder }: Register, slotIds: readonly string[]): boolean {
+    const { core } = this.options;
+    return core.list().some(
+      ({ nodeId, isLive, workload, workload: { id, status, sourceRequest: request } }) => {
+        if (nodeId !== holder || request === undefined) return false;
+        if (!isLive && (hasEnded(workload) || status === "stopped" || core.isStopped(id))) return false;
+        return slotIds.includes(request.replica?.slotId ?? "") ||
+          (!hasEnded(workload) && requestedVolumes(request).includes(name));
+      },
+    );
+  }
+
+  /** Returns the id of a node that can take all these volumes over without losing a write; undefined if there is none. */
+  #successor(registers: readonly Register[], preferred: string | undefined): string | undefined {
+    const isLive = (id: string) => this.#isLive(id);
+    if (!registers.every((each) => isMirrored(each) && hasLiveMajority(each, isLive))) return undefined;
+    const mirrors = copiesOf(registers[0]).map(({ nodeId }) => nodeId).sort()
+      .filter((id) => isLive(id) && registers.every((each) => isInSyncOn(each, id)));
+    return mirrors.find((id) => id === preferred) ?? mirrors.at(0);
+  }
+
+  #takeoverProblem(registers: readonly Register[]): string {
+    const [{ holderName }] = registers;
+    const names = registers.map(({ name }) => name).join(" and ");
+    const isOutvoted = registers.every(isMirrored) &&
+      registers.some((each) => !hasLiveMajority(each, (id) => this.#isLive(id)));
+    const reason = isOutvoted
+      ? "A mirror can take over only while a majority of the nodes is up"
+      : "No reachable node has a copy in sync";
+    return `node "${holderName}" has ${names}, and is unreachable. ${reason}. ` +
+      `Start ${holderName}. If it is gone for good, ${adviseNodeLost(holderName)}`;
+  }
+
+  #isLive(nodeId: string): boolean {
+    return this.options.core.unreachable([nodeId]).length === 0;
+  }
+
+  #followedHomeNode({ template }: Service, application: string) {
+    const named = namedNode(template!);
+    if (named === undefined) return undefined;
+    const assigned = this.options.volumeRecords.homes.assigned(application);
+    if (template!.homeTie !== undefined && assigned?.node === named) return { ...assigned, application };
+    const own = this.options.store.folders(application).home;
+    if (own?.node === named && pinnedDirectories(template!).length > 0) return { ...own, application };
+    return this.options.volumeRecords.homes.all().find(({ node, isLost, folders }) =>
+      !isLost && node === named &&
+      commonDirectory(pinnedDirectories(template!), folders.map(({ path }) => path))
+    );
+  }
+}

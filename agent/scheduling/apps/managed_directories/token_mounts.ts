@@ -1,0 +1,205 @@
+/**
+ * Keeps clients with tokens out of managed directories, and out of the project directories whose files root
+ * runs. Paths are compared as text, regardless of their node, unless root's deployment has tied them to the
+ * home node. See docs/trust.md.
+ */
+
+import { posix } from "node:path";
+import type { Mount, VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppFolders, Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
+import { isPublicPath } from "../../../../runtime/volumes/names.ts";
+import { isAdmin, isRoot, type Principal } from "../../../rpc/principal.ts";
+import { overlaps } from "../../../spec/directories.ts";
+import { mountName } from "../../../spec/home/mount_sources.ts";
+import { controlsProject, hostPathOf, limitsTokens } from "../../../spec/home/project_home.ts";
+import { owningApplication } from "../../../spec/replica_name.ts";
+import { refusal } from "../check_application.ts";
+
+/** Matches paths through kernel symlinks that can lead anywhere, such as /proc/1/root. */
+const PROCESS_LINK = /^\/(proc\/(\d+|self|thread-self)|dev\/fd)\//;
+
+/**
+ * The part of `AppStore` that the mount checks read. It is declared here because `AppStore` calls these
+ * checks.
+ */
+export interface StoredMounts {
+  folders(name: string): AppFolders;
+  allDirectories(): Map<string, AppFolders>;
+  releases(name: string): ServiceRelease[];
+}
+
+type Store = Pick<StoredMounts, "allDirectories">;
+
+interface Asking {
+  store: Store;
+  /** The client that makes the request. Absent if the cluster acts on its own. */
+  client?: Principal;
+}
+
+/**
+ * Throws `denied` if a service that root did not define mounts more than the service of the same name in
+ * root's latest deployment.
+ */
+export function checkMounts(
+  services: readonly Service[],
+  { store, folders, action }: { store: Store; folders: AppFolders; action: string },
+): void {
+  const byName = store.allDirectories();
+  const all = [folders, ...byName.values()];
+  for (const { name, template } of services) {
+    const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
+    const excess = template!.mounts.find((mount) =>
+      // If tokens are limited, reject every host path that root has not granted, because it could be a
+      // symlink to a path that the node still allows.
+      (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
+      !granted.some((each) =>
+        isGrantedBy(mount, { granted: each, folders }) && isOnSameNode(mount, { granted: each, folders })
+      )
+    ) ?? template!.files.find(({ record }) => folders.home === undefined && isCopyOfHome(record, byName));
+    if (excess === undefined) continue;
+    const subject = mountName({ service: name, target: excess.target });
+    throw refusal(
+      action,
+      "denied",
+      `${subject} mounts more of a node's files than root's latest deployment; deploy that service as root on the node`,
+    );
+  }
+}
+
+/** Throws `denied` if a token's standalone workload or schedule mounts any files of a project. */
+export function checkSpawn(
+  { mounts, files }: Pick<VmSpawnRequest, "mounts" | "files">,
+  { store, client }: Asking,
+): void {
+  if (isRoot(client) || mounts.length + files.length === 0) return;
+  const byName = store.allDirectories();
+  const all = [...byName.values()];
+  const found = mounts.find((mount) => reachesProject(mount, all))?.source ??
+    files.find(({ record }) => isCopyOfHome(record, byName))?.record;
+  if (found === undefined) return;
+  throw refusal(
+    `use "${found.slice(0, 256)}"`,
+    "denied",
+    "it has files of a project, which tokens cannot access; run this as root on the node",
+  );
+}
+
+/**
+ * Throws `denied` if a client without the admin role controls a service whose writable host mounts count as a
+ * host privilege.
+ */
+export function checkMountRole(
+  { mounts }: Pick<VmSpawnRequest, "mounts">,
+  { store, folders, client }: Asking & { folders: AppFolders },
+): void {
+  if (isAdmin(client) || folders.trustsTokens) return;
+  const all = [folders, ...store.allDirectories().values()];
+  const found = mounts.find((mount) => {
+    if (mount.readOnly || !isOfNode(mount, folders)) return false;
+    if (mount.type === "bind") return folders.hadRealPaths || reachesProject(mount, all);
+    return all.some(({ home }) => home !== undefined && controlsProject(hostPathOf(mount, folders)!, home));
+  });
+  if (found === undefined) return;
+  throw new RuntimeError(
+    "denied",
+    `Cannot use a service that writes to its node's files at ${found.target}: that counts as a host privilege; ` +
+      'use a token with the role admin, or have root run "hypercore up --trust-tokens"',
+  );
+}
+
+/**
+ * Throws `denied` if the mounts of an existing workload forbid this client to access the workload's container
+ * or to change its image.
+ */
+export function checkEntry(
+  request: VmSpawnRequest,
+  { store, client, application = owningApplication(request) }: Asking & {
+    application?: string;
+    store: Pick<StoredMounts, "folders" | "releases">;
+  },
+): void {
+  if (isAdmin(client) || request.mounts.length === 0) return;
+  const folders = store.folders(application ?? "");
+  const mounts = possibleMounts(request, store);
+  checkMountRole({ mounts }, { store, folders, client });
+  // Also check the mounts that root's latest deployment does not grant. Root's jobs can mount anything, and a
+  // replica can be older than that deployment.
+  const further = mounts.filter((mount) =>
+    !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
+  );
+  checkSpawn({ mounts: further, files: [] }, { store, client });
+  const withdrawn = further.find((mount) => limitsTokens(folders) && isOfNode(mount, folders));
+  if (withdrawn === undefined) return;
+  throw refusal(
+    `use "${withdrawn.source.slice(0, 256)}"`,
+    "denied",
+    "root's latest deployment does not mount it; run this as root on the node",
+  );
+}
+
+/**
+ * Returns every mount that a workload might have. For a large spawn request, nodes publish only one mount of
+ * each kind, without its target, so the rest must be looked up or assumed.
+ */
+function possibleMounts({ mounts, replica }: VmSpawnRequest, store: Pick<StoredMounts, "releases">): Mount[] {
+  if (mounts.every(({ target }) => target !== "")) return mounts;
+  const releases = store.releases(replica?.application ?? "").filter(({ service }) =>
+    service!.name === replica!.service
+  );
+  if (releases.length > 0) return releases.flatMap(({ service }) => service!.template!.mounts).concat(mounts);
+  return mounts.map((mount) => ({
+    ...mount,
+    source: mount.type === "bind" ? "/" : mount.source,
+    subpath: "",
+    readOnly: false,
+  }));
+}
+
+/**
+ * Returns whether a mount is inside a managed directory, or is a host path that not every workload may mount.
+ */
+export function isOfNode(mount: Mount, directories: AppFolders): boolean {
+  const path = hostPathOf(mount, directories);
+  return path !== undefined && !isPublicPath(path);
+}
+
+/**
+ * Returns whether a mount equals, contains or is inside the project directory or a managed directory of one
+ * of these applications.
+ */
+function reachesProject(mount: Mount, all: readonly AppFolders[]): boolean {
+  if (mount.type !== "bind") return isOfManagedDirectory(mount.source);
+  const path = posix.resolve("/", mount.source);
+  return all.flatMap(({ volumes, home }) => volumes.map(({ path }) => path).concat(home?.folder ?? []))
+    .some((directory) => overlaps(path, directory) || PROCESS_LINK.test(path));
+}
+
+/**
+ * Returns whether a record holds files from a project directory on a home node, such as the copy of a small
+ * read-only path.
+ */
+function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boolean {
+  const [kind, application] = record.split("/");
+  return kind === "content" && all.get(application)?.home !== undefined;
+}
+
+/**
+ * Returns whether `mount` gives no more access than `granted`. The paths must be equal, because a
+ * subdirectory could be one that root's deployment hides.
+ */
+function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
+  const path = hostPathOf(mount, folders);
+  return path !== undefined && path === hostPathOf(granted, folders) && (mount.readOnly || !granted.readOnly);
+}
+
+/**
+ * Returns whether a mount is on the same node as the mount that root granted. This matters because a former
+ * home node still allows that path.
+ */
+function isOnSameNode(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
+  // Without a home node, tokens define the services themselves, and their mounts name no node.
+  if (folders.home === undefined || mount.type !== "bind") return true;
+  return granted.home === "" || mount.home === granted.home;
+}

@@ -1,0 +1,137 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { FolderRecord } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import {
+  commonDirectory,
+  hasChosenNode,
+  howToLeave,
+  nodeSetting,
+  pinnedDirectories,
+  pinnedHome,
+} from "../../spec/directories.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../cluster/state/constraints.ts";
+
+/** The service or workload that uses pinned folders. It is the same for all revisions, and after a removal. */
+export type DirectoryUser = Pick<FolderRecord, "owner" | "service" | "slot">;
+
+/** A node on which a service or workload has used pinned folders. */
+export interface DirectoryUse extends DirectoryUser, Pick<FolderRecord, "nodeName" | "paths"> {
+  nodeId: string;
+}
+
+/** Nodes on which a workload with pinned folders can start. */
+export interface DirectoryChoice<N> {
+  allowed: readonly N[];
+  /** Allowed nodes that are tried first, because other workloads use related folders there. */
+  preferred: readonly N[];
+  /** Why only one node is allowed, and how to use another; absent if the folders do not determine the node. */
+  reason?: string;
+}
+
+export interface DirectoryChoiceOptions<N> {
+  /** All known uses of folders in the cluster. */
+  uses: readonly DirectoryUse[];
+  /** Reachable nodes. */
+  candidates: readonly N[];
+  /** Id of the node on which the workload's predecessor ran, if it is known. */
+  to?: string;
+}
+
+/**
+ * Returns the nodes on which a workload finds the data of its pinned folders. The first rule that applies decides:
+ *
+ * 1. A request that names its node gets it.
+ * 2. A service or named workload stays where it has used folders before, even if its paths have changed.
+ * 3. A service joins the services of its application that use the same folders, or did so under another name.
+ * 4. Any node is allowed. Those on which others use these folders, or the application uses others, are preferred.
+ *
+ * Throws `precondition` if the data is on several nodes, or on one that is no candidate.
+ */
+export function chooseByDirectories<N extends NodeAttributes>(
+  request: VmSpawnRequest,
+  options: DirectoryChoiceOptions<N>,
+): DirectoryChoice<N> {
+  const { uses, candidates } = options;
+  const paths = pinnedDirectories(request);
+  const user = directoryUser(request);
+  const siblings = request.onePerNode ? uses.filter((use) => isSibling(use, user)) : [];
+  const free = candidates.filter(({ id }) => !siblings.some(({ nodeId }) => nodeId === id));
+  const home = pinnedHome(request);
+  if (home !== undefined) {
+    const allowed = free.filter(({ name }) => name === home);
+    const reason = `"${paths[0]}" is a path of "${home}"`;
+    if (allowed.length > 0) return { allowed, preferred: [], reason };
+    throw refusal(`${reason}, which is unreachable; ${howToLeave(request)}`);
+  }
+  if (hasChosenNode(request)) return { allowed: free, preferred: [] };
+  // Replicas that shared a node before they got one each leave it to the first.
+  const homes = homesOf(request, options).filter(({ nodeId }) =>
+    !siblings.some((use) => use.nodeId === nodeId && use.slot < user.slot)
+  );
+  if (homes.length > 0) {
+    const nodes = new Map(homes.map(({ nodeId, nodeName }) => [nodeId, `"${nodeName}"`]));
+    const directory = commonDirectory(paths, homes.flatMap((home) => home.paths)) ?? paths[0];
+    const place = `the data of directory "${directory}" is on ${[...nodes.values()].join(" and ")}`;
+    const allowed = candidates.filter(({ id }) => nodes.has(id));
+    if (nodes.size > 1) {
+      throw refusal(`${place}; choose one with ${nodeSetting(request)}`);
+    }
+    if (allowed.length === 0) {
+      const lack = requestedVolumes(request).length > 0 ? " or lacks its volumes" : "";
+      throw refusal(`${place}, which is unreachable${lack}; ${howToLeave(request)}`);
+    }
+    return { allowed, preferred: [], reason: `${place}; ${howToLeave(request)}` };
+  }
+  if (free.length === 0 && siblings.length > 0) {
+    throw refusal(`each node has a replica of "${user.service}", and max_replicas_per_node is 1`);
+  }
+  const same = uses.filter((use) => commonDirectory(paths, use.paths) !== undefined);
+  const related = same.length > 0 ? same : uses.filter(({ owner }) => owner !== "" && owner === user.owner);
+  return { allowed: free, preferred: free.filter(({ id }) => related.some(({ nodeId }) => nodeId === id)) };
+}
+
+/** Returns the user of a request's folders. A named workload is the same user as the application that an update makes of it. */
+export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest): DirectoryUser {
+  if (replica !== undefined) {
+    return { owner: replica.application, service: replica.service, slot: onePerNode ? replica.slot : 1 };
+  }
+  const owner = job?.scheduleId ?? name;
+  return { owner, service: owner, slot: 1 };
+}
+
+/** Reports whether two users are the same. Workloads without an owner are all different. */
+export function isSameUser(a: DirectoryUser, b: DirectoryUser): boolean {
+  return a.owner !== "" && a.owner === b.owner && a.service === b.service && a.slot === b.slot;
+}
+
+/** Returns the uses whose nodes have data that a workload needs: by rules 2 and 3 of {@linkcode chooseByDirectories}. */
+function homesOf(
+  request: VmSpawnRequest,
+  { uses, candidates, to }: DirectoryChoiceOptions<NodeAttributes>,
+): DirectoryUse[] {
+  const user = directoryUser(request);
+  const all = uses.filter((use) => isSameUser(use, user));
+  // A user has several nodes after it was sent to another one, or was first deployed on both sides of a partition.
+  const own = all.some(({ nodeId }) => nodeId === to) ? all.filter(({ nodeId }) => nodeId === to) : all;
+  if (request.replica === undefined || request.onePerNode) return own;
+  const added = pinnedDirectories(request).filter((path) => !own.some(({ paths }) => paths.includes(path)));
+  const constraints = parseConstraints(request.constraints);
+  // Services whose constraints keep them apart mean different folders by the same path.
+  const isExcluded = (nodeId: string) =>
+    candidates.some((node) => node.id === nodeId && brokenConstraint(constraints, node) !== undefined);
+  const others = uses.filter((use) =>
+    use.owner === user.owner && use.service !== user.service &&
+    commonDirectory(added, use.paths) !== undefined && !isExcluded(use.nodeId)
+  );
+  const isTogether = others.some(({ nodeId }) => own.some((use) => use.nodeId === nodeId));
+  return isTogether ? own : [...own, ...others];
+}
+
+function isSibling(a: DirectoryUser, b: DirectoryUser): boolean {
+  return a.owner === b.owner && a.service === b.service && a.slot !== b.slot;
+}
+
+function refusal(reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot choose a node: ${reason}`);
+}

@@ -1,0 +1,119 @@
+import { createHash } from "node:crypto";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { FolderRecordSchema } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { namedNode, pinnedDirectories } from "../../spec/directories.ts";
+import { type DirectoryUse, directoryUser, isSameUser } from "./directory_choice.ts";
+import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
+
+const PREFIX = "folder/";
+
+/** Maximum number of records whose owner no longer exists. The oldest are removed. */
+export const MAX_FORMER_USES = 1_024;
+/** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
+const LOCK_WAIT_MS = 60_000;
+
+export interface DirectoryRecordsOptions {
+  nodeId: string;
+  records: Pick<Records, "get" | "list" | "put" | "remove">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  locks: Pick<Locks, "take">;
+  /** Reports whether there is an application or workload with this name, or a schedule with this id. */
+  exists: (owner: string) => boolean;
+}
+
+/** The record of a workload that is about to start on a node. */
+export interface RecordedUse {
+  /** Called after the start. Forgets the user's other nodes, unless the node was named: a failed update returns to them. */
+  confirm(): Promise<void>;
+  /** Called if the workload has certainly not started. Forgets the node, unless the user was there before. */
+  undo(): Promise<void>;
+}
+
+/**
+ * Remembers the nodes on which services and workloads have used pinned folders, in records that all members store and that outlive
+ * their owners. Each node has its own record, `folder/HASH@NODE-ID`, so that the two sides of a partition never overwrite each
+ * other's.
+ */
+export class DirectoryRecords {
+  readonly #options: DirectoryRecordsOptions;
+
+  constructor(options: DirectoryRecordsOptions) {
+    this.#options = options;
+  }
+
+  uses(): DirectoryUse[] {
+    return this.#options.records.list(PREFIX).map(({ key, value }) => ({
+      ...fromBinary(FolderRecordSchema, value!),
+      nodeId: key.slice(key.indexOf("@") + 1),
+    }));
+  }
+
+  /**
+   * Waits until no other placement chooses a first node for folders of the same owner, and fetches what the last one has chosen.
+   * Otherwise two controllers of an application could choose two nodes. Disposing of the result lets the next one proceed, and may be
+   * repeated. Throws `unavailable` after {@linkcode LOCK_WAIT_MS}.
+   */
+  async lock(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
+    const { nodeId, locks, recordSync } = this.#options;
+    const user = directoryUser(request);
+    const stack = new AsyncDisposableStack();
+    if (user.owner === "" || this.uses().some((use) => isSameUser(use, user))) return stack;
+    const take = () => locks.take(`folders/${user.owner}`, "a placement");
+    const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
+    if (lock.kind === "held") {
+      const message = `Cannot choose a node for "${user.owner}": another placement is still in progress`;
+      throw new RuntimeError("unavailable", message);
+    }
+    stack.defer(() => lock.release(nodeId));
+    if (lock.changedOn !== undefined) await recordSync.catchUpAll(lock.changedOn);
+    return stack;
+  }
+
+  /** Records that a workload uses its pinned folders on a node. It precedes the start, so that no data exists without a record. */
+  async add(request: VmSpawnRequest, node: { id: string; name: string }): Promise<RecordedUse> {
+    const { records } = this.#options;
+    const user = directoryUser(request);
+    const paths = pinnedDirectories(request);
+    const identity = JSON.stringify(user.owner === "" ? paths : user);
+    const prefix = `${PREFIX}${createHash("sha256").update(identity).digest("hex").slice(0, 32)}@`;
+    const key = `${prefix}${node.id}`;
+    const value = toBinary(
+      FolderRecordSchema,
+      create(FolderRecordSchema, { ...user, nodeName: node.name, paths }),
+    );
+    const before = records.get(key)?.value;
+    if (before?.toHex() !== value.toHex()) await records.put(key, value);
+    if (before === undefined) await this.#evict(key);
+    return {
+      async confirm() {
+        if (namedNode(request) !== undefined) return;
+        for (const other of records.list(prefix)) if (other.key !== key) await records.remove(other.key);
+      },
+      async undo() {
+        if (before === undefined) await records.remove(key);
+      },
+    };
+  }
+
+  /** Forgets on which nodes an application or workload has used its pinned directories. */
+  async forget(owner: string): Promise<void> {
+    const { records } = this.#options;
+    for (const { key, value } of records.list(PREFIX)) {
+      if (fromBinary(FolderRecordSchema, value!).owner === owner) await records.remove(key);
+    }
+  }
+
+  async #evict(added: string): Promise<void> {
+    const { records, exists } = this.#options;
+    const all = records.list(PREFIX);
+    if (all.length <= MAX_FORMER_USES) return;
+    const former = all.filter(({ key, value }) =>
+      key !== added && !exists(fromBinary(FolderRecordSchema, value!).owner)
+    ).sort((a, b) => b.version.counter - a.version.counter);
+    for (const { key } of former.slice(MAX_FORMER_USES)) await records.remove(key);
+  }
+}

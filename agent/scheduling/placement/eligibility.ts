@@ -1,0 +1,91 @@
+import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { allocatedMib, reservedMilliCpus } from "../../spec/resources.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { EligibilityAnswer, GroupEligibility } from "../../storage/mirrors/eligible_nodes.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { creatableSources } from "./directory_survey.ts";
+import { CALL_WAIT_MS, withoutSecrets } from "./offers.ts";
+import { plannedGroupMembers } from "./round.ts";
+import { withoutVolumes } from "./volume_nodes.ts";
+
+export interface EligibilityOptions {
+  nodeId: string;
+  manager: Pick<WorkloadManager, "preview" | "findSources">;
+  network: Pick<PeerNetwork, "peer">;
+  apps: ServiceGroups;
+}
+
+/** The node that is asked. */
+interface Asked {
+  nodeId: string;
+  signal: AbortSignal;
+}
+
+/**
+ * Asks whether a node could take over workloads that run elsewhere. The node answers with `checkAdmission`, as for an offer, so the
+ * choice of mirrors and `check` agree with the placement after a failure. As there, `exclusionOf` selects the nodes to ask.
+ */
+export class Eligibility implements GroupEligibility {
+  readonly #options: EligibilityOptions;
+
+  constructor(options: EligibilityOptions) {
+    this.#options = options;
+  }
+
+  /** Returns a node's verdict on each request, if it had the volumes, and its room. Throws if it does not answer. */
+  ofEach(requests: readonly VmSpawnRequest[], { nodeId, signal }: Asked): Promise<PreviewResponse> {
+    const { manager, network } = this.#options;
+    // An earlier instance may be left there.
+    const ids = requests.flatMap(({ workloadId }) => workloadId || []);
+    const question = create(PreviewRequestSchema, {
+      requests: requests.map((request) => ({ ...withoutSecrets(withoutVolumes(request)), node: "" })),
+      replacedIds: ids,
+      endingIds: ids,
+      skipsPorts: true,
+    });
+    if (nodeId === this.#options.nodeId) return manager.preview(question);
+    return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });
+  }
+
+  async ofGroup(members: readonly VmSpawnRequest[], asked: Asked): Promise<EligibilityAnswer> {
+    const absent = plannedGroupMembers(members[0], this.#options.apps)
+      .filter(({ replica }) => !members.some((each) => each.replica?.service === replica!.service));
+    const requests = [...members, ...absent];
+    const [answer, lack] = await Promise.all([
+      this.ofEach(requests, asked),
+      this.#lackOfFiles(requests, asked),
+    ]);
+    const room = { milliCpus: answer.freeMilliCpus, memoryBytes: Number(answer.freeMemoryBytes) };
+    const needs = { milliCpus: 0, memoryBytes: 0 };
+    for (const request of requests) {
+      needs.milliCpus += reservedMilliCpus(request);
+      needs.memoryBytes += allocatedMib(request) * 2 ** 20;
+    }
+    const hasCapacity = needs.milliCpus <= room.milliCpus && needs.memoryBytes <= room.memoryBytes;
+    const refusal = answer.verdicts.find(({ refusal }) => refusal !== "")?.refusal ?? lack ??
+      (hasCapacity ? undefined : "it has no capacity for all services that share the volumes");
+    return { refusal, needs, room };
+  }
+
+  /** Returns a reason if a node would mount a new, empty folder in place of one that has files on this node. */
+  async #lackOfFiles(
+    requests: readonly VmSpawnRequest[],
+    { nodeId, signal }: Asked,
+  ): Promise<string | undefined> {
+    const { manager, network } = this.#options;
+    const application = owningApplication(requests[0]);
+    const mounted = [...new Set(requests.flatMap(creatableSources))];
+    if (mounted.length === 0) return undefined;
+    const paths = await manager.findSources(mounted, application);
+    const found = await network.peer(nodeId).findSources({ paths, application }, {
+      signal,
+      timeoutMs: CALL_WAIT_MS,
+    });
+    const path = paths.find((each) => !found.paths.includes(each));
+    return path && `it has no files at ${path}`;
+  }
+}

@@ -1,0 +1,340 @@
+/**
+ * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode ManagedDirectories} follows that
+ * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/managed_directories has the mounts.
+ */
+
+import {
+  CoverService,
+  FindWritersRequestSchema,
+  IdentifiedPathSchema,
+  type SettleCoversRequest,
+} from "../../../proto/gen/hypercore/v1/cover_pb.ts";
+import { AbortScope, allDone, untilAborted } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { barsContainers, mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
+import { ManagedMounts } from "../../../runtime/managed_directories/mod.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  ManagedDirectoryStore,
+} from "../../../runtime/managed_directories/store.ts";
+import { programsIn } from "../../../runtime/managed_directories/programs.ts";
+import { writablePathsOf } from "../../../runtime/writable_paths.ts";
+import { writersOf } from "../../../runtime/write_history.ts";
+import { clientApi } from "../../rpc/access.ts";
+import { all, rules } from "../../rpc/scope.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { VolumeUser } from "../../workloads/volume_provider.ts";
+import type { HomeNodeRecords } from "../volumes/home_node_records.ts";
+import type { ManagedDirectoryVolumes } from "../volumes/managed_directory_volumes.ts";
+import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
+import { PlainCopy } from "../../../runtime/managed_directories/plain_copy.ts";
+import { shutOutShells } from "../../../runtime/managed_directories/stale_shells.ts";
+import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
+
+/** Interval of reconciling while a cover is not live, and otherwise; milliseconds. */
+const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
+/** Time for which the agent's stop waits for a cover whose volume stalls, milliseconds. */
+const CLOSE_MS = 2_000;
+/** How long a restore waits for a managed directory to be mounted again, in milliseconds. */
+const REMOUNT_MS = 30_000;
+
+export interface ManagedDirectoriesOptions extends Omit<ReconcilerOptions, "store" | "mounts" | "signal"> {
+  nodeName: string;
+  dataDir: string;
+  homes: HomeNodeRecords;
+}
+
+/** The covered folders of this node. Their mounts outlast the agent. */
+export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
+  readonly clientApis = [clientApi(CoverService, {
+    methods: {
+      settle: (request, { signal }) => untilAborted(this.#settle(request), signal),
+      findWriters: async ({ paths }) => {
+        const writable = await writablePathsOf(this.#options.dataDir);
+        return { writers: paths.map((each) => writersOf(each, writable)) };
+      },
+    },
+    access: { settle: { role: "operate" }, findWriters: { role: "operate", scope: "any" } },
+    fields: [
+      rules(FindWritersRequestSchema, all("nested", "paths")),
+      rules(IdentifiedPathSchema, all("free", "path fileId")),
+    ],
+  })];
+  readonly #options: ManagedDirectoriesOptions;
+  readonly #store: ManagedDirectoryStore;
+  readonly #mounts: ManagedMounts;
+  readonly #reconciler: Reconciler;
+  /** By volume, so that one that stalls delays no other. Inspections go by the id of their cover. */
+  readonly #turns = new KeyedLock();
+  readonly #publishing = new SharedRuns(() => this.#publish());
+  readonly #closing = new AbortController();
+  /** Why the latest reconciling has failed, by the id of the cover. */
+  readonly #problems = new Map<string, string>();
+  /** Result of the latest {@linkcode #read}. */
+  #known: readonly ManagedDirectory[] = [];
+  #woken = new AbortController();
+  #running: Promise<void> | undefined;
+
+  constructor(options: ManagedDirectoriesOptions) {
+    this.#options = options;
+    const store = this.#store = new ManagedDirectoryStore(options.dataDir);
+    const mounts = this.#mounts = new ManagedMounts(options.dataDir);
+    this.#reconciler = new Reconciler({ ...options, store, mounts, signal: this.#closing.signal });
+  }
+
+  /** Finds the live mounts of an earlier agent. Call it before the leases are taken over. */
+  async load(): Promise<void> {
+    for (const managed of await this.#read()) {
+      if (mountsOfManagedDirectory(managed).live !== undefined) {
+        this.#reconciler.leased.set(managed.id, managed.volume);
+      }
+    }
+  }
+
+  start(): void {
+    this.#running = this.#run();
+  }
+
+  users(): VolumeUser[] {
+    const { copies } = this.#options.volumes;
+    return Array.from(
+      this.#reconciler.leased,
+      ([id, name]) => ({ id, volumes: [name], mayFailOver: copies.isMirrored(name), isRunning: true }),
+    );
+  }
+
+  async pathsOf(name: string): Promise<string[]> {
+    return (await this.#read()).filter(({ volume, isTaken }) => isTaken && volume === name).map(locationOf);
+  }
+
+  wake(name: string): void {
+    if (this.#known.some(({ volume }) => volume === name)) this.#woken.abort();
+  }
+
+  async awaitLive(name: string, signal: AbortSignal): Promise<string[]> {
+    const { homes, nodeId } = this.#options;
+    using patience = new AbortScope([signal], { timeoutMs: REMOUNT_MS });
+    for (;;) {
+      const own = (await this.#read()).filter(({ volume, isTaken, application }) =>
+        volume === name && isTaken && (homes.of(application)?.nodeId ?? nodeId) === nodeId
+      );
+      const reconciled = allDone(own.map((managed) => this.#reconcile(managed)));
+      await untilAborted(reconciled, patience.signal).catch(() => signal.throwIfAborted());
+      const waiting = own.filter((managed) => mountsOfManagedDirectory(managed).live === undefined);
+      if (waiting.length === 0 || patience.signal.aborted) {
+        return waiting.map((managed) =>
+          `${locationOf(managed)} cannot be read: ${
+            this.#problems.get(managed.id) ?? "its volume is not mounted there yet"
+          }`
+        );
+      }
+      await nextTick(WAITING_MS, patience.signal);
+    }
+  }
+
+  async seal(names: readonly string[]): Promise<Disposable> {
+    using stack = new DisposableStack();
+    stack.defer(() => this.#woken.abort());
+    stack.use(this.#reconciler.ban(names));
+    for (const managed of this.#known.filter(({ volume }) => names.includes(volume))) {
+      await this.#mounts.seal(managed, () => this.#options.volumes.sharers?.refresh());
+    }
+    return stack.move();
+  }
+
+  async sealPlain(names: readonly string[]): Promise<Disposable> {
+    const stored = await Promise.all(names.map((name) => this.#options.volumes.store.get(name)));
+    return await this.seal(names.filter((_, at) => !stored[at]?.isMirrored));
+  }
+
+  isCutOff(path: string): boolean {
+    const managed = this.#known.find((each) => locationOf(each) === path);
+    return managed === undefined || mountsOfManagedDirectory(managed).live?.path !== path;
+  }
+
+  async releaseEmpty(name: string): Promise<void> {
+    const { signal } = this.#closing;
+    for (const managed of await this.#read()) {
+      if (managed.volume !== name || mountsOfManagedDirectory(managed).live === undefined) continue;
+      if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
+      // The copy takes along what is written meanwhile, and the folder's owner and mode.
+      using copy = await PlainCopy.open({ ...managed, path: locationOf(managed) }, this.#store);
+      await copy.begin(signal);
+      await copy.finish(signal);
+      await copy.install();
+      await this.#publishing.run();
+    }
+  }
+
+  async shutOutShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
+    // An image is shut down when it is unmounted.
+    if (isMirrored || (await this.pathsOf(name)).length === 0) return;
+    await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(shutOutShells).catch((error) =>
+      this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {
+        name,
+        reason: reasonOf(error),
+      })
+    );
+  }
+
+  uncover(name: string): void {
+    using _ban = this.#reconciler.ban([name]);
+    for (const managed of this.#known.filter(({ volume }) => volume === name)) {
+      try {
+        this.#mounts.uncover(managed);
+      } catch (error) {
+        this.#report(managed, error);
+      }
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    this.#woken.abort();
+    await this.#running;
+    using patience = new AbortScope([], { timeoutMs: CLOSE_MS });
+    await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // a turn may hang on its volume
+  }
+
+  async #run(): Promise<void> {
+    while (!this.#closing.signal.aborted) {
+      const { signal } = this.#woken = new AbortController();
+      try {
+        const due = (await this.#read()).filter(({ volume }) => !this.#turns.isBusy(volume));
+        for (const managed of due) {
+          void this.#reconcile(managed).then(async () => {
+            if (!managed.lateChanges && !this.#turns.isBusy(managed.id)) await this.#inspect(managed);
+          });
+        }
+        await this.#publishing.run();
+      } catch (error) {
+        this.#options.log.warn("cannot report the state of the managed directories to the cluster", {
+          reason: reasonOf(error),
+        });
+      }
+      const isSteady = this.#known.every(({ id }) =>
+        this.#reconciler.leased.has(id) && !this.#problems.has(id)
+      );
+      await nextTick(isSteady ? STEADY_MS : WAITING_MS, signal);
+    }
+  }
+
+  async #settle({ application, awaitsInspection }: SettleCoversRequest) {
+    const own = async () => (await this.#read()).filter((each) => each.application === application);
+    // A node that takes over from another home covers only after it has published that.
+    for (let pass = 0; pass < 2; pass++) {
+      await allDone((await own()).map((managed) => this.#reconcile(managed)));
+      if (awaitsInspection) await allDone((await own()).map((managed) => this.#inspect(managed)));
+      await this.#publishing.run();
+    }
+    return { covers: await Promise.all((await own()).map((managed) => this.#status(managed))) };
+  }
+
+  async #status(managed: ManagedDirectory) {
+    const { live } = mountsOfManagedDirectory(managed);
+    const state = !managed.isTaken ? "pending" : live ? "live" : "away";
+    const directory = await this.#describe(managed);
+    const warnings = [
+      directory.original !== "" && await oldDirectoryWarning(directory),
+      live?.isUnbindable && !await barsContainers(managed) &&
+      "this kernel cannot keep Docker from mounting managed directories, so do not mount them in Docker's containers",
+    ];
+    return { ...directory, state, warning: warnings.filter(Boolean).join("\n") };
+  }
+
+  /** Never throws. */
+  async #reconcile(managed: ManagedDirectory): Promise<void> {
+    const { signal } = this.#closing;
+    try {
+      await this.#turns.run(managed.volume, () => this.#reconciler.reconcile(managed.id), { signal });
+      this.#problems.delete(managed.id);
+    } catch (error) {
+      if (!signal.aborted) this.#report(managed, error);
+    }
+  }
+
+  /** Never throws. */
+  async #inspect({ id, path }: ManagedDirectory): Promise<void> {
+    const { signal } = this.#closing;
+    await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
+      if (!signal.aborted) {
+        this.#options.log.warn("cannot inspect a managed directory", { path, reason: reasonOf(error) });
+      }
+    });
+  }
+
+  async #publish(): Promise<void> {
+    const { homes, nodeName: node } = this.#options;
+    const { leased } = this.#reconciler;
+    const leasedIds = [...leased.keys()];
+    const all = await this.#read();
+    const taken = all.filter(({ isTaken }) => isTaken);
+    for (const id of leasedIds.filter((id) => !taken.some((each) => each.id === id))) {
+      leased.delete(id);
+      if (!this.#turns.isBusy(id)) this.#reconciler.closeOldDirectory(id);
+    }
+    const byApplication = Map.groupBy(taken, ({ application }) => application);
+    for (const [application, managedDirectories] of byApplication) {
+      const folders = await Promise.all(managedDirectories.map(async (managed) => {
+        // Screens invite the user to delete the original, which until its inspection would count as an edit.
+        const directory = await this.#describe({
+          ...managed,
+          original: managed.lateChanges && managed.original,
+        });
+        return leased.has(managed.id) && mountsOfManagedDirectory(managed).live !== undefined
+          ? directory
+          : { ...directory, problem: directory.problem || "its volume is not mounted there yet" };
+      }));
+      await homes.publish(application, {
+        node,
+        folders,
+        askedAtMs: Math.max(...managedDirectories.map(({ askedAtMs }) => askedAtMs)),
+      });
+    }
+    for (const application of homes.published()) {
+      if (!byApplication.has(application)) await homes.withdraw(application);
+    }
+  }
+
+  async #describe(managed: ManagedDirectory) {
+    const { id, volume, original = "" } = managed;
+    const hasOldDirectory = original !== "" && await exists(original);
+    const { lateChanges = [], lateEdits }: Partial<ManagedDirectory> = hasOldDirectory || managed.isMountPoint
+      ? managed
+      : {};
+    return {
+      path: locationOf(managed),
+      volume,
+      original: hasOldDirectory ? original : "",
+      lateChanges,
+      lateEdits: lateEdits && { ...lateEdits, list: this.#store.editLists(id).list },
+      problem: this.#problems.get(id) ?? "",
+    };
+  }
+
+  async #read(): Promise<readonly ManagedDirectory[]> {
+    return this.#known = await this.#store.list();
+  }
+
+  #report({ id, path }: ManagedDirectory, error: unknown): void {
+    const reason = reasonOf(error);
+    if (reason !== this.#problems.get(id)) {
+      this.#options.log.warn("a managed directory is unavailable", { path, reason });
+    }
+    this.#problems.set(id, reason);
+  }
+}
+
+/** Returns a warning if programs that were in a folder when it was renamed aside still work there. */
+async function oldDirectoryWarning(
+  { path, original }: { path: string; original: string },
+): Promise<string | undefined> {
+  const programs = await programsIn(original);
+  if (programs.length === 0) return undefined;
+  return `the old directory of ${path} is still used by ${programs.join(", ")}; restart those programs`;
+}

@@ -1,0 +1,161 @@
+import { join, relative } from "node:path";
+import type { Allowlist } from "../../../runtime/allowlist.ts";
+import { type ForeignFile } from "../../../runtime/files/foreign_trees.ts";
+import { helperEnvironment } from "../../../runtime/lib/command.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { findProgram } from "../../../runtime/lib/programs.ts";
+import { hasDiskAt, mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
+import type { ManagedMounts } from "../../../runtime/managed_directories/mod.ts";
+import {
+  locationOf,
+  type ManagedDirectory,
+  type ManagedDirectoryStore,
+} from "../../../runtime/managed_directories/store.ts";
+import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
+import { type HostMount, mountsAt, readMountTable } from "../../../runtime/volumes/mount_table.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { HomeNodeRecords } from "../volumes/home_node_records.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { presentDirectory } from "../../../runtime/lib/processes.ts";
+import { inspectOldDirectory } from "../../../runtime/managed_directories/inspection.ts";
+import { ManagedDirectoryTransitions } from "../../../runtime/managed_directories/transitions.ts";
+import { isWithin } from "../../../runtime/volumes/names.ts";
+
+export interface ReconcilerOptions {
+  nodeId: string;
+  store: ManagedDirectoryStore;
+  mounts: ManagedMounts;
+  allowlist: Pick<Allowlist, "allowsDockerMounts">;
+  volumes: Pick<NodeVolumes, "store" | "copies" | "requireLease" | "sharers">;
+  homes: Pick<HomeNodeRecords, "of">;
+  manager: Pick<WorkloadManager, "list">;
+  apps: {
+    /** Reports whether a deployment has succeeded that mounts this volume. */
+    servesWith(application: string, directory: { volume: string }): boolean;
+  };
+  log: Log;
+  signal: AbortSignal;
+}
+
+/** Makes the mounts of one cover at a time agree with where its volume is. */
+export class Reconciler {
+  /** Volumes of the covers that are covered, or are about to be, by their ids. The watchdog uncovers them when their lease ends. */
+  readonly leased = new Map<string, string>();
+  readonly #options: ReconcilerOptions;
+  /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their covers. */
+  readonly #oldDirectories = new Map<string, ForeignFile>();
+  readonly #bans = new Set<{ names: readonly string[] }>();
+  /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
+  #banCount = 0;
+
+  constructor(options: ReconcilerOptions) {
+    this.#options = options;
+  }
+
+  /** Keeps the covers of these volumes from being covered, until disposal. */
+  ban(names: readonly string[]): Disposable {
+    const ban = { names };
+    this.#bans.add(ban);
+    this.#banCount++;
+    return { [Symbol.dispose]: () => void this.#bans.delete(ban) };
+  }
+
+  /** Takes the next steps for a cover, unless root's command is changing it. Throws why it cannot be live on this node. */
+  async reconcile(id: string): Promise<void> {
+    const { store, mounts, apps } = this.#options;
+    using lock = await store.tryLock(id);
+    const transitions = new ManagedDirectoryTransitions(mounts);
+    let managed = lock && await transitions.recover(id);
+    if (managed === undefined) return;
+    // An agent that was started by hand could run no program once its working directory has gone.
+    if (isWithin(presentDirectory() ?? "/", locationOf(managed))) Deno.chdir("/");
+    if (!managed.isTaken) {
+      if (!managed.isAsked && !apps.servesWith(managed.application, managed)) return;
+      managed = await transitions.take(managed);
+    }
+    if (
+      managed.isMountPoint && managed.lateChanges === undefined && hasDiskAt(locationOf(managed)) &&
+      !this.#oldDirectories.has(id)
+    ) {
+      this.#oldDirectories.set(id, mounts.openBelow(managed));
+      managed = await mounts.freeze(managed, this.#oldDirectories.get(id)!);
+    }
+    const volume = await this.#heldVolume(managed);
+    const source = volume &&
+      join(await Deno.realPath(mounts.volumes.path(volume.name)), "data");
+    const table = readMountTable();
+    const { failing, live } = mountsOfManagedDirectory(managed, table);
+    if (failing === undefined) mounts.block(managed);
+    else if (failing.path !== locationOf(managed)) {
+      managed = await store.put({ ...managed, movedTo: failing.path });
+    }
+    if (live && source && isCurrent(live, { source, table })) {
+      return mounts.setUnbindable(live, this.#barsDocker);
+    }
+    if (live !== undefined) mounts.uncover(managed);
+    this.leased.delete(id);
+    if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(managed, volume);
+  }
+
+  /** See {@linkcode inspectOldDirectory}. */
+  async inspect(id: string): Promise<void> {
+    await inspectOldDirectory(id, { ...this.#options, below: this.#oldDirectories.get(id) });
+    if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOldDirectory(id);
+  }
+
+  /** Lets the file system below a cover be unmounted. No inspection may be running. */
+  closeOldDirectory(id: string): void {
+    this.#oldDirectories.get(id)?.[Symbol.dispose]();
+    this.#oldDirectories.delete(id);
+  }
+
+  async #show(managed: ManagedDirectory, { name, isMirrored }: StoredVolume): Promise<void> {
+    const { mounts, volumes, signal } = this.#options;
+    const banCount = this.#banCount;
+    const problem = isMirrored ? volumes.copies.mirrors?.status(name).problem : undefined;
+    if (problem !== undefined) {
+      throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${problem}`);
+    }
+    this.leased.set(managed.id, name);
+    await volumes.requireLease(name, signal);
+    using files = await mounts.openFiles(managed);
+    if (banCount !== this.#banCount || this.#isBusy(name)) return;
+    mounts.cover(managed, files);
+    mounts.setUnbindable(mountsOfManagedDirectory(managed).live!, this.#barsDocker);
+  }
+
+  /** Returns the volume of a cover if this node is its home, and has its current copy. */
+  async #heldVolume({ application, volume: name }: ManagedDirectory): Promise<StoredVolume | undefined> {
+    const { nodeId, homes, volumes: { store, copies } } = this.#options;
+    const volume = await store.get(name);
+    if (volume === undefined || volume.takenFrom !== undefined) return undefined;
+    const isHome = (homes.of(application)?.nodeId ?? nodeId) === nodeId;
+    return isHome && copies.stateOf(volume) === "current" ? volume : undefined;
+  }
+
+  /** Reports whether a volume is being moved, restored or converted. */
+  #isBusy(name: string): boolean {
+    const { volumes, manager } = this.#options;
+    return volumes.copies.reserved.has(name) ||
+      this.#bans.values().some(({ names }) => names.includes(name)) ||
+      manager.list().some(({ hold }) => hold?.volumes.includes(name));
+  }
+
+  /** Whether a habitual `docker compose up` must be kept from starting a second database on the live files. */
+  get #barsDocker(): boolean {
+    const dirs = [...helperEnvironment().PATH.split(":"), "/snap/bin"];
+    return ["docker", "dockerd"].some((name) => findProgram(name, dirs)) &&
+      !this.#options.allowlist.allowsDockerMounts();
+  }
+}
+
+/** Reports whether a live mount still shows the folder at `source`, which a restore may have replaced. Touches no file. */
+function isCurrent(
+  live: HostMount,
+  { source, table }: { source: string; table: readonly HostMount[] },
+): boolean {
+  const [{ device, root, path, options: [access] }] = mountsAt(source, table);
+  return live.device === device && live.root === join(root, relative(path, source)) &&
+    live.options[0] === access;
+}

@@ -1,0 +1,54 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import { isRoot, principalOf, slotHolder } from "../../rpc/principal.ts";
+import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
+import { DirectoryCopies, type DirectoryCopiesOptions } from "./directory_copies.ts";
+
+/** Returns the service that copies this node's folders into volumes. */
+export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<typeof NodeFolderService> {
+  const precopies = new Slots("watched folders", MAX_DIRECTORIES);
+  const copies = new DirectoryCopies(options);
+  return {
+    async *precopy(request, context) {
+      requireRoot(context);
+      const { promise: prepared, resolve: onPrepared } = Promise.withResolvers<void>();
+      // Not in this generator, which is not read to its end if the client dies.
+      const run = async () => {
+        using _watch = precopies.take(slotHolder(context));
+        await copies.run(request, { onPrepared, signal: context.signal }).catch((error) => {
+          throw copyError(request, error);
+        });
+      };
+      const running = run();
+      await Promise.race([prepared, running]);
+      yield {};
+      await running;
+    },
+    async catchUp({ volume, isLast }, context) {
+      requireRoot(context);
+      const { signal } = context;
+      await copies.continue(volume, { step: isLast ? "finish" : "catchUp", signal }).catch((error) => {
+        throw copyError({ volume }, error);
+      });
+      return {};
+    },
+  };
+}
+
+/** Throws `denied` for a token, which could otherwise read any folder through its copy. */
+function requireRoot(context: HandlerContext): void {
+  if (isRoot(principalOf(context))) return;
+  throw new RuntimeError(
+    "denied",
+    "Cannot copy a directory: only root on the node can do that, without a token",
+  );
+}
+
+function copyError({ path, volume }: { path?: string; volume: string }, cause: unknown): RuntimeError {
+  const reason = reasonOf(cause).replace(/^Cannot (\w+ (volume )?".*?"|copy the volumes): /, "");
+  const subject = path === undefined ? "the changes" : `"${path.slice(0, 512)}"`;
+  const message = `Cannot copy ${subject} to volume "${volume.slice(0, 128)}": ${reason}`;
+  return new RuntimeError("precondition", message, { cause });
+}

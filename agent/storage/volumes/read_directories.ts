@@ -1,0 +1,121 @@
+import { createHash } from "node:crypto";
+import { posix } from "node:path";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { nextTick } from "../../../runtime/lib/ticks.ts";
+import { isSystemPath } from "../../../runtime/volumes/names.ts";
+import { mountRefusal } from "../../../runtime/volumes/node_paths.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasChosenNode, nodeSetting } from "../../spec/directories.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+
+const PREFIX = "read-folder/";
+/** Interval at which the folders are looked at again, milliseconds. */
+const POLL_MS = 30_000;
+
+export interface ReadDirectoriesOptions {
+  nodeId: string;
+  nodeName: string;
+  records: Pick<Records, "get" | "list" | "put" | "remove">;
+  core: Pick<ClusterCore, "list">;
+  manager: Pick<WorkloadManager, "list" | "findSources">;
+  apps: { names: ReadonlySet<string> };
+  log: Log;
+}
+
+/**
+ * Keeps workloads from nodes on which a folder that they only read is missing or empty. The node with the files may be down by then, so the
+ * record `read-folder/OWNER/HASH` has its name. A folder that is empty everywhere has no record, and keeps nothing from failing over.
+ */
+export class ReadDirectories implements AsyncDisposable {
+  readonly #options: ReadDirectoriesOptions;
+  readonly #closing = new AbortController();
+  #running: Promise<void> | undefined;
+
+  constructor(options: ReadDirectoriesOptions) {
+    this.#options = options;
+  }
+
+  start(): void {
+    this.#running = this.#run();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#running;
+  }
+
+  /** Throws `precondition` if this node lacks files that the workload has read on another one, unless the user has chosen its node. */
+  async require(request: VmSpawnRequest): Promise<void> {
+    if (hasChosenNode(request)) return;
+    for (const { path, hasFiles, seenOn } of await this.#directoriesOf(request)) {
+      if (hasFiles || seenOn === undefined || seenOn === this.#options.nodeName) continue;
+      const remedy = `copy them here, or accept an empty directory by naming this node with ${
+        nodeSetting(request)
+      }`;
+      throw mountRefusal(path, `this node lacks the files that "${seenOn}" has there; ${remedy}`);
+    }
+  }
+
+  /** Records which folders of a workload of this node have files. Never throws. */
+  async note(request: VmSpawnRequest): Promise<void> {
+    const { records, nodeName, log } = this.#options;
+    try {
+      for (const { key, hasFiles, seenOn } of await this.#directoriesOf(request)) {
+        if (hasFiles && seenOn === undefined) await records.put(key, new TextEncoder().encode(nodeName));
+        if (!hasFiles && seenOn === nodeName) await records.remove(key);
+      }
+    } catch (error) {
+      log.warn("cannot record the directories that a workload reads", { reason: reasonOf(error) });
+    }
+  }
+
+  async #run(): Promise<void> {
+    const { manager, log } = this.#options;
+    while (await nextTick(POLL_MS, this.#closing.signal)) {
+      for (const { record } of manager.list()) await this.note(record.request);
+      await this.#forgetRemoved().catch((error) =>
+        log.warn("cannot remove the record of a directory that no workload reads any more", {
+          reason: reasonOf(error),
+        })
+      );
+    }
+  }
+
+  async #forgetRemoved(): Promise<void> {
+    const { nodeId, records, core, apps } = this.#options;
+    const own = records.list(PREFIX).filter(({ key, version }) =>
+      version.writer === nodeId && !apps.names.has(key.split("/")[1])
+    );
+    if (own.length === 0) return;
+    const owners = new Set(
+      core.list().map(({ workload: { sourceRequest } }) => sourceRequest && ownerOf(sourceRequest)),
+    );
+    for (const { key } of own) if (!owners.has(key.split("/")[1])) await records.remove(key);
+  }
+
+  async #directoriesOf(request: VmSpawnRequest) {
+    const { records, manager } = this.#options;
+    const paths = request.mounts.filter(({ type, readOnly, home }) =>
+      type === "bind" && readOnly && home === ""
+    )
+      .map(({ source }) => posix.resolve("/", source)).filter((path) => !isSystemPath(path));
+    // Such replicas each mean the folder of their own node.
+    if (paths.length === 0 || request.replica?.isGlobal || request.onePerNode) return [];
+    const filled = await manager.findSources(paths, owningApplication(request));
+    return paths.map((path) => {
+      // Services with other constraints may mean other folders by the same path.
+      const hash = createHash("sha256").update([path, ...request.constraints].join("\n")).digest("hex");
+      const key = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
+      const value = records.get(key)?.value;
+      return { path, key, hasFiles: filled.includes(path), seenOn: value && new TextDecoder().decode(value) };
+    });
+  }
+}
+
+function ownerOf(request: VmSpawnRequest): string {
+  return owningApplication(request) ?? (request.name || "-");
+}

@@ -1,0 +1,61 @@
+import ipaddr from "ipaddr.js";
+import type { IngressConfig } from "../../../agent/config.ts";
+import { MAX_FLOATING_ADDRESSES } from "../../../agent/network/ingress/core/limits.ts";
+import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts";
+import { UsageError } from "../../exit.ts";
+import { collected, parsed } from "../../options/mod.ts";
+
+/** Ranges of ipaddr.js whose addresses lead no client of a LAN to one machine. */
+const UNUSABLE = ["unspecified", "broadcast", "multicast", "linkLocal", "loopback"];
+
+/** The values of {@linkcode floatingAddressOption} and {@linkcode ingressCommandOption}. */
+export interface IngressFlags {
+  floatingAddress?: readonly string[];
+  entryCommand?: string;
+}
+
+/** Returns the option `--floating-address`. */
+export function floatingAddressOption() {
+  return collected(
+    "--floating-address <ip>",
+    "unused IP address in the LAN for visitors; another node takes it over when its node dies",
+    parseFloatingAddress,
+  );
+}
+
+/** Returns the option `--entry-command`. */
+export function ingressCommandOption() {
+  return parsed(
+    "--entry-command <file>",
+    "program that Hypercore runs to point DNS records or a cloud's floating IP address at live nodes",
+    (text) => {
+      // The path goes into the service's settings, and into a command of `node add`.
+      if (/^\/[\w./+@:-]+$/.test(text)) return text;
+      throw new Error(`"${text}" is not an absolute path without spaces and special characters`);
+    },
+  );
+}
+
+/** Returns the configuration for the flags; undefined without any. Throws {@linkcode UsageError}. */
+export function ingressConfig(
+  { floatingAddress = [], entryCommand }: IngressFlags,
+): IngressConfig | undefined {
+  const addresses = [...new Set(floatingAddress)];
+  if (addresses.length > MAX_FLOATING_ADDRESSES) {
+    throw new UsageError(`--floating-address: at most ${MAX_FLOATING_ADDRESSES} addresses`);
+  }
+  return addresses.length === 0 && entryCommand === undefined
+    ? undefined
+    : { addresses, command: entryCommand };
+}
+
+/** Returns an address in the notation of RFC 5952, so that all nodes spell it alike. Throws an Error with the reason. */
+export function parseFloatingAddress(text: string): string {
+  const bytes = parseAddress(text);
+  if (bytes === undefined) throw new Error(`"${text}" is not an IP address without a prefix length`);
+  const address = formatAddress(bytes);
+  if (UNUSABLE.includes(ipaddr.parse(address).range())) {
+    throw new Error(`"${text}" is not an address of a LAN`);
+  }
+  return address;
+}

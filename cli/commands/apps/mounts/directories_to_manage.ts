@@ -1,0 +1,121 @@
+/** Chooses the directories that `--copies` and `--backup` convert to managed directories. Does no I/O. */
+
+import { posix } from "node:path";
+import { overlaps } from "../../../../agent/spec/directories.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+
+/** A host path that services bind-mount. All paths in this file are absolute and free of symbolic links. */
+export interface MountedPath {
+  readonly path: string;
+  /** Whether no service writes to the path, to anything below it, or to a parent directory. */
+  readonly isReadOnly: boolean;
+  readonly services: readonly string[];
+}
+
+/** The directory of another project, or a path that another project or workload mounts. */
+export interface ForeignPath {
+  readonly path: string;
+  /** Who uses the path, for messages. For example, "Docker's project mail". */
+  readonly owner: string;
+  /**
+   * Whether the same command also migrates the path's owner, which then restarts on the managed directory.
+   * Any other owner would keep using the old directory.
+   */
+  readonly isMigrating?: boolean;
+}
+
+/** The inputs of {@linkcode directoriesToManage}, other than the mounts. */
+export interface ManagedDirectoryFacts {
+  readonly projectFolder: string;
+  /**
+   * Whether the files in the project directory belong to the project. False for a home or system directory.
+   */
+  readonly isProject: boolean;
+  /** Names of the services that request mirrors or backups. */
+  readonly protectedServices: readonly string[];
+  /** The existing managed directories. */
+  readonly covered: readonly string[];
+  readonly excluded: readonly string[];
+  /** The directories given with `--include-folder`. */
+  readonly included: readonly string[];
+  readonly foreign: readonly ForeignPath[];
+  /**
+   * The reason, by path, why this machine cannot convert a candidate directory to a managed directory. The
+   * candidates come from {@linkcode directoriesAround} and `included`.
+   */
+  readonly obstacles: ReadonlyMap<string, string>;
+}
+
+/** The result of {@linkcode directoriesToManage}. */
+export interface ManagedDirectoryChoice {
+  /** The directories to convert. They are not nested, and do not overlap an existing managed directory. */
+  readonly folders: readonly string[];
+  /** The reason, by path, why a path that should be mirrored or backed up stays a plain bind mount. */
+  readonly obstacles: ReadonlyMap<string, string>;
+}
+
+/**
+ * Chooses the directories to convert to managed directories. For each path of a service with mirrors or
+ * backups, picks the outermost directory that is possible, ideally the project directory. A path outside the
+ * project is converted itself, and only if it is written or included with `--include-folder`.
+ */
+export function directoriesToManage(
+  mounted: readonly MountedPath[],
+  facts: ManagedDirectoryFacts,
+): ManagedDirectoryChoice {
+  const chosen = new Set<string>();
+  const obstacles = new Map<string, string>();
+  for (const { path, isReadOnly, services } of mounted) {
+    if (belongsToNode(path) || facts.covered.some((directory) => isWithin(path, directory))) continue;
+    if (!services.some((name) => facts.protectedServices.includes(name))) continue;
+    const isOwn = !isReadOnly || (facts.isProject && isWithin(path, facts.projectFolder));
+    const candidates = [
+      ...facts.included.filter((directory) => isWithin(path, directory)),
+      ...isOwn ? directoriesAround(path, facts.projectFolder) : [],
+    ].sort();
+    const reasons = candidates.map((directory) => blockerOf(directory, facts));
+    const directory = candidates[reasons.indexOf(undefined)];
+    if (directory !== undefined) chosen.add(directory);
+    else {obstacles.set(
+        path,
+        reasons.at(-1) ?? "it is mounted read-only, and is outside the project directory",
+      );}
+  }
+  const all = [...chosen];
+  const folders = all.filter((each) => !all.some((outer) => outer !== each && isWithin(each, outer)));
+  return { folders, obstacles };
+}
+
+/**
+ * Returns the chain of directories from the project directory down to `path`. For a path outside the project,
+ * returns only the path.
+ */
+export function directoriesAround(path: string, projectDirectory: string): string[] {
+  if (path === projectDirectory || !isWithin(path, projectDirectory)) return [path];
+  return [...directoriesAround(posix.dirname(path), projectDirectory), path];
+}
+
+/** Returns why a directory cannot become a managed directory, or undefined if it can. */
+export function blockerOf(
+  directory: string,
+  facts: ManagedDirectoryFacts,
+): string | undefined {
+  const { projectFolder } = facts;
+  const excluded = facts.excluded.find((path) => overlaps(path, directory));
+  if (excluded !== undefined) {
+    return isWithin(directory, excluded) ? "it is excluded" : `it contains the excluded path ${excluded}`;
+  }
+  if (directory !== projectFolder && isWithin(projectFolder, directory)) {
+    return "it contains the project directory";
+  }
+  const managed = facts.covered.find((path) => isWithin(path, directory));
+  if (managed !== undefined) return `${managed} is already a managed directory`;
+  const foreign = facts.foreign.find(({ path, isMigrating }) =>
+    isWithin(path, directory) && (!isMigrating || directory === projectFolder)
+  );
+  if (foreign !== undefined) {
+    return `${foreign.owner} uses ${foreign.path === directory ? "it too" : foreign.path}`;
+  }
+  return facts.obstacles.get(directory);
+}

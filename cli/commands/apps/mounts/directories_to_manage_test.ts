@@ -1,0 +1,67 @@
+import assert from "node:assert/strict";
+import { directoriesToManage, type ManagedDirectoryFacts } from "./directories_to_manage.ts";
+
+const PROJECT = ["/p/data/db", "/p/data/films", "/p/conf:ro", "/p/app.conf:ro"];
+const FILE = ["/p/app.conf", "it is not a folder"] as const;
+
+function choose(mounts: string[], facts: Partial<ManagedDirectoryFacts> = {}) {
+  const mounted = mounts.map((text) => ({
+    path: text.split(":")[0],
+    isReadOnly: text.endsWith(":ro"),
+    services: ["web"],
+  }));
+  return directoriesToManage(mounted, {
+    projectFolder: "/p",
+    isProject: true,
+    protectedServices: ["web"],
+    covered: [],
+    excluded: [],
+    included: [],
+    foreign: [],
+    obstacles: new Map([FILE]),
+    ...facts,
+  });
+}
+
+Deno.test("any real path of a protected service covers the whole project, once", () => {
+  for (const mounts of [PROJECT, ["/p/app.conf:ro"], ["/p"]]) {
+    assert.deepEqual(choose(mounts).folders, ["/p"]);
+  }
+  assert.deepEqual(choose(PROJECT, { protectedServices: [] }).folders, []);
+  assert.deepEqual(choose(PROJECT, { covered: ["/p"] }).folders, []);
+});
+
+Deno.test("a project that cannot be covered has its subfolders covered, and no file", () => {
+  const cases: Partial<ManagedDirectoryFacts>[] = [
+    { excluded: ["/p/dumps"] },
+    { obstacles: new Map<string, string>([FILE, ["/p", "a file system is mounted at /p/disk"]]) },
+    { foreign: [{ path: "/p/mail", owner: "mail" }] },
+    { foreign: [{ path: "/p/data/films", owner: "proxy", isMigrating: true }] },
+    { covered: ["/p/earlier"] },
+  ];
+  for (const facts of cases) {
+    assert.deepEqual(choose(PROJECT, facts), { folders: ["/p/data", "/p/conf"], obstacles: new Map([FILE]) });
+  }
+});
+
+Deno.test("a folder that is excluded, or that another project uses, stays as it is", () => {
+  for (
+    const facts of [{ excluded: ["/p/data/films"] }, { foreign: [{ path: "/p/data/films", owner: "tv" }] }]
+  ) {
+    const { folders, obstacles } = choose(PROJECT, facts);
+    assert.deepEqual(folders, ["/p/data/db", "/p/conf"]);
+    assert.match(obstacles.get("/p/data/films")!, /it is excluded|tv uses it too/);
+  }
+});
+
+Deno.test("outside a project, what is only read is covered only if it is included", () => {
+  const mounts = ["/srv/up", "/srv/up/a", "/srv/certs/key:ro", "/var/log", "/run/db.sock"];
+  assert.deepEqual(choose(mounts).folders, ["/srv/up"]);
+  assert.deepEqual(choose(mounts, { included: ["/srv/certs"] }).folders, ["/srv/up", "/srv/certs"]);
+  const home = { isProject: false, obstacles: new Map([["/p", "it is a home directory"]]) };
+  assert.deepEqual(choose(PROJECT, home).folders, ["/p/data"]);
+});
+
+Deno.test("a folder around the project is never covered", () => {
+  assert.deepEqual(choose(["/a", "/a/p/db"], { projectFolder: "/a/p" }).folders, ["/a/p"]);
+});

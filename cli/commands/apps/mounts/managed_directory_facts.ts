@@ -1,0 +1,123 @@
+/**
+ * Gathers the facts, from the cluster and this machine, that decide which of a project's directories can
+ * become managed directories. Changes nothing.
+ */
+
+import { posix } from "node:path";
+import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
+import { commonDirectory, overlaps } from "../../../../agent/spec/directories.ts";
+import { owningApplication } from "../../../../agent/spec/replica_name.ts";
+import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import type { Deployment } from "../deployment/deployment.ts";
+import { isProtected, type Protection } from "../deployment/protection.ts";
+import { bindsOf } from "./binds.ts";
+import { mayBeHere } from "./facts.ts";
+import { mountsOfOthers } from "./shared_volumes.ts";
+import { excludedDirectories, includedDirectories } from "./exclusions.ts";
+import { directoriesAround, type ForeignPath, type ManagedDirectoryFacts } from "./directories_to_manage.ts";
+import { rootAccess } from "../deployment/root.ts";
+
+/**
+ * Matches general-purpose directories, such as /srv or a home directory, that hold the files of many
+ * programs.
+ */
+const COMMON_DIRECTORY =
+  /^\/(srv|opt|mnt|media|home|usr\/local|(root|home\/[^/]+)(\/\.(ssh|gnupg|config|cache|local|local\/share))?)$/;
+
+/** A deployment, plus the extra inputs needed to choose its managed directories. */
+export interface ManagedDirectoryRequest extends Deployment {
+  readonly wanted: Protection;
+  /** Returns the paths that Docker's other projects and containers use on this machine. */
+  readonly pathsInDocker: () => Promise<ForeignPath[]>;
+}
+
+/** A host path that a workload mounts on the node that the CLI is connected to. */
+export interface UsedPath extends ForeignPath {
+  readonly application: string | undefined;
+  /** The workload's service. Undefined if the workload is not a service replica. */
+  readonly service: string | undefined;
+}
+
+/**
+ * Returns the facts that decide whether these local paths become managed directories. Throws `UsageError` for
+ * flags that cannot be applied.
+ */
+export async function managedDirectoryFacts(
+  paths: readonly string[],
+  request: ManagedDirectoryRequest,
+): Promise<ManagedDirectoryFacts> {
+  const { project: { folder: projectFolder, application: { name, services } }, known, wanted } = request;
+  const asking = services.filter((each) => isProtected(each, wanted));
+  const facts: ManagedDirectoryFacts = {
+    projectFolder,
+    isProject: !isCommon(projectFolder, request),
+    protectedServices: asking.map(({ name }) => name),
+    covered: known.folders?.volumes.map(({ path }) => path) ?? [],
+    excluded: excludedDirectories(request),
+    included: includedDirectories(request),
+    foreign: [],
+    obstacles: new Map(),
+  };
+  const open = paths.filter((path) =>
+    !belongsToNode(path) && commonDirectory([path], facts.covered) === undefined
+  );
+  if (asking.length === 0 || open.length === 0) return facts;
+  const obstacles = new Map<string, string>();
+  for (
+    const directory of new Set([
+      ...open.flatMap((path) => directoriesAround(path, projectFolder)),
+      ...facts.included,
+    ])
+  ) {
+    const blocker = await machineBlocker(directory, request);
+    if (blocker !== undefined) obstacles.set(directory, blocker);
+  }
+  // A service that mounts another application's path cannot leave this node, and would pin every service that
+  // shares its volume here too.
+  const shared = [
+    ...paths.filter((path) =>
+      known.shared.some((each) => each.node === known.node && overlaps(each.path, path))
+    ),
+    ...mountsOfOthers(request).map(({ shared }) => shared.path),
+  ];
+  if (shared.length > 0) obstacles.set(projectFolder, `it mounts ${shared[0]} of another application`);
+  const remote = bindsOf(services).filter((bind) =>
+    !mayBeHere(bind, known) && !paths.includes(realPath(bind.path))
+  )
+    .map(({ path, service }) => ({ path, owner: `${service.name} on another node` }));
+  const ofOthers = (await usedPaths(request)).filter(({ application }) => application !== name);
+  return { ...facts, obstacles, foreign: [...ofOthers, ...remote, ...await request.pathsInDocker()] };
+}
+
+/** Returns the bind mounts of all workloads on the connected node, including stopped workloads. */
+export async function usedPaths({ known, api, action }: Deployment): Promise<UsedPath[]> {
+  const { states } = await api.client(ClusterService).list({}).catch(api.failure(action));
+  const workloads = states.filter(({ node }) => node?.id === known.nodeId).flatMap(({ workloads }) =>
+    workloads
+  );
+  return workloads.flatMap((workload) => {
+    const request = workload.sourceRequest;
+    if (request === undefined || hasEnded(workload)) return [];
+    const application = owningApplication(request);
+    const service = request.replica?.service;
+    const owner = service ? `${application}/${service}` : `the workload ${request.name || workload.id}`;
+    return request.mounts.filter(({ type }) => type === "bind")
+      .map(({ source }) => ({ path: realPath(posix.resolve("/", source)), owner, application, service }));
+  });
+}
+
+async function machineBlocker(directory: string, deployment: Deployment): Promise<string | undefined> {
+  const { known } = deployment;
+  const shared = known.shared.find(({ node, path }) => node === known.node && overlaps(path, directory));
+  if (shared !== undefined) return `${shared.path} is a managed directory of ${shared.application}`;
+  if (isCommon(directory, deployment)) return "it is a home directory or system directory";
+  return await rootAccess(deployment)!.managedDirectoryBlocker(directory);
+}
+
+function isCommon(directory: string, { project, io }: Deployment): boolean {
+  if (directory === project.folder && !project.ownsFolder) return true;
+  return COMMON_DIRECTORY.test(directory) || belongsToNode(directory) ||
+    [io.env("HOME"), project.userHome].includes(directory);
+}

@@ -1,0 +1,54 @@
+import { isIP } from "node:net";
+import type { MembersResponse } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { MAX_FLOATING_ADDRESSES } from "../../../agent/network/ingress/core/limits.ts";
+import { shellWord } from "../../../runtime/lib/text.ts";
+import { networkOf } from "../../../runtime/network/floating/networks.ts";
+import type { Io } from "../../io.ts";
+import { printable } from "../../output/mod.ts";
+import type { SshLogin } from "./ssh_login.ts";
+
+/**
+ * Returns the flags of `install`, for a shell, that give a new node its part in the cluster's way in: the floating addresses of the
+ * live members that are in a network of the machine, and the entry command if the machine has that file. Says what it leaves out.
+ */
+export async function ingressFlagsForNode(
+  { members, entryCommand }: Pick<MembersResponse, "members" | "entryCommand">,
+  { login, io, signal }: { login: Pick<SshLogin, "run">; io: Io; signal?: AbortSignal },
+): Promise<string> {
+  const subjects = members.flatMap(({ status, entry }) => status === "alive" ? entry : []).map((
+    { subject },
+  ) => subject);
+  const addresses = [...new Set(subjects)].filter((subject) => isIP(subject) !== 0).slice(
+    0,
+    MAX_FLOATING_ADDRESSES,
+  );
+  const listing = addresses.length === 0 ? "" : await login.run(LIST_ADDRESSES, { signal });
+  const interfaces = [...listing.matchAll(/\b\d+: (\S+)\s+inet6? ([\da-f.:]+\/\d+)/g)]
+    .map(([, name, cidr]) => ({ name, cidr }));
+  let flags = "";
+  for (const address of addresses) {
+    const network = networkOf(address, interfaces);
+    if ("problem" in network) {
+      await io.err(
+        `warning: the new node cannot hold the floating address ${address}: ${printable(network.problem)}\n`,
+      );
+    } else flags += ` --floating-address ${shellWord(address)}`;
+  }
+  if (entryCommand === "") return flags;
+  const file = shellWord(entryCommand);
+  if (await login.run(`test -e ${file} && echo present || true`, { signal }) === "present") {
+    return `${flags} --entry-command ${file}`;
+  }
+  await io.err(
+    `warning: the new node has no ${
+      printable(entryCommand)
+    }, so it cannot run the --entry-command that directs clients to it; ` +
+      `copy the program there, and run "hypercore install --entry-command ${
+        printable(entryCommand)
+      }" there\n`,
+  );
+  return flags;
+}
+
+/** Prints the machine's addresses in one line. */
+const LIST_ADDRESSES = "PATH=$PATH:/usr/sbin:/sbin ip -oneline address show | tr '\\n' ' '";

@@ -1,0 +1,30 @@
+import { CommandError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { formatLines, printable } from "../../output/mod.ts";
+import { DockerEngine } from "../migration/docker/engine.ts";
+import { LABEL, unblockCommands } from "../migration/docker/network_block.ts";
+
+/**
+ * Throws {@linkcode CommandError} if `uninstall` would leave projects blocked in Docker, unless it is forced. Prints how Docker alone
+ * frees them. It lifts no barrier: the data of the cluster is newer, and its workloads may go on.
+ */
+export async function checkDockerBlocks({ force }: { force?: true }, io: Io): Promise<void> {
+  const advise = (state: string, application: string) =>
+    io.err(formatLines([
+      `warning: ${state}. Once it no longer runs in the cluster, these commands in its project directory start it in Docker, with the volumes and images as they were when it was migrated from Docker:`,
+      ...unblockCommands(application).map((command) => `  ${command}`),
+    ]));
+  const blocked =
+    await DockerEngine.find(io)?.labelValues(LABEL).catch(({ message }) =>
+      advise(`Docker cannot tell whether a project is blocked in it (${message})`, "NAME")
+    ) ?? [];
+  if (blocked.length > 0 && !force) {
+    throw new CommandError(
+      `Cannot uninstall: Docker could no longer start ${
+        printable(blocked.join(", "), Infinity)
+      }; first run ` +
+        '"hypercore down --to-docker" in each project directory, or add --force if Docker does not need their current data',
+    );
+  }
+  for (const application of blocked) await advise(`${application} stays blocked in Docker`, application);
+}

@@ -1,0 +1,317 @@
+/** Decides which Docker projects migrate together, and plans their migrations. */
+
+import { existsSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import { commonDirectory } from "../../../../agent/spec/directories.ts";
+import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import { realPath } from "../../../compose/reaches.ts";
+import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
+import { CommandError, UsageError } from "../../../exit.ts";
+import { isConfirmed } from "../../../input.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Deployment, ProjectSource } from "../../apps/deployment/deployment.ts";
+import { pathsOf } from "../../apps/data/managed_directories.ts";
+import type { Migration, Planned } from "../../apps/plan/planned.ts";
+import type { Paragraph } from "../../apps/deployment/question.ts";
+import { isRootOnNode } from "../../apps/deployment/root.ts";
+import { forecastDowntime, type MigratingProject } from "./downtime.ts";
+import type { DockerState } from "../docker/engine.ts";
+import { actionOf, describeMove, failureOf, planMove } from "./mod.ts";
+import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
+import { refuseIfPresent } from "./present.ts";
+import {
+  directoriesOf,
+  type DockerProject,
+  labelOf,
+  nameOf,
+  projectsOf,
+  serviceOf,
+  writtenPaths,
+} from "../docker/project.ts";
+import { externalProblem } from "./reachability/externals.ts";
+import { planReachability } from "./reachability/mod.ts";
+import { checkSharedVolumes, plannedSharedVolumes, volumesToShare } from "./shared_volumes.ts";
+import { findDocker, type FoundDocker, type GroupMigration, requireAllData } from "./survey.ts";
+import { plan } from "../../apps/steps/plan.ts";
+import { pathsInDocker } from "../coexistence/other_projects.ts";
+import { reportMove } from "./docker_move.ts";
+import { type MovePlan, type Moving, volumeDirectories } from "./plan.ts";
+
+/**
+ * Plans the migration of the command's own project and of the projects that migrate with it. Returns the
+ * plans in rollout order. Throws {@linkcode CommandError} if the migration is impossible.
+ */
+export async function planGroupMigration(
+  own: Deployment,
+  read: (source: ProjectSource) => Promise<Deployment>,
+): Promise<Moving[]> {
+  const command = { ...own, action: actionOf(own) };
+  await refuseIfPresent(command);
+  const found = await findDocker(own).catch(failureOf(own));
+  const networks = await found.engine.allNetworks().catch(failureOf(own));
+  const all = await chooseProjects(found, command);
+  const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
+  const moving = inStartOrder(all.filter((each) => !proxies.includes(each)));
+  const last = moving.at(-1)!;
+  const plans: Moving[] = [];
+  for (const [at, project] of moving.entries()) {
+    const deployment = after(plans, await read(project === found.project ? own : sourceOf(project, command)));
+    const external = externalProblem(deployment.project.application, { ...found, project, networks });
+    if (external !== undefined) failureOf(deployment)(new CommandError(external));
+    await requireAllData(deployment, { ...found, project }).catch(failureOf(deployment));
+    const later = moving.slice(at + 1);
+    const sharedVolumes = volumesToShare(deployment, { ...found, project, later });
+    const joint: GroupMigration = {
+      ...found,
+      project,
+      others: all.filter((each) => each !== project),
+      later: [...later, ...proxies],
+      proxies: project === last ? proxies : [],
+      opensWith: project === last ? "" : normalizedName(last.name),
+    };
+    const writtenByOthers = joint.others.flatMap(({ containers }) => writtenPaths(containers)).map(realPath);
+    plans.push(
+      await planProject(
+        { ...deployment, writtenByOthers, options: { ...deployment.options, sharedVolumes } },
+        joint,
+      ),
+    );
+  }
+  checkSharedDirectories(plans, command.action);
+  checkSharedVolumes(plans, { ...command, docker: found.docker });
+  const cuts = planCuts(plans, { ...command, all, docker: found.docker });
+  const reachability = await planReachability(plans, { ...command, all, networks, docker: found.docker });
+  const downtime = forecastDowntime(plans.map(migratingProject));
+  const final = plans.at(-1)!;
+  return plans.with(-1, {
+    ...final,
+    paragraphs: [...final.paragraphs, cuts.paragraph, reachability.paragraph, ...downtime.paragraphs],
+    json: { ...final.json, ...cuts.json, ...reachability.json, ...downtime.json },
+  });
+}
+
+/** Runs the planning step of `up` for one of the projects. */
+async function planProject(deployment: Deployment, joint: GroupMigration): Promise<Moving> {
+  const planned = await plan(deployment, {
+    pathsInUse: () => pathsInDocker(deployment, joint),
+    planData: async () => migrationOf(await planMove(deployment, joint), deployment),
+  });
+  return { ...planned, move: planned.migration!.move };
+}
+
+/** Returns what the steps of `up` need to know about a migration. */
+function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move: MovePlan } {
+  // The agent would reject a service with this policy, because its image has not arrived from Docker yet.
+  const neverPulls = move.images.some(({ services }) =>
+    services.some(({ pullPolicy }) => pullPolicy === "never")
+  );
+  return {
+    ...describeMove(move),
+    move,
+    volumeDirectories: volumeDirectories(move),
+    volumes: move.copies,
+    takeOver: move.takeOver,
+    pullPolicy: neverPulls ? "missing" : undefined,
+    reportSuccess: () => reportMove(move, deployment),
+  };
+}
+
+/**
+ * Returns a plan's input to the downtime forecast. Predicts which volumes `planTransfers` will copy while
+ * Docker is still running.
+ */
+function migratingProject(plan: Moving): MigratingProject {
+  const project = { ...plan.move, directories: plan.cover.folders };
+  if (!isRootOnNode(plan)) return { ...project, copiedEarly: "none" };
+  if (plan.known.isOnlyNode) return { ...project, copiedEarly: "all" };
+  return { ...project, copiedEarly: plan.project.application.home === undefined ? "none" : "staying" };
+}
+
+/**
+ * Adds the managed directories and shared volumes of the `earlier` plans to a deployment, as the cluster will
+ * report them once those plans have run.
+ */
+function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
+  const { known } = deployment;
+  const managed = earlier.flatMap(({ project: { application }, cover }) =>
+    pathsOf(cover).map((path) =>
+      create(SharedFolderSchema, { application: application.name, path, node: known.node })
+    )
+  );
+  const sharedVolumes = [...known.sharedVolumes, ...earlier.flatMap(plannedSharedVolumes)];
+  return { ...deployment, known: { ...known, shared: [...known.shared, ...managed], sharedVolumes } };
+}
+
+/** Returns the local paths whose files the deployment copies into a volume or a revision. */
+function copiedPaths({ project, cover, isAtHome }: Planned): string[] {
+  return isAtHome ? pathsOf(cover) : project.localMounts.map(({ path }) => realPath(path));
+}
+
+/**
+ * Throws {@linkcode CommandError} if projects that share a directory in Docker would get separate copies of
+ * it.
+ */
+function checkSharedDirectories(plans: readonly Moving[], action: string): void {
+  for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
+    const { project, others } = plan.move;
+    for (const other of others) {
+      const shared = tiesOf(project, other).flatMap(({ kind, name }) =>
+        kind === "folder" ? realPath(name) : []
+      );
+      const path = commonDirectory(shared, copiedPaths(plan));
+      if (path === undefined) continue;
+      throw new CommandError(printable(
+        `${action}: ${project.name} and ${other.name} would no longer share ${path}, because it would be copied; ` +
+          "run this as root on a node, without --no-in-place",
+        Infinity,
+      ));
+    }
+  }
+}
+
+/**
+ * Returns the Docker projects to migrate: the command's own project, plus the ones that the user names with
+ * `--with` or confirms at the prompt.
+ */
+async function chooseProjects(
+  { project: own, docker }: FoundDocker,
+  command: Deployment,
+): Promise<DockerProject[]> {
+  const { options, isDryRun, io } = command;
+  const others = projectsOf(docker).filter(({ name }) => name !== own.name);
+  const withNames = (names: readonly string[]) => others.filter(({ name }) => names.includes(name));
+  const unknown = options.with?.find((name) => name !== own.name && withNames([name]).length === 0);
+  if (unknown !== undefined) {
+    throw new UsageError(
+      `--with: Docker has no project "${printable(unknown)}"; see "docker compose ls --all"`,
+    );
+  }
+  const named = [own, ...withNames(options.with ?? [])];
+  const neighbors = neighborsOf(named, docker).filter(({ kind }) => kind === "project");
+  const lines = neighbors.map((neighbor, at) => {
+    const shared = [...named, ...neighbors.slice(0, at)].find((each) => tiesOf(each, neighbor).length > 0)!;
+    const ties = tiesOf(shared, neighbor).map(tieText).join(" and ");
+    return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; --with ${neighbor.name} migrates it too`;
+  });
+  await io.err(formatLines(lines));
+  const names = neighbors.map(({ name }) => name);
+  const areWanted = names.length > 0 && !isDryRun && canAsk(command) &&
+    await isConfirmed(`Move ${printable(names.join(", "), Infinity)} too?`, io);
+  return areWanted ? [...named, ...withNames(names)] : named;
+}
+
+/**
+ * Whether the user can be asked about other projects. Not with `--yes`, because someone who put that flag in
+ * a script has made no decision about them.
+ */
+function canAsk({ options, io }: Deployment): boolean {
+  return io.stdinIsTerminal && !options.yes;
+}
+
+/**
+ * Returns the options and environment for reading a Docker project the way Compose did, based on the labels
+ * of its containers.
+ */
+export function sourceOf(
+  project: DockerProject,
+  { options, action, io }: Pick<Deployment, "options" | "action" | "io">,
+): ProjectSource {
+  const { name, containers } = project;
+  const [cwd = "/"] = directoriesOf(project);
+  // Use the longest list. A container that a later `up` did not recreate has old labels, which lack files
+  // that were added since.
+  const [file, envFile] = ["config_files", "environment_file"].map((key) =>
+    containers.map((each) => labelOf(each, `project.${key}`)?.split(",").filter(Boolean) ?? [])
+      .reduce((most, paths) => paths.length > most.length ? paths : most, []).map((path) =>
+        resolve(cwd, path)
+      )
+  );
+  if (file.length === 0 || dirname(file[0]) !== cwd || ![...file, ...envFile].every(existsSync)) {
+    throw new CommandError(printable(
+      `${action}: the containers of ${name} do not record where its Compose files are; run "docker compose up -d --force-recreate" in its project directory`,
+      Infinity,
+    ));
+  }
+  const running = containers.filter(({ State, Config }) => State.Running && !isTraefikImage(Config.Image));
+  // Clear the flags that refer to paths and services of the command's own project.
+  const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
+  return {
+    options: {
+      ...options,
+      ...unset,
+      file,
+      envFile,
+      projectName: name,
+      activeServices: running.map(serviceOf),
+    },
+    io: inDirectory(cwd, io),
+  };
+}
+
+/**
+ * Returns an `Io` that behaves like a shell in another project's directory. Omits the COMPOSE_* variables,
+ * which select the command's own project.
+ */
+export function inDirectory(cwd: string, io: Deployment["io"]): Deployment["io"] {
+  const variables = Object.entries(io.environment()).filter(([name]) => !name.startsWith("COMPOSE_"));
+  const env: Record<string, string> = { ...Object.fromEntries(variables), PWD: cwd };
+  return { ...io, cwd: () => cwd, env: (name) => env[name], environment: () => env };
+}
+
+function isOnlyTraefik({ containers }: DockerProject): boolean {
+  return containers.length > 0 && containers.every(({ Config }) => isTraefikImage(Config.Image));
+}
+
+/**
+ * Describes the connections that break for projects and containers that stay in Docker. Throws {@linkcode
+ * UsageError} if any break and the user cannot be asked.
+ */
+function planCuts(
+  plans: readonly Planned[],
+  command: Deployment & { all: DockerProject[]; docker: DockerState },
+): { paragraph: Paragraph; json: object } {
+  const { all, docker, isDryRun, action } = command;
+  const moving = { containers: all.flatMap(({ containers }) => containers) };
+  const copied = plans.flatMap(copiedPaths);
+  const breaks = ({ kind, name }: Tie) =>
+    kind !== "folder" || commonDirectory([realPath(name)], copied) !== undefined;
+  const cuts = neighborsOf(all, docker).map((neighbor) => ({
+    ...neighbor,
+    ties: tiesOf(moving, neighbor).filter(breaks),
+  }))
+    .filter(({ ties }) => ties.length > 0);
+  if (cuts.length > 0 && !isDryRun && !canAsk(command)) {
+    const flags = cuts.flatMap(({ kind, name }) => kind === "project" ? `--with ${name}` : []);
+    const lone = cuts.flatMap(({ kind, name }) => kind === "container" ? name : []);
+    const ways = [
+      ...flags.length > 0 ? [`add ${flags.join(" ")}`] : [],
+      ...lone.length > 0 ? [`stop ${lone.join(", ")}, which cannot be migrated without a Compose file`] : [],
+    ];
+    throw new UsageError(printable(
+      `${action}: ${cuts.map(cutText).join("; ")}; ${
+        ways.join(" and ")
+      }, or confirm in a terminal, without --yes`,
+      Infinity,
+    ));
+  }
+  return {
+    paragraph: {
+      text: formatLines(cuts.map((cut) => `! ${cutText(cut)}`)),
+      needsConsent: cuts.length > 0,
+      isOnce: true,
+    },
+    json: cuts.length > 0 ? { cutOff: cuts.map(({ kind, name, ties }) => ({ kind, name, ties })) } : {},
+  };
+}
+
+function cutText({ kind, name, containers, ties }: Neighbor & { ties: Tie[] }): string {
+  const losses = ties.map((tie) =>
+    tie.kind === "network"
+      ? `no longer reach the migrated services on ${tieText(tie)}`
+      : `no longer see the current files of ${tieText(tie)}`
+  );
+  const members = kind === "project" ? ` (${containers.map(nameOf).join(", ")})` : "";
+  return `Docker's ${kind} ${name}${members} would ${losses.join(", and ")}`;
+}

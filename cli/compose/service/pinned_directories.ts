@@ -1,0 +1,78 @@
+import { posix } from "node:path";
+import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../../agent/spec/directories.ts";
+import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { printable } from "../../output/mod.ts";
+import type { ServiceDraft } from "./service_draft.ts";
+import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
+
+/**
+ * Reads `x-hypercore.shared_folders`: host directories that several replicas may write to at once, on any
+ * node.
+ */
+export function readSharedDirectories(value: Value, { template }: ServiceDraft): void {
+  for (const item of itemsOf(value)) {
+    const path = posix.resolve("/", textOf(item));
+    const mounts = template.mounts.filter(({ type, source }) => type === "bind" && source === path);
+    if (mounts.length === 0) {
+      throw invalid(item, `the service mounts no directory "${printable(textOf(item))}" of its node`);
+    }
+    for (const mount of mounts) mount.pinned = false;
+  }
+}
+
+/**
+ * Reads `x-hypercore.excluded_folders`: host directories that remain plain bind mounts for all services, even
+ * if mirroring or backups are enabled.
+ */
+export function readExcludedDirectories(value: Value, { template, service }: ServiceDraft): void {
+  for (const item of itemsOf(value)) {
+    const path = posix.resolve("/", textOf(item));
+    if (!template.mounts.some(({ type, source }) => type === "bind" && overlaps(source, path))) {
+      throw invalid(
+        item,
+        `the service mounts no host path that is, contains or is inside "${printable(textOf(item))}"`,
+      );
+    }
+    service.excludedFolders.push(path);
+  }
+}
+
+/**
+ * Applies the keys of `deploy` whose effect depends on the service's pinned directories, the bind mounts that
+ * tie it to one node.
+ */
+export function completeDirectories({ section, project, template }: ServiceDraft): void {
+  const deploy = entryOf(section, "deploy");
+  const maximum = entryOf(entryOf(deploy, "placement"), "max_replicas_per_node");
+  template.onePerNode = maximum !== undefined && textOf(maximum) === "1" && template.mounts.some(isPinned);
+  if (maximum !== undefined && !template.onePerNode) project.notes.action(maximum, "it has no effect");
+  const order = entryOf(entryOf(deploy, "update_config"), "order");
+  if (order === undefined || textOf(order) !== "start-first") return;
+  const [directory] = writtenDirectories(template);
+  if (template.mounts.some(({ type }) => type === "volume")) {
+    project.notes.detail(order, "it has no effect: a service with volumes stops first");
+  } else if (directory !== undefined) {
+    project.notes.action(
+      order,
+      `it has no effect: the service writes to ${
+        printable(directory)
+      }, so it stops first; if two versions may ` +
+        "write there at once, list the directory in x-hypercore.shared_folders",
+    );
+  }
+}
+
+/**
+ * Pins read-only bind mounts of directories that a service writes to, so that the readers run on the writer's
+ * node and see the files.
+ */
+export function pinReaders(services: readonly Service[]): void {
+  const written = services.flatMap(({ template }) =>
+    template!.onePerNode ? [] : writtenDirectories(template!)
+  );
+  for (const mount of services.flatMap(({ template }) => template!.mounts)) {
+    if (mount.type === "bind" && mount.readOnly && commonDirectory([mount.source], written) !== undefined) {
+      mount.pinned ??= true;
+    }
+  }
+}

@@ -1,0 +1,126 @@
+/**
+ * On machines with systemd, keeps jobs from seeing the empty directory beneath a managed directory during
+ * boot and shutdown.
+ */
+
+import { readdir } from "node:fs/promises";
+import { sleep } from "../lib/async.ts";
+import { runCommand, signalProcess } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { exists } from "../lib/files.ts";
+import { mountsAt } from "../volumes/mount_table.ts";
+import { isWithin } from "../volumes/names.ts";
+import { blockManagedDirectories } from "./transitions.ts";
+import { locationOf, ManagedDirectoryStore } from "./store.ts";
+
+const COMMAND_TIMEOUT_MS = 60_000;
+/** How long the boot waits for a file system that contains a managed directory, in seconds. */
+const MOUNT_WAIT_SECONDS = 120;
+/**
+ * Time between SIGTERM and SIGKILL (the same as systemd's), and how often to check for remaining processes,
+ * in milliseconds.
+ */
+const [GRACE_MS, POLL_MS] = [90_000, 200];
+/** Services whose jobs keep running when the service stops. */
+const JOB_RUNNERS = ["cron", "crond", "atd", "ssh", "sshd"].map((name) => `${name}.service`);
+/**
+ * The units that wait for the failing mounts if a file system itself depends on other services, so that the
+ * whole boot cannot wait for it.
+ */
+const LATE_UNITS = [...JOB_RUNNERS, "docker.service", "remote-fs.target", "systemd-user-sessions.service"];
+const AFTER_NETWORK = /^After=.*remote-fs-pre\.target/m;
+
+/** A file system that systemd is about to mount. The boot does not wait for those with `nofail` or `_netdev`. */
+interface DueMount {
+  unit: string;
+  path: string;
+  needsNetwork: boolean;
+}
+
+/**
+ * Sets up the failing mounts of managed directories at boot. For file systems that are not mounted yet,
+ * installs a systemd unit that repeats this step after the mount. `again` is the content of that unit's
+ * `[Service]` section. Returns a message for each problem.
+ */
+export async function blockAtBoot(dataDir: string, again: string): Promise<string[]> {
+  const due = await dueMounts();
+  const problems = await blockManagedDirectories(dataDir, { except: due.map(({ path }) => path) });
+  const paths = [
+    await output("realpath", ["--canonicalize-missing", dataDir]),
+    ...(await new ManagedDirectoryStore(dataDir).list()).map(locationOf),
+  ];
+  for (const mount of due.filter(({ path }) => paths.some((each) => isWithin(each, path)))) {
+    await runAfter(mount, again).catch((error) => problems.push(reasonOf(error)));
+  }
+  return problems;
+}
+
+/**
+ * At shutdown, kills the jobs that have outlived cron, atd and sshd, if this node has managed directories.
+ * systemd would kill them too, but only after it has unmounted the managed directories.
+ */
+export async function endLeftJobs(dataDir: string): Promise<void> {
+  if ((await new ManagedDirectoryStore(dataDir).list()).length === 0) return;
+  for (const pid of await leftJobs()) signalProcess(pid, "SIGTERM");
+  const endMs = performance.now() + GRACE_MS;
+  while (performance.now() < endMs && (await leftJobs()).length > 0) await sleep(POLL_MS);
+  for (const pid of await leftJobs()) signalProcess(pid, "SIGKILL");
+}
+
+/**
+ * Returns whether systemd treats the file system of a path as a network file system. systemd would consider a
+ * managed directory on it a local file system, and break the resulting dependency cycle at shutdown by not
+ * stopping some unit.
+ */
+export async function isOnNetwork(path: string): Promise<boolean> {
+  if (!await exists("/run/systemd/system")) return false;
+  return AFTER_NETWORK.test(await output("systemctl", ["show", "--property=After", mountsAt(path)[0].path]));
+}
+
+async function leftJobs(): Promise<number[]> {
+  const pids: number[] = [];
+  for (const pid of (await readdir("/proc")).filter((name) => /^\d+$/.test(name))) {
+    const cgroups = await Deno.readTextFile(`/proc/${pid}/cgroup`).catch(() => ""); // the process has exited
+    if (JOB_RUNNERS.some((unit) => cgroups.includes(`:/system.slice/${unit}\n`))) pids.push(Number(pid));
+  }
+  return pids;
+}
+
+async function dueMounts(): Promise<DueMount[]> {
+  if (!await exists("/run/systemd/system")) return [];
+  const shown = await output("systemctl", ["show", "--all", "--property=Id,Where,Job,After", "*.mount"]);
+  return shown.split("\n\n").filter((unit) => /^Job=[1-9]/m.test(unit)).map((unit) => ({
+    unit: /^Id=(.*)/m.exec(unit)![1],
+    path: /^Where=(.*)/m.exec(unit)![1],
+    needsNetwork: AFTER_NETWORK.test(unit),
+  }));
+}
+
+async function runAfter({ unit, needsNetwork }: DueMount, service: string): Promise<void> {
+  // Write a unit file, because systemd 257 rejects JobTimeoutSec from systemd-run.
+  const runBefore = async (units: readonly string[]) => {
+    const name = `hypercore-folders-${crypto.randomUUID()}.service`;
+    const text = `[Unit]
+DefaultDependencies=no
+After=${unit}
+Before=${units.join(" ")}
+JobTimeoutSec=${MOUNT_WAIT_SECONDS}
+
+[Service]
+Type=oneshot
+${service}
+`;
+    await Deno.writeTextFile(`/run/systemd/system/${name}`, text);
+    await output("systemctl", ["start", "--no-block", name]);
+  };
+  if (needsNetwork) await runBefore(LATE_UNITS);
+  // Fall back to the late units, because systemd rejects an ordering before basic.target if the mount waits
+  // for an ordinary service.
+  else await runBefore(["basic.target"]).catch(() => runBefore(LATE_UNITS));
+}
+
+async function output(program: string, args: readonly string[]): Promise<string> {
+  const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: COMMAND_TIMEOUT_MS });
+  if (code !== 0) throw new RuntimeError("failed", `Cannot run "${program}": ${stderr.trim()}`);
+  return stdout.trim();
+}

@@ -1,0 +1,177 @@
+import { existsSync } from "node:fs";
+import { basename, dirname } from "node:path";
+import { openRoot, openWithoutLinks } from "../files/foreign_trees.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { exists, ignoreMissing, syncDirectory } from "../lib/files.ts";
+import { mountsAt } from "../volumes/mount_table.ts";
+import { isWithin, nameWithTime } from "../volumes/names.ts";
+import { hasDiskAt, mountsOfManagedDirectory } from "./layers.ts";
+import { isBare, ManagedMounts, refusal } from "./mod.ts";
+import { locationOf, type ManagedDirectory } from "./store.ts";
+import { mendTree } from "./stale_shells.ts";
+
+/**
+ * What is left at a path when it stops being a managed directory: the old directory, or nothing. A mount
+ * point always gets its old content back.
+ */
+export type Remains = "original" | "nothing";
+
+/**
+ * Converts ordinary directories to managed directories and back, with or without a running agent. A
+ * directory's new path is stored before the rename, so {@linkcode recover} finds all files after a crash. The
+ * caller must hold the managed directory's lock, except for {@linkcode end}.
+ */
+export class ManagedDirectoryTransitions {
+  readonly #mounts: ManagedMounts;
+
+  constructor(mounts: ManagedMounts) {
+    this.#mounts = mounts;
+  }
+
+  /**
+   * Converts a path to a managed directory: renames the old directory aside, mounts the failing mount at the
+   * path, and stores the new state. After a failure, the old directory is restored.
+   */
+  async take(pending: ManagedDirectory): Promise<ManagedDirectory> {
+    const mounts = this.#mounts;
+    const { path, inode } = pending;
+    const inner = mountsAt(path).at(1);
+    if (inner !== undefined) throw refusal(pending, `a file system is mounted at ${inner.path}`);
+    const found = await Deno.lstat(path).catch(ignoreMissing);
+    if (found?.isDirectory === false) throw refusal(pending, "it is not a directory");
+    if ((found === undefined && inode !== undefined) || (pending.isMountPoint && !hasDiskAt(path))) {
+      throw refusal(
+        pending,
+        "it is missing; mount its disk, or give a renamed parent directory its old name back",
+      );
+    }
+    const managed: ManagedDirectory = { ...pending, isMountPoint: hasDiskAt(path), original: undefined };
+    using root = openRoot("/");
+    using parent = root.openOrCreate(dirname(path));
+    const entry = { parent, name: basename(path) };
+    try {
+      if (found !== undefined && !managed.isMountPoint) {
+        using oldDirectories = await mounts.openOldDirectories(parent);
+        const name = nameWithTime(managed.id.slice(-6), Date.now());
+        // The old directory keeps its name, by which tools/launcher.sh recognizes the path of a shell that is
+        // still inside.
+        managed.original = `${await Deno.realPath(oldDirectories.path)}/${name}/${entry.name}`;
+        await mounts.store.put(managed);
+        using aside = mounts.calls.openOrCreate({ parent: oldDirectories, name });
+        await syncDirectory(oldDirectories.path);
+        mounts.calls.rename(entry, { ...entry, parent: aside });
+      }
+      using _bare = mounts.calls.openOrCreate(entry);
+      mounts.block(managed);
+      await syncDirectory(parent.path);
+      if (managed.original !== undefined) await syncDirectory(dirname(managed.original));
+      return await mounts.store.put({ ...managed, isTaken: true });
+    } catch (error) {
+      await this.#untake(managed);
+      throw error;
+    }
+  }
+
+  /**
+   * Returns the stored state of a managed directory, after undoing an interrupted {@linkcode take} or
+   * completing an interrupted {@linkcode release}.
+   */
+  async recover(id: string): Promise<ManagedDirectory | undefined> {
+    const { store } = this.#mounts;
+    const managed = await store.get(id);
+    if (managed !== undefined && !managed.isTaken) await this.#untake(managed);
+    if (managed?.successor === undefined) return managed;
+    if (!await exists(dirname(locationOf(managed)))) throw refusal(managed, "its disk is not mounted");
+    await this.#vacate(managed, managed.isMountPoint ? undefined : managed.successor);
+    await store.remove(id);
+  }
+
+  /**
+   * Converts a managed directory back to an ordinary one, by renaming the complete, synced directory
+   * `successor` to its path. If the path is a mount point, the files must already be there.
+   */
+  async release(managed: ManagedDirectory, successor: string): Promise<void> {
+    await this.#mounts.store.put({ ...managed, successor });
+    await this.recover(managed.id);
+  }
+
+  /**
+   * Removes a managed directory's mounts and root's consent, without copying the current files back;
+   * `PlainCopy` does that. Idempotent, and needs no free space.
+   */
+  async end(id: string, remains: Remains): Promise<void> {
+    const { store } = this.#mounts;
+    using _lock = await store.lock(id);
+    const managed = await this.recover(id);
+    if (managed?.isTaken) {
+      if (remains === "original" && managed.original !== undefined) await this.#putBack(managed);
+      else await this.#vacate(managed);
+    }
+    await store.remove(id);
+  }
+
+  async #untake(managed: ManagedDirectory): Promise<void> {
+    if (managed.original !== undefined) await this.#putBack(managed);
+    else if (mountsOfManagedDirectory(managed).failing !== undefined) {
+      await this.#vacate({ ...managed, isMountPoint: hasDiskAt(managed.path) });
+    }
+  }
+
+  async #putBack(managed: ManagedDirectory): Promise<void> {
+    const oldDirectory = managed.original!;
+    if (await exists(oldDirectory)) await mendTree(oldDirectory);
+    await this.#vacate(managed, oldDirectory);
+    await Deno.remove(dirname(oldDirectory)).catch(ignoreMissing);
+  }
+
+  /**
+   * Replaces a managed directory's mounts and the empty directory beneath them with the given directory, or
+   * with nothing. If the given directory is missing, an earlier attempt has already moved it.
+   */
+  async #vacate(managed: ManagedDirectory, directory?: string): Promise<void> {
+    const mounts = this.#mounts;
+    const { calls } = mounts;
+    const { failing } = mountsOfManagedDirectory(managed);
+    const path = failing?.path ?? locationOf(managed);
+    if (!await exists(dirname(path)) && directory === undefined) return;
+    if (directory !== undefined && failing === undefined && !await exists(directory)) return;
+    using source = directory === undefined ? undefined : openWithoutLinks(dirname(directory));
+    using parent = openWithoutLinks(dirname(path));
+    const entry = { parent, name: basename(path) };
+    mounts.unblock(managed);
+    try {
+      using bare = existsSync(path) ? parent.open(entry.name) : undefined;
+      if (managed.isMountPoint) return bare && mounts.thaw(managed, bare);
+      if (bare !== undefined) calls.setImmutable(bare, false);
+      if (source !== undefined) calls.rename({ parent: source, name: basename(directory!) }, entry);
+      else if (bare !== undefined && isBare(bare)) calls.removeEmpty(entry);
+    } catch (error) {
+      if (failing !== undefined) mounts.block({ ...managed, movedTo: path });
+      throw error;
+    }
+    await syncDirectory(parent.path);
+  }
+}
+
+/**
+ * Sets up the failing mounts of all managed directories after a boot, without the agent. Skips directories at
+ * or below the paths in `except`. Returns a message for each failure. Idempotent.
+ */
+export async function blockManagedDirectories(
+  dataDir: string,
+  { except = [] }: { except?: readonly string[] } = {},
+): Promise<string[]> {
+  const problems: string[] = [];
+  const mounts = new ManagedMounts(dataDir);
+  for (const stored of await mounts.store.list()) {
+    if (except.some((each) => isWithin(locationOf(stored), each))) continue;
+    try {
+      using lock = await mounts.store.tryLock(stored.id);
+      const managed = lock && await new ManagedDirectoryTransitions(mounts).recover(stored.id);
+      if (managed?.isTaken) mounts.block(managed);
+    } catch (error) {
+      problems.push(`Cannot block "${stored.path}": ${reasonOf(error)}`);
+    }
+  }
+  return problems;
+}
