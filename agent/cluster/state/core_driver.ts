@@ -17,7 +17,7 @@ export class CoreDriver implements Disposable {
   #isBusy = false;
   #isDisposed = false;
   #timer: ReturnType<typeof setTimeout> | undefined;
-  /** The time of the next tick for which the timer is set; undefined once it has fired. */
+  /** Time of the next tick for which the timer is set. Undefined once the timer has fired. */
   #wakeMs: number | undefined;
 
   constructor(core: ClusterCore) {
@@ -55,7 +55,10 @@ export class CoreDriver implements Disposable {
     clearTimeout(this.#timer);
   }
 
-  /** Most inputs do not change the time of the next tick, and a new timer would cost more than many of them do. */
+  /**
+   * Sets the timer for the next tick. Keeps the existing timer if the time is unchanged, which is true after
+   * most inputs, because creating a timer costs more than many inputs do.
+   */
   #arm(): void {
     const nowMs = Date.now();
     const wakeMs = Math.min(this.#core.nextWakeMs(), nowMs + MAX_SLEEP_MS);

@@ -6,7 +6,10 @@ import type { ClusterCore } from "./core/cluster_core.ts";
 import type { StoredRequests } from "./core/contract.ts";
 import type { SerfMember } from "./serf_member.ts";
 
-/** Number of nodes that record the departure and the return of a member. One alone could have just failed. */
+/**
+ * Number of nodes that record when a member leaves or rejoins. A single node is not enough, because it could
+ * have just failed.
+ */
 const RECORDERS = 3;
 
 export interface DepartureOptions {
@@ -18,8 +21,10 @@ export interface DepartureOptions {
 }
 
 /**
- * Keeps a record "left/NODE" for each member that gossip reports as left, until the result is disposed. Gossip forgets a member after a
- * day, and at a restart. Only the record then tells one that has left from one that has failed, which still counts for the majority.
+ * Maintains a record "left/NODE" for each member that gossip reports as left, until the result is disposed.
+ *
+ * Gossip forgets a member after a day, and at each restart. After that, only the record distinguishes a
+ * member that left from a member that failed. A failed member still counts when the majority is calculated.
  */
 export function recordDepartures(records: Records, options: DepartureOptions): Disposable {
   const { nodeId, membership, core, requestRecords, log } = options;

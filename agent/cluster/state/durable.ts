@@ -14,7 +14,7 @@ const CORDON_FILE = "cordoned";
 const PEERS_FILE = "had-peers";
 const LEFT_BEHIND_FILE = "left-behind";
 const TOMBSTONE_FILE = "tombstones.json";
-/** Delay before tombstones are written again after a failure, for example of a full disk, milliseconds. */
+/** Delay before retrying a failed write of the tombstones, for example on a full disk, in milliseconds. */
 const RETRY_MS = 5_000;
 
 /** Persistent state of a node's cluster membership, in small files in the data directory. */
@@ -25,7 +25,7 @@ export class DurableState {
   #hadPeers: boolean;
   #saving: Promise<void> | undefined;
   #unsaved: (() => string) | undefined;
-  /** Timer of the next attempt; set from a failed write of the tombstones until one succeeds. */
+  /** Timer for retrying a failed write of the tombstones. Set until a write succeeds. */
   #retry: ReturnType<typeof setTimeout> | undefined;
 
   private constructor(dir: string, options: { isCordoned: boolean; hadPeers: boolean; log: Log }) {
@@ -48,10 +48,12 @@ export class DurableState {
   }
 
   /**
-   * Determines and stores the incarnation of this agent, a number that increases with each start. It is the current time in
-   * milliseconds since the epoch, or the previous incarnation plus 1 if the clock was set back.
+   * Determines and stores the incarnation of this agent, a number that increases with each start. It is the
+   * current time in milliseconds since the Unix epoch, or the previous incarnation plus 1 if the clock was
+   * set back.
    *
-   * A full disk is no error: if a later run then chooses too low a number, the other members tell it, and it raises its own.
+   * A full disk is not an error. If a later run then chooses too low a number, the other members report the
+   * higher one, and that run raises its incarnation.
    */
   async incarnation(nowMs: number): Promise<bigint> {
     const path = `${this.#dir}/${INCARNATION_FILE}`;
@@ -84,7 +86,10 @@ export class DurableState {
     });
   }
 
-  /** Stores the ids of the members that run on after this agent has stopped. Throws an Error that contains the path. */
+  /**
+   * Stores the ids of the members that are still running when this agent stops. Throws an Error that contains
+   * the path.
+   */
   async saveLeftBehind(nodeIds: readonly string[]): Promise<void> {
     if (nodeIds.length > 0) await writeWhole(`${this.#dir}/${LEFT_BEHIND_FILE}`, nodeIds.join("\n"));
   }
@@ -112,8 +117,8 @@ export class DurableState {
   }
 
   /**
-   * Returns the stored tombstones; undefined if there are none. A damaged file is set aside:
-   * the other members have the tombstones as well.
+   * Returns the stored tombstones; undefined if there are none. A damaged file is set aside, which is safe
+   * because the other members have the tombstones too.
    */
   async tombstones(): Promise<string | undefined> {
     const path = `${this.#dir}/${TOMBSTONE_FILE}`;
@@ -153,7 +158,7 @@ export class DurableState {
     this.#saving = undefined;
   }
 
-  /** Waits for pending writes of tombstones. A failed one is not repeated afterwards. */
+  /** Waits for pending writes of tombstones, and cancels any retry of a failed write. */
   async flush(): Promise<void> {
     await this.#saving;
     clearTimeout(this.#retry);

@@ -7,18 +7,23 @@ import { MAX_LOCKS, RELEASED_LOCK_MS } from "./core/limits.ts";
 import type { StateFetcher } from "./state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 
-/** Lease duration of a lock, milliseconds. The holder renews the lease; if the holder's node fails, the lock expires. */
+/**
+ * Lease duration of a lock, in milliseconds. The lock holder renews the lease; if the holder's node fails,
+ * the lock expires.
+ */
 export const LEASE_MS = 15_000;
-/** A wait that outlasts a lock which an agent held when it died, in milliseconds. */
+/** A wait that is long enough for the lock of a crashed agent to expire, in milliseconds. */
 export const EXPIRY_WAIT_MS = LEASE_MS + 2_000;
 const RENEW_MS = 5_000;
-/** Timeout of a request to an arbiter, milliseconds. After a timeout, the next arbiter is tried. */
+/**
+ * Timeout of a request to a lock manager, in milliseconds. After a timeout, the next lock manager is tried.
+ */
 const LOCK_MANAGER_MS = 2_000;
-/** Maximum number of arbiters to try. If none of them responds, the lock is granted without one. */
+/** Maximum number of lock managers to try. If none of them responds, the lock is granted anyway. */
 const MAX_LOCK_MANAGERS = 2;
-/** Interval at which {@linkcode patiently} asks again, milliseconds. */
+/** How often to retry while waiting indefinitely for a lock, in milliseconds. */
 const POLL_MS = 250;
-/** The same for {@linkcode takeWithin}. */
+/** How often {@linkcode takeWithin} retries a lock, in milliseconds. */
 const SHORT_POLL_MS = 50;
 
 export interface LocksOptions {
@@ -29,9 +34,12 @@ export interface LocksOptions {
 }
 
 export interface LockManagerOptions {
-  /** Time that each arbiter has to respond while it counts as live, milliseconds; 2 s by default. */
+  /** How long each live lock manager has to respond, in milliseconds. Defaults to 2 s. */
   timeoutMs?: number;
-  /** Id of a node that must not be the arbiter. All who ask for the key must name the same. */
+  /**
+   * Id of a node that must not act as the lock manager. All callers that lock the same key must pass the same
+   * id.
+   */
   without?: string;
 }
 
@@ -40,7 +48,10 @@ export interface Lock {
   kind: "granted";
   /** Id of another node whose state or records were changed under the previous lock on this key; absent if there is none. */
   changedOn?: string;
-  /** Updates the description of the lock's holder. Others who ask for the same key receive it when they are refused. */
+  /**
+   * Updates the description of the lock's holder. Callers that are refused the same key receive this
+   * description.
+   */
   describe(holder: string): void;
   /**
    * Releases the lock. `nodeId` is the node whose state the operation changed; the next holder fetches
@@ -55,9 +66,12 @@ export interface LockConflict {
   holder: string;
 }
 
-/** Distributed locks for operations on names and workloads. One node per key is the arbiter, which grants leases. */
+/**
+ * Distributed locks for operations on names and workloads. For each key, one node is the lock manager, which
+ * grants leases.
+ */
 export class Locks {
-  /** Locks of the keys for which this node is the arbiter. */
+  /** Locks of the keys for which this node is the lock manager. */
   readonly table = new LockTable();
   readonly #options: LocksOptions;
 
@@ -66,9 +80,9 @@ export class Locks {
   }
 
   /**
-   * Acquires a lock on `key`, and renews it until it is released. Meanwhile, others who ask for the same key are refused, and
-   * receive the description in `holder`. If no arbiter responds in time, the lock is granted anyway, and conflicts are resolved
-   * later.
+   * Acquires a lock on `key`, and renews it until it is released. Meanwhile, other callers that ask for the
+   * same key are refused, and receive the description in `holder`. If no lock manager responds in time, the
+   * lock is granted anyway, and conflicts are resolved later.
    */
   async take(key: string, holder: string, options: LockManagerOptions = {}): Promise<Lock | LockConflict> {
     const { nodeId: selfId, states } = this.#options;
@@ -98,7 +112,7 @@ export class Locks {
     return lock;
   }
 
-  /** Handles a lock request from this node or another one, as the arbiter of its key. */
+  /** Handles a lock request from any node, acting as the lock manager for the key. */
   handle(request: LockRequest): LockAnswer {
     return this.table.handle(performance.now(), request);
   }
@@ -127,7 +141,7 @@ export class Locks {
           signal: timeout.signal,
         });
       } catch {
-        // The node may have just failed: try the next one.
+        // The lock manager may have just failed, so try the next one.
       }
     }
     return { granted: true, holder: "", nodeId: "" };
@@ -160,12 +174,14 @@ export async function patiently(
   }
 }
 
-/** Request to acquire, renew or release a lock on a key. Sent to an arbiter, a node that grants locks. */
+/** Request to acquire, renew or release a lock on a key. Sent to the key's lock manager. */
 export interface LockRequest {
   key: string;
-  /** Random id of the lock; the same in all its requests. */
+  /** Random id of the lock. All requests for the same lock carry the same id. */
   token: string;
-  /** Description of the lock's holder. The arbiter reports it to others who ask for the same key. */
+  /**
+   * Description of the lock's holder. The lock manager reports it to other callers that ask for the same key.
+   */
   holder: string;
   /** Duration of the lease, in milliseconds. Zero releases the lock. */
   leaseMs: number;
@@ -176,7 +192,7 @@ export interface LockRequest {
   nodeId: string;
 }
 
-/** Response of an arbiter. */
+/** Response of a lock manager. */
 export interface LockAnswer {
   granted: boolean;
   /** Description of the current holder if the lock is refused; empty if it is granted. */
@@ -190,8 +206,8 @@ export interface LockAnswer {
 
 interface Entry {
   /**
-   * Random id of the lock; empty after its release. A released entry remains for a while, because the next holder needs its
-   * `nodeId`.
+   * Random id of the lock; empty after the lock is released. A released entry is kept for a while, because
+   * the next lock holder needs the entry's `nodeId`.
    */
   token: string;
   holder: string;
@@ -200,10 +216,11 @@ interface Entry {
 }
 
 /**
- * Locks that an arbiter has granted, at most one per key. They prevent concurrent operations on several nodes.
+ * Locks that this node has granted as lock manager, at most one per key. They prevent concurrent operations
+ * on several nodes.
  *
- * Locks are not persisted. If the arbiters of a key change, a new arbiter may grant a lock although another node still holds one.
- * The cluster repairs the resulting conflict later.
+ * Locks are not persisted. If the lock managers of a key change, a new manager may grant a lock although
+ * another node still holds one. The cluster repairs the resulting conflict later.
  */
 export class LockTable {
   readonly #entries = new Map<string, Entry>();

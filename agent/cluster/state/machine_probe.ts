@@ -3,15 +3,18 @@ import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import type { HostPort } from "../../config.ts";
 import { MACHINE_RETRY_MS } from "./core/limits.ts";
 
-/** Errors of connect(2) that a machine without power or cable causes. */
+/** Error codes of connect(2) if the target machine is powered off or disconnected. */
 const SILENCE = ["EHOSTUNREACH", "EHOSTDOWN", "ENETUNREACH", "ETIMEDOUT"];
 
-/** `open` if a TCP connection was accepted, and `silent` if none was accepted or refused in time. */
+/**
+ * Result of a port probe: `open` if a TCP connection was accepted, `silent` if there was no response in time,
+ * and `other` otherwise, for example after a refusal.
+ */
 type PortAnswer = "open" | "silent" | "other";
 
 /**
- * Tries TCP connections for up to `withinMs`. Returns `other` after a refusal, after an error of this machine, or if `signal` aborts.
- * Sends no data.
+ * Repeatedly tries to open a TCP connection, for up to `withinMs`. Returns `other` after a refusal, after a
+ * local error, or if `signal` aborts. Sends no data.
  */
 export async function probePort(
   { host, port }: HostPort,
@@ -38,16 +41,20 @@ export interface ProbeSeries {
   intervalMs: number;
 }
 
-/** Enough to show that a link is good. */
+/** A short series of probes, enough to show that a link is healthy. */
 export const BRIEF_PROBES: ProbeSeries = { count: 20, intervalMs: 10 };
-/** Enough to tell a bad link from a short interruption. */
+/** A longer series of probes, enough to distinguish a lossy link from a short interruption. */
 export const LONG_PROBES: ProbeSeries = { count: 40, intervalMs: 75 };
-/** Timeout of a probe, milliseconds. Less than the second after which Linux repeats a SYN, which would hide its loss. */
+/**
+ * Timeout of a probe, in milliseconds. It is below one second, after which Linux retransmits a SYN and would
+ * hide the lost packet.
+ */
 const ANSWER_MS = 700;
 
 /**
- * Returns the share of TCP connections that a machine neither accepts nor refuses at the first attempt, from 0 to 1. Its kernel answers,
- * so load hardly matters. If `signal` aborts, the remaining probes count as lost. Sends no data.
+ * Measures packet loss to a machine. Returns the fraction (0 to 1) of TCP connection attempts that the
+ * machine neither accepts nor refuses at the first try. The machine's kernel responds, so its load hardly
+ * matters. If `signal` aborts, the remaining probes count as lost. Sends no data.
  */
 export async function measureLoss(
   address: HostPort,

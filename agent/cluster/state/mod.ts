@@ -1,7 +1,8 @@
 /**
- * What every node knows of the others: members, their workloads, routes, and which of them have failed.
- * core/ decides without I/O; core_driver.ts feeds it, and serf_member.ts gossips.
- * Its inputs come from agent/node/cluster_gossip.ts, and agent/node/cluster_effects.ts performs its effects.
+ * The cluster state that every node tracks: the members, their workloads, the routes, and which members have
+ * failed. core/ makes the decisions without I/O, core_driver.ts feeds it, and serf_member.ts runs gossip. The
+ * core's inputs come from agent/node/cluster_gossip.ts, and agent/node/cluster_effects.ts performs its
+ * effects.
  */
 
 import { fromBinary } from "@bufbuild/protobuf";
@@ -51,15 +52,20 @@ export interface ClusterOptions {
   config: AgentConfig;
   nodeId: string;
   version: string;
-  /** See `NodeContext.startedMs`. */
+  /**
+   * Time before which this agent had not started any container, in milliseconds since the Unix epoch; see
+   * `NodeContext.startedMs`.
+   */
   startedMs: number;
   /** Directory of the cluster's persistent state. */
   dir: string;
-  /** Address of this node if it is not configured; see `NodeAddresses.automatic`. */
+  /** Detected address of this node, used if none is configured; see `NodeAddresses.automatic`. */
   automaticHost: string | undefined;
-  /** Port on which the proxy accepts hops from other nodes; undefined if no port could be opened. */
+  /**
+   * Port on which the proxy accepts requests forwarded by other nodes; undefined if no port could be opened.
+   */
   hopPort: number | undefined;
-  /** Id under which this node votes on volumes. */
+  /** Id under which this node votes on the state of volumes. */
   voterId: string;
   members: Members;
   network: PeerNetwork;
@@ -75,7 +81,10 @@ export interface ClusterOptions {
   log: Log;
 }
 
-/** This node as a member of its cluster. Disposal leaves the cluster, so that other nodes withdraw their routes to this one. */
+/**
+ * This node as a member of its cluster. Disposal leaves the cluster, so that other nodes withdraw their
+ * routes to this node.
+ */
 export interface Cluster extends Feature {
   membership: SerfMember;
   core: ClusterCore;
@@ -88,7 +97,10 @@ export interface Cluster extends Feature {
   recordSync: RecordSync;
   /** Aborts when this node has left the cluster. */
   signal: AbortSignal;
-  /** Disposed after `signal` has aborted: for timers and listeners that work as long as this node is a member. */
+  /**
+   * Cleanup stack for timers and listeners that must run as long as this node is a member. Disposed after
+   * `signal` has aborted.
+   */
   afterLeave: DisposableStack;
   /**
    * Resolves once this node has received the states and records of the other nodes, after {@linkcode MAX_JOIN_WAIT_MS} at the
@@ -97,7 +109,10 @@ export interface Cluster extends Feature {
   joined(signal: AbortSignal): Promise<void>;
 }
 
-/** Starts gossip with the persisted state. It joins other nodes after `membership.keepJoining`. Throws an Error if the start fails. */
+/**
+ * Starts gossip with the persisted state. The node joins other nodes only after `membership.keepJoining` is
+ * called. Throws an Error if the start fails.
+ */
 export async function openCluster(options: ClusterOptions): Promise<Cluster> {
   const { members: { enrolled }, network, records, requestRecords, durable, proofOf, registry, log } =
     options;
@@ -160,7 +175,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     signal,
     afterLeave,
     async joined(signal) {
-      // A power cut can have emptied Serf's snapshot.
+      // Check the known addresses too, because a power cut may have emptied Serf's snapshot.
       const hasPeers = membership.serf.formerMembers > 0 || options.members.knownAddresses.length > 0;
       if (joins.length === 0 && !hasPeers) return;
       const endMs = performance.now() + MAX_JOIN_WAIT_MS;
@@ -203,7 +218,8 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
     keyChangeRefusal: enrolled.isEnforced ? KEY_CHANGE_REFUSAL : undefined,
     snapshotFile: `${dir}/${SNAPSHOT_FILE}`,
     knownAddresses: members.knownAddresses,
-    // The original proves no id, so that of a member must not admit it.
+    // A node that runs the upstream Go implementation cannot prove its id, so claiming a member's id must not
+    // admit it.
     isMember: (each) => isForeign(each) ? enrolled.isOpen : enrolled.isMember(each.id),
     memberIds: () =>
       enrolled.isOpen

@@ -3,40 +3,45 @@ import { chooseAddress, type InterfaceAddress, isPrivateIpv4, usableAddresses } 
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 
 /**
- * Time for which a node waits for a new address on the interface that lost its address, in milliseconds. After that, it also takes
- * one of another interface.
+ * How long a node waits for a new address on the interface that lost its address, in milliseconds. After
+ * that, the node also accepts an address of another interface.
  */
 export const OTHER_INTERFACE_MS = 30_000;
 
-/** Maximum number of addresses in the line of `join-token create`. The least likely ones are left out. */
+/**
+ * Maximum number of addresses in the join command that `join-token create` prints. The addresses that are
+ * least likely to work are left out.
+ */
 export const MAX_OFFERED_ADDRESSES = 8;
 
-/** The address of a machine that has no other. */
+/** Fallback for a machine that has no other address. */
 const LOOPBACK = { name: "lo", address: "127.0.0.1" };
 
 /** An address of this machine, as `Deno.networkInterfaces` lists it. `cidr` is the address with its prefix length. */
 export type LocalAddress = InterfaceAddress & { cidr: string };
 
-/** The network of this machine at one moment. */
+/** A snapshot of this machine's network configuration. */
 export interface MachineNetwork {
-  /** Its addresses, without those that the agent has assigned. */
+  /** The machine's addresses, excluding the addresses that the agent has assigned. */
   addresses: readonly LocalAddress[];
   /** Name of the interface with the default route; undefined without one. */
   outward: string | undefined;
 }
 
-/** What a node knows of its address at its start. */
+/** What a node knows about its own address at startup. */
 export interface AddressHistory {
-  /** Its last {@linkcode OwnAddress.proven}. */
+  /** The address that was last confirmed by a join; see {@linkcode OwnAddress.proven}. */
   proven?: InterfaceAddress;
-  /** Whether it has no other member, and will learn its address from the first that joins. */
+  /** Whether the node is the only member, and will learn its address from the first node that joins. */
   isAlone?: boolean;
 }
 
 /**
- * Decides which address a node announces if none is configured. It keeps an address as long as the machine has it, because other nodes
- * take a name that answers at two addresses for a conflict. The exception is a provisional address, which was chosen for lack of a
- * better one, as at a boot before DHCP has answered. IPv6 is often configured first, so a guessed IPv6 address is provisional too.
+ * Decides which address a node advertises if none is configured. The node keeps an address for as long as the
+ * machine has it, because other nodes treat one name at two addresses as a conflict.
+ *
+ * The exception is a provisional address, which was chosen for lack of a better one, for example at boot
+ * before DHCP has responded. IPv6 is often configured first, so a guessed IPv6 address is provisional too.
  */
 export class OwnAddress {
   #current: InterfaceAddress;
@@ -46,19 +51,22 @@ export class OwnAddress {
 
   constructor(network: MachineNetwork, { proven, isAlone }: AddressHistory = {}) {
     const { addresses, outward } = network;
-    // A member without a proven address prefers a private one.
+    // If no join has confirmed an address, a node that has other members prefers a private address.
     const guess = (isAlone ? mainAddress(network) : undefined) ?? best(addresses, outward) ?? LOOPBACK;
     this.#proven = proven && (successorOf(proven, addresses) ?? proven);
     this.#current = this.#proven ?? guess;
     this.#isProvisional = proven === undefined && (guess.name !== outward || isIPv6(guess.address));
   }
 
-  /** The address by which a join has gone, or its successor. The node should store it. */
+  /**
+   * The address that a successful join has used, or the address that has since replaced it. The node should
+   * persist it.
+   */
   get proven(): InterfaceAddress | undefined {
     return this.#proven;
   }
 
-  /** Takes an address at which another node has reached this one. */
+  /** Adopts an address at which another node has reached this node. */
   prove(address: InterfaceAddress): void {
     this.#take(this.#proven = address, false);
   }
@@ -72,7 +80,10 @@ export class OwnAddress {
     return this.#lostAtMs !== undefined;
   }
 
-  /** Takes the network after a change. `peers` are the last known addresses of the other members. */
+  /**
+   * Re-evaluates the address after a change of the machine's network. `peers` are the last known addresses of
+   * the other members.
+   */
   update(nowMs: number, { addresses, outward, peers }: MachineNetwork & { peers: readonly string[] }): void {
     const others = peers.filter((peer) => !addresses.some(({ address }) => address === peer));
     const nearPeers = addresses.filter((each) => hasAny(each, others));
@@ -89,7 +100,7 @@ export class OwnAddress {
       const mayLeave = this.#isProvisional && !nearPeers.some(isCurrent);
       if (!mayLeave || preferred === undefined || isCurrent(preferred)) return;
       const isIpv6 = isIPv6(preferred.address);
-      // A further IPv6 address of the same interface is no better.
+      // Do not switch to another IPv6 address of the same interface, which would be no better.
       if (isIpv6 && siblingsOf(this.#current, [preferred]).length > 0) return;
       this.#take(preferred, isIpv6 || this.#proven !== undefined);
       return;
@@ -113,9 +124,10 @@ export class OwnAddress {
 }
 
 /**
- * Returns the addresses that the first joiner of a lone node should try, in order. Private networks come first, because they are cheaper
- * and less often firewalled than the internet. The last of them is a private address on the public interface, which at some providers no
- * other machine reaches.
+ * Returns the addresses at which the first joining node should try to reach a single-node cluster, in order
+ * of preference. Private networks come first, because they are cheaper and less often firewalled than the
+ * internet. Among the private addresses, one on the public interface comes last, because at some providers no
+ * other machine can reach it.
  */
 export function offeredAddresses(network: MachineNetwork): string[] {
   const main = mainAddress(network);
@@ -129,8 +141,9 @@ export function offeredAddresses(network: MachineNetwork): string[] {
 }
 
 /**
- * Returns the address to announce for the local address of a connection: itself or, in place of a temporary one, a stable address of
- * its interface. Undefined for a loopback address, and for one that the machine does not have.
+ * Returns the address to advertise, given the local address of a connection. This is the same address or, if
+ * it is temporary, a stable address of the same interface. Returns undefined for a loopback address, and for
+ * an address that the machine does not have.
  */
 export function lastingAddress(host: string, { addresses }: MachineNetwork): LocalAddress | undefined {
   const used = addresses.find(({ address }) => address === host);
@@ -148,7 +161,8 @@ function mainAddress({ addresses, outward }: MachineNetwork): LocalAddress | und
 }
 
 /**
- * Returns an address if the machine has it, or else one of its interface that is like it: in its subnet, or at least as private or public.
+ * Returns the `former` address if the machine still has it. Otherwise, returns a similar address of the same
+ * interface: one in the same subnet, or else one that is also private or also public.
  */
 function successorOf(former: InterfaceAddress, addresses: readonly LocalAddress[]): LocalAddress | undefined {
   const siblings = usableAddresses(siblingsOf(former, addresses));

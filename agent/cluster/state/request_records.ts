@@ -18,7 +18,7 @@ import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "./
 import type { ServiceDependency } from "./core/liveness/dependency_wait.ts";
 import { publishedWorkload } from "./core/broadcast/published_workload.ts";
 
-/** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
+/** Last segment of the key of the record that marks a node's agent as stopped gracefully. */
 const LEFT = "left";
 
 export interface RequestRecordsOptions {
@@ -27,7 +27,7 @@ export interface RequestRecordsOptions {
   records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
   apps: Pick<StoredRequests, "templateOf"> & ServiceGroups & ServiceDependencies;
-  /** Returns the complete requests of this node's workloads, by id. */
+  /** Returns the complete spawn requests of this node's workloads, by workload id. */
   ownRequests: () => ReadonlyMap<string, VmSpawnRequest>;
   log: Log;
 }
@@ -37,20 +37,29 @@ interface Decoded extends StoredInstance {
 }
 
 /**
- * The sealed records "request/NODE/N" with the spawn requests of workloads that can fail over. N is the lowest number that the node
- * did not use, so a new record replaces the tombstone of an old one: a node never has more keys than it had workloads at one time.
+ * Manages the encrypted records "request/NODE/N", which hold the spawn requests of workloads that can fail
+ * over. N is the node's lowest unused number, so a new record overwrites the tombstone of an old one. A node
+ * therefore never has more keys than its peak number of workloads.
  */
 export class RequestRecords implements StoredRequests {
   readonly #options: RequestRecordsOptions;
-  /** Keys by node id. May include keys without a record, because the store does not report records that it drops. */
+  /**
+   * Record keys by node id. May include keys without a record, because the store does not report records that
+   * it drops.
+   */
   readonly #keys = new Map<string, Set<string>>();
-  /** Filled on demand: the records of live nodes are usually never decrypted. */
+  /**
+   * Cache of decoded records. Filled on demand, because the records of live nodes usually never need to be
+   * decrypted.
+   */
   readonly #decoded = new WeakMap<StoredRecord, Decoded>();
-  /** Results of {@linkcode ofNode} while the records have this digest. */
+  /** Cached results of {@linkcode ofNode}, valid while the records have this digest. */
   #cache = { digest: 0n, nodes: new Map<string, StoredNode | undefined>() };
-  /** Result of {@linkcode activeMemberIds} while the records have this digest. */
+  /** Cached result of {@linkcode activeMemberIds}, valid while the records have this digest. */
   #active = { digest: 0n, ids: [] as string[] };
-  /** The record that was found to describe a state of this node, to avoid repeated comparisons. */
+  /**
+   * For each local workload state, the stored record that is known to match it. Avoids repeated comparisons.
+   */
   readonly #matches = new WeakMap<WorkloadState, StoredRecord>();
   /** Records that could not be read, and were logged. */
   readonly #unreadable = new WeakSet<StoredRecord>();
@@ -83,7 +92,8 @@ export class RequestRecords implements StoredRequests {
       hasLeft: records.get(keyOf(nodeId, LEFT)) !== undefined && !enrolled.isDenied(nodeId),
       instances: new Map(found.map((instance) => [instance.state.id, instance])),
     };
-    // A missing sealing key can arrive without a change of the digest.
+    // Cache the result only if all records could be decrypted. A missing key can arrive without changing the
+    // records' digest.
     if (found.length === all.length) this.#cache.nodes.set(nodeId, node);
     return node;
   }
@@ -109,7 +119,8 @@ export class RequestRecords implements StoredRequests {
   memberIds(): Iterable<string> {
     const { records, enrolled } = this.#options;
     const members = records.list(MEMBER_PREFIX).map(({ key }) => key.slice(MEMBER_PREFIX.length));
-    // A cluster without enrolment has no records of members.
+    // Also count the nodes that have stored requests, because a cluster without enrolment has no member
+    // records.
     const writers = [...this.#keys.keys()].filter((nodeId) => this.#recordsOf(nodeId).length > 0);
     return new Set([...members, ...writers].filter((nodeId) => !enrolled.isDenied(nodeId)));
   }
@@ -117,7 +128,8 @@ export class RequestRecords implements StoredRequests {
   activeMemberIds(): Iterable<string> {
     const { table } = this.#options.records;
     if (this.#active.digest !== table.digest) {
-      // Each agent writes the record of its proxy at its start. A join that has failed after the enrolment must not cost the majority.
+      // Count only members that have written a record, which every agent does at startup for its proxy. A
+      // node whose join failed after enrolment must not count against the majority.
       const isActive = (id: string) =>
         table.hasWriter(id) && table.get(LEFT_PREFIX + id)?.value === undefined;
       this.#active = { digest: table.digest, ids: [...this.memberIds()].filter(isActive) };
@@ -126,8 +138,9 @@ export class RequestRecords implements StoredRequests {
   }
 
   /**
-   * Makes this node's records agree with a plan. Resolves when they are on this node's disk. Throws the first error of the record
-   * store, such as `exhausted`, after all other changes were made.
+   * Updates this node's request records to match a plan. Resolves when the records are on this node's disk.
+   * If the record store fails, for example with `exhausted`, makes all other changes and then throws the
+   * first error.
    */
   store(plan: RequestPlan): Promise<void> {
     return this.#lock.run(this.#options.nodeId, async () => {
@@ -150,7 +163,10 @@ export class RequestRecords implements StoredRequests {
     });
   }
 
-  /** Stores the requests of a lost node's workloads that it has not stored itself. Throws the errors of the record store. */
+  /**
+   * Stores the spawn requests of a lost node's workloads on that node's behalf, unless they are already
+   * stored. Throws the errors of the record store.
+   */
   async storeFor(
     node: { id: string; name: string },
     workloads: readonly { state: WorkloadState; request: VmSpawnRequest }[],
@@ -166,7 +182,10 @@ export class RequestRecords implements StoredRequests {
     }
   }
 
-  /** Removes the records of these workloads of another node. Throws the errors of the record store. */
+  /**
+   * Removes the stored spawn requests of the given workloads of another node. Throws the errors of the record
+   * store.
+   */
   async remove(nodeId: string, ids: readonly string[]): Promise<void> {
     const { records } = this.#options;
     const obsolete = new Set(ids);
@@ -179,8 +198,9 @@ export class RequestRecords implements StoredRequests {
   }
 
   /**
-   * Records that this agent stops gracefully, for members that start later: gossip does not tell them. The first
-   * {@linkcode store} of the next agent removes the record. Throws the errors of the record store.
+   * Records that this agent is stopping gracefully. Members that start later need the record, because gossip
+   * does not tell them. The next run of the agent removes the record in its first {@linkcode store}. Throws
+   * the errors of the record store.
    */
   leave(): Promise<void> {
     const { nodeId, records } = this.#options;
@@ -190,7 +210,10 @@ export class RequestRecords implements StoredRequests {
     });
   }
 
-  /** Returns the values to write, by key. `present` has the records that remain, by workload id. */
+  /**
+   * Returns the record values to write, by key. `present` contains the existing records that are kept, by
+   * workload id.
+   */
   #changes(
     wanted: readonly WorkloadState[],
     present: ReadonlyMap<string, StoredRecord>,
@@ -204,7 +227,8 @@ export class RequestRecords implements StoredRequests {
       const { id, generation, createdAtMs, url, mirrored, sourceRequest } = state;
       const [before, whole] = [present.get(id), requests.get(id)];
       if (whole === undefined || (before !== undefined && this.#matches.get(state) === before)) continue;
-      // An application may have adopted the workload.
+      // Take the name and replica from the current state, because an application may have adopted the
+      // workload.
       const request = { ...whole, name: sourceRequest!.name, replica: sourceRequest!.replica };
       const known = before && this.#decode(before)!.record;
       const next = create(RequestRecordSchema, {
@@ -217,7 +241,8 @@ export class RequestRecords implements StoredRequests {
         nodeName,
         address: mirrored ? state.address : "",
       });
-      // Each restart and each wake-up has a new generation, which is not worth a write on all members.
+      // Ignore a change of only the generation. Every restart and wake-up changes it, which is not worth a
+      // write on all members.
       if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
         this.#matches.set(state, before);
         continue;
@@ -243,7 +268,10 @@ export class RequestRecords implements StoredRequests {
     return found;
   }
 
-  /** Returns undefined for a malformed record, and for one that is sealed with a key that this node lacks. */
+  /**
+   * Decodes a request record. Returns undefined if the record is malformed, or is encrypted with a key that
+   * this node lacks.
+   */
   #decode(stored: StoredRecord): Decoded | undefined {
     const known = this.#decoded.get(stored);
     if (known !== undefined) return known;

@@ -23,16 +23,20 @@ import { clusterEventSubject } from "./core/broadcast/state_broadcaster.ts";
 import type { ClusterMember } from "./core/contract.ts";
 import { GOSSIP, PROTOCOL_VERSION, SENT_TO_ALL, TAG, TRANSIENT_EVENTS } from "./core/tags.ts";
 
-/** Maximum total size of a user event's name and payload, bytes, as in the Go original. */
+/**
+ * Maximum total size of a Serf user event's name and payload, in bytes, as in the upstream Go implementation.
+ */
 export const USER_EVENT_LIMIT = 2_048;
 /**
- * Time after the start in which this node gives up its name after any lost vote, milliseconds. It stops a copy of a running
- * node, which has the same identity. Later it gives up only if another member has the name.
+ * Period after startup in which losing any vote on a name conflict makes this node give up its name, in
+ * milliseconds. This stops a clone of a running node, which has the same identity. After this period, the
+ * node gives up its name only if another member has the same name.
  */
 export const NAME_DISPUTE_MS = 60_000;
 /**
- * Interval at which the cluster dials a member that it takes for failed, milliseconds. Nothing else finds a node after a long partition.
- * Unlike Serf's 30 s, it is about as long as one attempt.
+ * How often the cluster tries to reconnect to a member that it considers failed, in milliseconds. This is the
+ * only way to find a node again after a long partition. The interval is about the duration of one attempt,
+ * instead of Serf's default of 30 s.
  */
 const RECONNECT_MS = 10_000;
 
@@ -44,10 +48,10 @@ export interface SerfMemberOptions {
   profile: Profile;
   /** Serf tags in addition to protocol version and node id. */
   tags: Readonly<Record<string, string>>;
-  /** Gossip keys, the primary first; empty for no encryption. */
+  /** Gossip keys, with the primary key first. Empty if gossip is not encrypted. */
   keys: readonly Uint8Array[];
   keyringFile?: string;
-  /** If set, gossip cannot change the keys of this node, for this reason. */
+  /** If set, requests through gossip to change this node's keys are rejected with this message. */
   keyChangeRefusal?: string;
   snapshotFile: string;
   /** Last known addresses of the other members, through which a restarted node rejoins the cluster. */
@@ -55,8 +59,8 @@ export interface SerfMemberOptions {
   /** Reports whether a participant in gossip is an admitted member of the cluster. */
   isMember: (participant: ClusterMember) => boolean;
   /**
-   * Reports whether another member may have this node's name. If not, a lost vote on the name is ignored after
-   * {@linkcode NAME_DISPUTE_MS}, because everyone with the gossip key can forge it.
+   * Returns whether another member may have this node's name. If not, a lost vote on a name conflict is
+   * ignored after {@linkcode NAME_DISPUTE_MS}, because anyone with the gossip key can forge such a vote.
    */
   mayShareName: () => boolean;
   /** Returns the ids of all members; undefined if nodes can take part without enrolment. */
@@ -82,9 +86,9 @@ export interface SerfMemberListener {
 
 /** Serf query filter that selects Hypercore agents with the same protocol version as this one. */
 export const AGENTS: QueryFilter = { kind: "tag", tag: TAG.protocol, expr: `^${PROTOCOL_VERSION}$` };
-/** Timeout of a query that expects no responses, milliseconds. */
+/** Timeout of a query that expects no responses, in milliseconds. */
 const NOTIFY_MS = 1_000;
-/** Interval at which a join that keeps failing checks whether it is still needed, milliseconds. */
+/** How often a join that keeps failing checks whether it is still needed, in milliseconds. */
 const JOIN_CHECK_MS = 10_000;
 
 const EVENT_NAMES = {
@@ -100,7 +104,7 @@ const EVENT_NAMES = {
  * members as Serf tags.
  */
 export class SerfMember implements AsyncDisposable {
-  /** Time of the start on the monotonic clock, milliseconds. */
+  /** Time at which gossip started, on the monotonic clock, in milliseconds. */
   readonly startedMs = performance.now();
   readonly #serf: Serf;
   readonly #options: SerfMemberOptions;
@@ -153,7 +157,7 @@ export class SerfMember implements AsyncDisposable {
     return this.#options.keys.length > 0;
   }
 
-  /** Current gossip keys, the primary first; empty without encryption. */
+  /** Current gossip keys, with the primary key first. Empty without encryption. */
   get keys(): readonly Uint8Array[] {
     return this.#serf.keys() ?? [];
   }
@@ -221,8 +225,9 @@ export class SerfMember implements AsyncDisposable {
   }
 
   /**
-   * Joins the cluster in the background. Retries with exponential backoff and jitter until one of the addresses responds, or all members
-   * were found otherwise: the addresses may be those of removed nodes.
+   * Joins the cluster in the background. Retries with exponential backoff and jitter until one of the
+   * addresses responds. Also stops once all members have been found in another way, because the addresses may
+   * belong to removed nodes.
    */
   keepJoining(addresses: readonly string[]): void {
     if (addresses.length > 0) this.#joining = this.#keepJoining(addresses);
@@ -259,8 +264,8 @@ export class SerfMember implements AsyncDisposable {
   }
 
   /**
-   * Sends a message to all Hypercore agents, but not to nodes that run the Go original. The message is a Serf query with a tag
-   * filter and expects no responses. Throws `invalid` if it is too long.
+   * Sends a message to all Hypercore agents, but not to nodes that run the upstream Go implementation. The
+   * message is a Serf query with a tag filter and expects no responses. Throws `invalid` if it is too long.
    */
   notifyAgents(name: string, payload: Uint8Array): void {
     this.#orInvalid(() => {
@@ -280,7 +285,7 @@ export class SerfMember implements AsyncDisposable {
     }
   }
 
-  /** Answers a query. A late or too long response is logged and dropped. */
+  /** Responds to a query. A response that is too late or too long is logged and dropped. */
   answer(query: Query, payload: Uint8Array): void {
     try {
       this.#serf.respond(query, payload);
@@ -292,7 +297,7 @@ export class SerfMember implements AsyncDisposable {
     }
   }
 
-  /** Returns the estimated round-trip time between two members, milliseconds; undefined if unknown. */
+  /** Returns the estimated round-trip time between two members, in milliseconds; undefined if unknown. */
   rttMs(from: string, to: string = this.#serf.name): number | undefined {
     const { coordinates } = this.#serf.core;
     const of = (name: string) => name === this.#serf.name ? coordinates.own : coordinates.other(name);

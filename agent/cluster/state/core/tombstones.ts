@@ -7,7 +7,10 @@ import { MAX_MISSED_TOMBSTONES, MAX_TOMBSTONES, TOMBSTONE_MS } from "./limits.ts
 export interface Buried {
   tombstone: Tombstone;
   isOwn: boolean;
-  /** Whether a node with an instance of the workload failed, so that it may return with this instance. */
+  /**
+   * Whether a node failed while it had an instance of the workload. That node may come back with the
+   * instance, so the tombstone is kept longer.
+   */
   isMissed: boolean;
   /** Id of the node that published the tombstone; absent if this node did. */
   from?: string;
@@ -22,7 +25,7 @@ const EXPIRE_EVERY_MS = 60_000;
  */
 export class Tombstones {
   readonly #buried = new Map<string, Buried>();
-  /** Ids of workloads of which a node that failed has an instance, in order of the failures. */
+  /** Ids of the workloads that have an instance on a failed node, in the order of the failures. */
   readonly #away = new Set<string>();
   #expiredMs = -Infinity;
 
@@ -85,7 +88,10 @@ export class Tombstones {
     return true;
   }
 
-  /** Keeps later tombstones of a workload for longer, because a node with an instance has failed. Returns whether this is new. */
+  /**
+   * Notes that a node with an instance of this workload has failed, so that any future tombstone of the
+   * workload is kept longer. Returns false if this was already noted.
+   */
   expectReturn(id: string): boolean {
     if (this.#away.has(id)) return false;
     this.#away.add(id);
@@ -94,9 +100,9 @@ export class Tombstones {
   }
 
   /**
-   * Keeps a workload's tombstone for longer, also one that is added later, because a node with an instance was removed from the
-   * membership. Returns whether there is a tombstone. This node no longer publishes it, but does so again, with a new time, if the
-   * instance returns.
+   * Keeps a workload's current or future tombstone longer, because a node with an instance was removed from
+   * the membership. Returns whether a tombstone exists. The local node stops publishing the tombstone, but
+   * republishes it with a new time if the instance reappears.
    */
   miss(id: string): boolean {
     this.expectReturn(id);
@@ -121,7 +127,7 @@ export class Tombstones {
     return this.#buried.size < before;
   }
 
-  /** Serializes the tombstones, and which later ones are kept for longer, for storage on disk. */
+  /** Serializes the tombstones, and the ids of the workloads on failed nodes, for storage on disk. */
   serialise(): string {
     const rows = Array.from(
       this.#buried.values(),

@@ -71,13 +71,14 @@ function backupChange(before: WorkloadState, { backupProblem }: WorkloadState): 
 
 function startDetail(before: WorkloadState, after: WorkloadState): string {
   const { restarts, notice, crashes, exitReason, exitCode } = after;
-  // The first restart is so quick that other nodes may not see the state in between.
+  // Infer the cause from the crash count. The first restart is so quick that other nodes may never see the
+  // crashed state.
   const cause = crashes > before.crashes ? ` after ${exitReason || `exit code ${exitCode}`}` : "";
   const restart = restarts > before.restarts ? `restart ${restarts}${cause}` : "";
   return notice === before.notice ? restart : `${restart}; ${notice}`;
 }
 
-/** Reports whether a workload sleeps, and its node has had no room to wake it since a request came. */
+/** Returns whether a sleeping workload has received a request, but its node lacks the capacity to wake it. */
 export function failsToWake(state: Pick<WorkloadState, "status" | "reason">): boolean {
   return state.status === "sleeping" && hasReason(state, "cannot-wake");
 }

@@ -13,13 +13,16 @@ import { MAX_KEYS } from "../../peer/handshake/peer_keys.ts";
 import { PROXY_PREFIX, type StoredRecord } from "../../records/core/record.ts";
 import type { Records } from "../../records/records.ts";
 
-/** Interval at which a lost announcement or a failed update of the proxy is repeated, milliseconds. */
+/**
+ * How often to republish a missing proxy certificate record, and to retry a failed update of the proxy, in
+ * milliseconds.
+ */
 const HOP_REPAIR_MS = 5_000;
-/** Maximum size of an announced certificate, bytes. Larger ones are ignored. */
+/** Maximum size of a published proxy certificate, in bytes. Larger certificates are ignored. */
 const MAX_PROXY_CERTIFICATE_BYTES = 1_024;
 /** Number of other ports to try if the default port is in use. */
 const OTHER_PORTS = 4;
-/** They are among the dynamic ports (RFC 6335), which begin here. */
+/** Start of the dynamic port range (RFC 6335), from which the fallback ports are chosen. */
 const FIRST_DYNAMIC_PORT = 49_152;
 
 export interface HopPortOptions {
@@ -36,19 +39,19 @@ export interface HopPortOptions {
 }
 
 /**
- * Port on which this node's proxy accepts requests from the proxies of other nodes: the gossip port plus 1, or a free port if that
- * one is in use. A Serf tag announces the port to the members.
+ * Port on which this node's proxy accepts requests from the proxies of other nodes: the gossip port plus 1,
+ * or a fallback port if that is in use. A Serf tag announces the port to the members.
  *
- * Proxies know each other by their certificates. These are records, so that they are signed by their nodes, and known before gossip
- * and while a node's agent is away.
+ * Proxies authenticate each other by their certificates. The certificates are stored as records, so that they
+ * are signed by their nodes, and are available before gossip starts and while a node's agent is down.
  */
 export class HopPort implements Feature {
   readonly #options: HopPortOptions;
   readonly #stack = new DisposableStack();
   readonly #updates = new SharedRuns(() => this.#update());
-  /** The last certificate that each node has announced itself, PEM. */
+  /** The latest proxy certificate that each node has published, in PEM format, by node id. */
   readonly #certificates = new Map<string, string>();
-  /** What the proxy has last accepted; undefined after a failure. */
+  /** The settings that the proxy last accepted; undefined after a failed update. */
   #sent?: HopSettings;
   #lostAddress?: string;
   /** Port number; undefined until the port is open. */
@@ -80,7 +83,10 @@ export class HopPort implements Feature {
     });
   }
 
-  /** Announces the proxy's certificate. Before the node has joined, nobody would hear it. */
+  /**
+   * Starts publishing the proxy's certificate. This is separate from `open`, because no other node would
+   * receive the record before this node has joined.
+   */
   async start(): Promise<void> {
     this.#stack.use(everyTick(HOP_REPAIR_MS, () => {
       void this.#announce();
@@ -148,24 +154,36 @@ export class HopPort implements Feature {
   }
 }
 
-/** Returns the certificate in a record, PEM; undefined unless its own node has written it. */
+/**
+ * Returns the proxy certificate in a record, in PEM format. Returns undefined unless the record was written
+ * by the node that the certificate belongs to.
+ */
 function certificateIn({ key, version, value }: StoredRecord): string | undefined {
   if (!value?.length || value.length > MAX_PROXY_CERTIFICATE_BYTES) return undefined;
   return key === PROXY_PREFIX + version.writer ? pem("CERTIFICATE", value) : undefined;
 }
 
-/** Derives one of {@linkcode HopSettings.keys} (RFC 5869). The gossip key cannot be computed from it. */
+/**
+ * Derives a key for {@linkcode HopSettings.keys} from a gossip key with HKDF (RFC 5869). The gossip key
+ * cannot be recovered from the result.
+ */
 export function forwardingKey(gossipKey: Uint8Array): string {
   return new Uint8Array(hkdfSync("sha256", gossipKey, new Uint8Array(), "hypercore forwarding 1", 32))
     .toHex();
 }
 
-/** Returns where the proxy of a node with this gossip address listens, unless that port was in use. */
+/**
+ * Returns the default address at which a node's proxy accepts forwarded requests, given the node's gossip
+ * address.
+ */
 export function usualHopAddress(gossip: HostPort | undefined): HostPort | undefined {
   return gossip && gossip.port < 65_535 ? { host: gossip.host, port: gossip.port + 1 } : undefined;
 }
 
-/** Returns the same port to each agent of a node, so that an adopted proxy keeps the one to which the others forward. */
+/**
+ * Returns a fallback port that is derived from the node id. A restarted agent gets the same port, so that an
+ * adopted proxy keeps listening where the other nodes forward requests.
+ */
 function otherPort(nodeId: string, index: number): number {
   const drawn = createHash("sha256").update(`${nodeId} ${index}`).digest().readUint16BE();
   return FIRST_DYNAMIC_PORT + drawn % (65_536 - FIRST_DYNAMIC_PORT);

@@ -6,9 +6,11 @@ import type { ClusterCore } from "../core/cluster_core.ts";
 import type { NodeSummary } from "../core/reads.ts";
 import { protectionsVersion, type StoredRules } from "./service_rules.ts";
 
-/** Time for which a deploy waits until all nodes apply changed protections, milliseconds. */
+/** How long a deploy waits for all nodes to apply changed route protections, in milliseconds. */
 const WAIT_MS = 5_000;
-/** Interval at which it asks a node that lacks them, milliseconds. */
+/**
+ * How often a deploy polls a node that has not applied the changed route protections yet, in milliseconds.
+ */
 const POLL_MS = 200;
 /** Maximum number of nodes that a warning names. The others are counted. */
 const MAX_NAMED = 20;
@@ -21,16 +23,25 @@ export interface RouteProtectionsOptions {
   network: Pick<PeerNetwork, "client">;
 }
 
-/** Finds the nodes whose proxies lack the passwords, allow lists and refused paths of an application. */
+/**
+ * Finds the nodes whose proxies have not yet applied an application's route protections: passwords, allow
+ * lists and blocked paths.
+ */
 export class RouteProtections {
   constructor(private readonly options: RouteProtectionsOptions) {}
 
-  /** Returns the version of the protections in the revision that is in force; empty without any. */
+  /**
+   * Returns the version (a digest) of the route protections in the application's current revision; empty if
+   * it has none.
+   */
   wanted(application: string): string {
     return protectionsVersion(this.options.store.rulesOf(application).revisions[0] ?? []) ?? "";
   }
 
-  /** Returns the version that this node's proxy applies; `unsettled` while a late record or state could bring back an older one. */
+  /**
+   * Returns the version of the route protections that this node's proxy applies. Returns `unsettled` while a
+   * delayed record or state could still bring back an older version.
+   */
   async applied(application: string): Promise<string> {
     const { store, routes, manager } = this.options;
     const version = protectionsVersion(routes.group(`${application}/`).services ?? []) ?? "";
@@ -40,7 +51,10 @@ export class RouteProtections {
     return version;
   }
 
-  /** If the wanted version is no longer `before`, waits until all nodes apply it. Returns a warning about those that do not. */
+  /**
+   * If an application's route protections have changed from the version `before`, waits until all nodes apply
+   * the new version. Returns a warning that names the nodes that have not applied it.
+   */
   async confirm(
     application: string,
     { before, signal }: { before: string; signal: AbortSignal },
@@ -72,7 +86,7 @@ export class RouteProtections {
           timeoutMs: WAIT_MS,
         })).version;
     const endMs = performance.now() + WAIT_MS;
-    // A node that does not answer counts as one that lacks them.
+    // A node that does not respond counts as not having applied the protections.
     while (await ask().catch(() => undefined) !== this.wanted(application)) {
       signal.throwIfAborted();
       if (performance.now() >= endMs) return false;

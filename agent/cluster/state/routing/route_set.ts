@@ -2,37 +2,48 @@ import type { RelayTable, RelayTarget, Route, RouteChanges } from "../../../prox
 import { UNGROUPED } from "../../../proxy/routing/route_groups.ts";
 import type { PublishedMapping } from "../../../spec/ports.ts";
 
-/** The ways to this node's workloads: routes for HTTP, and published ports for TCP and UDP. */
+/** How traffic reaches this node's workloads: routes for HTTP, and published ports for TCP and UDP. */
 export interface OwnRoutes extends Partial<Pick<PortTable, "publishers" | "workloads">> {
   routes: readonly OwnRoute[];
 }
 
-/** The routes for HTTP that have changed since the previous update, and all published ports. No update may be skipped. */
+/**
+ * The HTTP routes that have changed since the previous update, and all published ports. Updates are
+ * incremental, so none may be skipped.
+ */
 export interface RouteUpdate extends Partial<Omit<PortTable, "httpPorts">> {
   changes: RouteChanges;
   /** See `ListenOptions`. */
   isInternal?: boolean;
 }
 
-/** Returns the update of a node that knows only its own workloads. */
+/** Returns the route update for a node that knows only its own workloads. */
 export function withoutCluster({ routes, ...ports }: OwnRoutes): RouteUpdate {
   return { ...ports, changes: new Map([[UNGROUPED, { routes }]]) };
 }
 
-/** What determines the published ports of a node. */
+/** The inputs from which a node's published ports are configured. */
 export interface PortTable {
-  /** Ports of all nodes' workloads, without overlaps; the same array until they change. Absent while the cluster is unknown. */
+  /**
+   * Published ports of all nodes' workloads, without overlaps. Stays the same array until the ports change.
+   * Absent while the cluster's state is unknown.
+   */
   served?: readonly ServedPort[];
   publishers: readonly Publisher[];
-  /** Ports of the HTTP proxy. One is also published while an update changes its `app_protocol`. */
+  /**
+   * Ports of the HTTP proxy. A port can also be a published port while an update changes its `app_protocol`.
+   */
   httpPorts: ReadonlySet<number>;
   workloads: RelayTable["workloads"];
 }
 
-/** A published port with the workloads that are ready for its connections. */
+/** A published port, with the workloads that are ready to accept its connections. */
 export interface ServedPort extends PublishedMapping {
   targets: readonly (RelayTarget & { nodeId: string; isLocal: boolean })[];
-  /** Whether new connections wait while there is no target, because its service has served and is expected back. */
+  /**
+   * Whether new connections should wait while there is no target, because the port's service is only
+   * temporarily unavailable.
+   */
   isSwitching?: boolean;
 }
 
@@ -43,5 +54,8 @@ export interface Publisher {
   published: readonly PublishedMapping[];
 }
 
-/** A route to a container of this node. One that `isUnhealthy` yields to a healthy instance of its workload on another node. */
+/**
+ * A route to a container on this node. If `isUnhealthy` is set, a healthy instance of the workload on another
+ * node takes precedence.
+ */
 export type OwnRoute = Route & { isUnhealthy?: boolean };

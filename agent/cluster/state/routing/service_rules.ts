@@ -10,18 +10,25 @@ import {
 import { coversDomain } from "../../../spec/domain.ts";
 import type { PlannedService } from "../core/routing/service_plan.ts";
 
-/** A service with rules or domains, as a revision has it. `id` and `aliases` are those of {@linkcode PlannedService}. */
+/**
+ * A service that has routing rules or domains, as stored in a revision. `id` and `aliases` are the same as in
+ * {@linkcode PlannedService}.
+ */
 export interface StoredService extends Pick<Service, "id" | "aliases" | "domains" | "rules"> {
-  /** The ports of the HTTP proxy that it shares with others. */
+  /** The HTTP proxy ports that the service shares with other services. */
   hostPorts: readonly number[];
   replicaIds: readonly string[];
 }
 
-/** The routes of an application. Its rules are only in its sealed revisions, because they contain hashes of passwords. */
+/**
+ * The routing rules of an application. They are stored only in the application's encrypted revisions, because
+ * they contain password hashes.
+ */
 export interface ApplicationRules {
   /**
-   * The revisions whose replicas may serve. The first is in force: the serving one, or the desired one before any serves. Equal rules are
-   * the same object.
+   * The services of each revision whose replicas may be serving. The first revision is the one in force: the
+   * serving revision, or the desired revision if none is serving yet. Equal rules are represented by the same
+   * object.
    */
   revisions: readonly (readonly StoredService[])[];
   /** Set while the desired or the serving revision cannot be read. The rules may then change without notice. */
@@ -34,8 +41,10 @@ export interface StoredRules {
 }
 
 /**
- * Returns the services of an application with the routes of its revisions (rules 7d and 7e of docs/development/rules.md). `planned` are
- * those that have replicas. A route that no replica can serve leads to a service without any, which answers 503 behind its protections.
+ * Returns an application's services, combined with the routes stored in its revisions (rules 7d and 7e of
+ * docs/development/rules.md). `planned` are the services that have replicas. A route that no replica can
+ * serve leads to a service without replicas, which applies the route's protections and then responds with
+ * 503.
  */
 export function withStoredRoutes(
   planned: readonly PlannedService[],
@@ -58,7 +67,8 @@ export function withStoredRoutes(
   );
   const services = [...running, ...absent.flatMap(withoutReplicas)];
   const claimed = new Set(services.flatMap(rulesFor).map(claimOf));
-  // Services are updated one by one. One that has given up a protected path, or not taken it yet, must not leave it to another's replicas.
+  // Reserve protected paths during an update, in which services change one by one. A protected path that its
+  // service has already dropped, or has not yet claimed, must not fall through to another service's replicas.
   const reserved = revisions.flatMap((revision) => {
     const served = running.filter(({ replicas }) =>
       replicas.some(({ id }) => ofReplicas.get(id)?.revision === revision)
@@ -76,11 +86,13 @@ export function withStoredRoutes(
 }
 
 /**
- * Returns a digest of all that decides who may reach the services with protections; undefined if there are none. It depends neither on
- * their order nor on their ports, so that nodes can compare it.
+ * Returns a digest of all rules that decide who may reach the protected services; undefined if no service is
+ * protected. The digest depends neither on the order of the services nor on their ports, so that nodes can
+ * compare it.
  */
 export function protectionsVersion(services: readonly Pick<Service, "id" | "rules">[]): string | undefined {
-  // An application may rely on never getting a path, or a client's own value of a header.
+  // Excluded paths and overwritten request headers count as protections too. An application may rely on never
+  // receiving a path, or on a header that clients cannot set.
   const restricts = (rule: PathRule) => isProtected(rule) || rule.excluded || rule.requestHeaders;
   const texts = services.filter(({ rules }) => rules?.some(restricts)).flatMap(({ id, rules }) =>
     rules!.map((
@@ -95,9 +107,10 @@ export function protectionsVersion(services: readonly Pick<Service, "id" | "rule
 }
 
 /**
- * Returns a service with its rules, if it has any. While its replicas differ, as in an update or a rollback, the newest rules apply, and
- * replicas with other rules get no requests. Replicas without rules serve behind them. A replica whose rules this node has not received
- * gets no requests.
+ * Returns a service with its routing rules, if it has any. While the replicas have different rules, as during
+ * an update or a rollback, the newest rules apply, and replicas with other rules get no requests. Replicas
+ * without rules of their own serve under the applied rules. A replica whose rules this node has not received
+ * yet gets no requests.
  */
 function withRules(
   { ruledIds = [], ...service }: PlannedService,
@@ -113,7 +126,10 @@ function withRules(
   };
 }
 
-/** Returns an entry for each port of a service. Each yields a path only to a service that a rollout has selected for the same path. */
+/**
+ * Returns an entry without replicas for each port of a service. Such an entry keeps its paths, unless a
+ * rollout has selected another service for the same path.
+ */
 function withoutReplicas({ id, aliases, domains, rules, hostPorts }: StoredService): Service[] {
   const service = { id, aliases, rules, domains: rules ? domainsOf(rules) : domains };
   return hostPorts.map((hostPort) => ({ ...service, hostPort, isStandby: true, replicas: [] }));

@@ -11,44 +11,55 @@ import type { PrimaryReport } from "../contract.ts";
 import type { Instance } from "../instances.ts";
 import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "../limits.ts";
 
-/** A mirrored workload whose agent is away, or has not shown yet that it is back for good. Times are monotonic milliseconds. */
+/**
+ * A mirrored workload whose node's agent is down, or is back but has not yet stayed up long enough. Times are
+ * monotonic, in milliseconds.
+ */
 interface Case {
   nodeId: string;
-  /** Start of the time that counts towards {@linkcode AGENT_GRACE_MS}. */
+  /** Time from which the grace period {@linkcode AGENT_GRACE_MS} is counted. */
   countedMs: number;
-  /** Whether the agent is reachable, and the time at which that has changed or the agent has started. */
+  /**
+   * Whether the agent is reachable. `changedMs` is the time at which its reachability last changed or it last
+   * started.
+   */
   isLive: boolean;
   changedMs: number;
-  /** Number of the agent's starts. */
+  /** Number of times that the agent has started since this workload has been tracked. */
   starts: number;
-  /** What is known of the present absence. Set only on the nodes that would reschedule the workload. */
+  /**
+   * What the mirrors have reported during the agent's current outage. Set only on the nodes that would
+   * reschedule the workload.
+   */
   evidence?: Pick<Absence, "writes" | "isCutOff">;
-  /** The latest write to its mirrors since the absence was detected. */
+  /** Time of the workload's latest write to its mirrors since the agent's outage was detected. */
   writtenMs?: number;
   isReported?: boolean;
 }
 
 /**
- * Gathers the facts by which `decideFailover` times the failover of mirrored workloads, which run on without their agent.
- * See docs/explanations/failover.md.
+ * Tracks mirrored workloads whose agent is down. Such workloads keep running without the agent, so this class
+ * gathers the facts that `decideFailover` needs to time their failover. See docs/explanations/failover.md.
  */
 export class UnattendedWorkloads {
   readonly #context: CoreContext;
   readonly #cases = new Map<string, Case>();
-  /** Node and agent that each mirrored workload of another node last had. */
+  /**
+   * For each mirrored workload on another node, the last known node and the incarnation of that node's agent.
+   */
   readonly #agents = new Map<string, { nodeId: string; incarnation: bigint | undefined }>();
-  /** Where each replica has last had an address, and since when. */
+  /** For each replica, its last known node and address, and the time since which it has had them. */
   readonly #places = new Map<string, { nodeId: string; address: string; sinceMs: number }>();
-  /** Ids of the nodes about which a question is in flight. */
+  /** Ids of the nodes for which an `ask-mirrors` effect is in flight. */
   readonly #asked = new Set<string>();
   #pollMs = 0;
 
-  /** `hasProxy` reports whether the proxy of an unreachable node serves. */
+  /** `hasProxy` returns whether the proxy of an unreachable node is still serving. */
   constructor(context: CoreContext, private readonly hasProxy: (nodeId: string) => boolean) {
     this.#context = context;
   }
 
-  /** Re-evaluates a workload. `instance` is its best one, if there is any. */
+  /** Re-evaluates a workload. `instance` is the workload's highest-ranked instance, if there is one. */
   check(id: string, instance: Instance | undefined): void {
     const { nowMs, selfId, table, instances } = this.#context;
     this.#notePlace(id, instance);
@@ -69,7 +80,10 @@ export class UnattendedWorkloads {
     this.#cases.set(id, { nodeId, countedMs, isLive, changedMs: nowMs, starts: starts + Number(hasStarted) });
   }
 
-  /** Reports whether the time has come for an instance on an unreachable node. From the first call on, its mirrors are asked. */
+  /**
+   * Returns whether an instance on an unreachable node is due to fail over. The first call also starts
+   * polling the instance's mirrors.
+   */
   isDue(instance: Instance): boolean {
     const { nodeId, state } = instance;
     if (!state.mirrored) return true;
@@ -113,12 +127,18 @@ export class UnattendedWorkloads {
     }
   }
 
-  /** Returns when the machine of a workload has last written to its mirrors without its agent; undefined if this node knows of no write. */
+  /**
+   * Returns when a workload last wrote to its mirrors while its node's agent was down. Returns undefined if
+   * no such write is known.
+   */
   writtenMs(id: string): number | undefined {
     return this.#cases.get(id)?.writtenMs;
   }
 
-  /** Emits the effects that are due: questions to mirrors, and the end of crash loops. */
+  /**
+   * Emits the effects that are due: queries to mirrors, and evacuations from nodes whose agent is
+   * crash-looping.
+   */
   tick(): void {
     const { nowMs, instances, rank } = this.#context;
     if (nowMs < this.nextMs()) return;
@@ -142,8 +162,11 @@ export class UnattendedWorkloads {
   }
 
   /**
-   * Closes a case once the agent stays, or reports a workload that does well without it or never fails over. An agent that restarts faster than gossip
-   * detects failures is always reachable, so its other workloads are evacuated.
+   * Monitors a workload whose agent is reachable again. Stops tracking the workload once the agent has stayed
+   * up, or if the workload does not depend on the agent or never fails over.
+   *
+   * Otherwise, evacuates the workload if the agent is crash-looping. An agent that restarts faster than
+   * gossip detects failures always looks reachable, so no ordinary failover would happen.
    */
   #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
     const { nowMs, instances } = this.#context;
@@ -162,7 +185,10 @@ export class UnattendedWorkloads {
     return node?.isAwaited || (node ?? table.get(nodeId))?.deadMs === undefined ? "stopped" : "failed";
   }
 
-  /** `sinceMs` is the time until which its agent has followed the cluster. */
+  /**
+   * Returns how long to wait before a workload fails over, in milliseconds; Infinity if it does not fail
+   * over. `sinceMs` is the last time at which the workload's agent was in contact with the cluster.
+   */
   #waitMs(state: WorkloadState, { sinceMs, ...absence }: Absence & { sinceMs: number }): number {
     const group = this.#context.requests.sharersOf(state);
     const failover = failoverOf(state, { group, dependencies: this.#dependencies(state, sinceMs), absence });
