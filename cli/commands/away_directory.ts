@@ -1,4 +1,7 @@
-/** While the volume of a covered project is away, so are its Compose files. The failing mount at its path still names the application. */
+/**
+ * Handles a project directory that is managed and whose volume is unavailable, so that its Compose files
+ * cannot be read. The placeholder mount at that path still identifies the application.
+ */
 
 import { resolve } from "node:path";
 import { connectApi } from "../client/mod.ts";
@@ -10,7 +13,7 @@ import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
 import { type ManagedMount, managedMounts } from "../../runtime/volumes/mount_table.ts";
 
-/** Returns the covered folder in which the Compose files would be, if every access to it fails now. */
+/** Returns the managed directory that contains the Compose files, if its volume is currently unavailable. */
 export function awayDirectory(
   { files, projectDirectory, cwd }: Pick<ComposeInput, "files" | "projectDirectory" | "cwd">,
 ): ManagedMount | undefined {
@@ -21,7 +24,10 @@ export function awayDirectory(
   );
 }
 
-/** Throws a {@linkcode CommandError} that says where the Compose files are, if they are away. */
+/**
+ * Throws a {@linkcode CommandError} if the Compose files are in a managed directory whose volume is
+ * unavailable. The message says where the files are.
+ */
 export async function requireFilesHere(
   input: ComposeInput,
   { options, io }: { options: ClientOptions; io: Io },

@@ -46,7 +46,7 @@ export function completionScript(program: Command, shell: Shell): string {
 
 function collect(command: Command | CommandUnknownOpts, path: string[] = []): Entry[] {
   const children = command.createHelp().visibleCommands(command);
-  // An old spelling is not proposed, but its arguments are completed.
+  // Do not suggest old command names, but still complete their arguments.
   const proposed = children.filter((child) => currentSpelling(command, child.name()) === child.name());
   const entry: Entry = {
     path: path.join(" "),
@@ -78,7 +78,10 @@ function kindOf(argument = ""): string | undefined {
   return Object.entries(NAME_KINDS).find(([, names]) => (names as readonly string[]).includes(argument))?.[0];
 }
 
-/** zsh runs this script too, and reserves the variables `path`, `commands` and `words`. */
+/**
+ * Returns the bash completion script. zsh runs it too, so it avoids zsh's reserved variables `path`,
+ * `commands` and `words`.
+ */
 function bash(entries: readonly Entry[]): string {
   const cases = entries.map((entry) => {
     const commands = entry.commands.map(({ name }) => name).join(" ");

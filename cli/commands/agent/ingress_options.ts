@@ -5,7 +5,10 @@ import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts"
 import { UsageError } from "../../exit.ts";
 import { collected, parsed } from "../../options/mod.ts";
 
-/** Ranges of ipaddr.js whose addresses lead no client of a LAN to one machine. */
+/**
+ * Address ranges of ipaddr.js that cannot serve as a floating address, because LAN clients could not reach
+ * one machine through them.
+ */
 const UNUSABLE = ["unspecified", "broadcast", "multicast", "linkLocal", "loopback"];
 
 /** The values of {@linkcode floatingAddressOption} and {@linkcode ingressCommandOption}. */
@@ -29,14 +32,18 @@ export function ingressCommandOption() {
     "--entry-command <file>",
     "program that Hypercore runs to point DNS records or a cloud's floating IP address at live nodes",
     (text) => {
-      // The path goes into the service's settings, and into a command of `node add`.
+      // Allow only plain characters, because the path is written unquoted into the service's settings and
+      // into a shell command of `node add`.
       if (/^\/[\w./+@:-]+$/.test(text)) return text;
       throw new Error(`"${text}" is not an absolute path without spaces and special characters`);
     },
   );
 }
 
-/** Returns the configuration for the flags; undefined without any. Throws {@linkcode UsageError}. */
+/**
+ * Returns the ingress configuration for the flags, or undefined if neither flag is given. Throws {@linkcode
+ * UsageError}.
+ */
 export function ingressConfig(
   { floatingAddress = [], entryCommand }: IngressFlags,
 ): IngressConfig | undefined {

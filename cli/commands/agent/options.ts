@@ -33,10 +33,13 @@ import { floatingAddressOption, ingressCommandOption } from "./ingress_options.t
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";
-/** Begins a status line of the service that reports no failure. */
+/** Prefix of a systemd status line that is a warning rather than a failure. */
 export const WARNING = "warning: ";
 export const DEFAULT_STATE_DIR = "/run/hypercore";
-/** Where Debian and Ubuntu, the releases of the CNI project, and Fedora install the plugins. */
+/**
+ * Directories in which the CNI plugins are installed by Debian and Ubuntu, by the CNI project's releases, and
+ * by Fedora.
+ */
 export const DEFAULT_CNI_PATH = ["/usr/lib/cni", "/opt/cni/bin", "/usr/libexec/cni"];
 export const DEFAULT_CONTAINERD_NS = "vistara";
 
@@ -441,7 +444,7 @@ export function advertiseOption() {
   );
 }
 
-/** Like `parseHostPort`, but leaves a missing host open: it stands for all addresses of both IP versions. */
+/** Like `parseHostPort`, but a missing host stays undefined, which means all IPv4 and IPv6 addresses. */
 function parseClusterBind(text: string): { host?: string; port: number } {
   const { host, port } = parseHostPort(text);
   return text.startsWith(":") ? { port } : { host, port };

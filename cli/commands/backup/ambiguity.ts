@@ -7,7 +7,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { applySettings } from "../../options/settings.ts";
 
-/** For each subcommand of `backup`: what it does, and the words after it that make it unambiguous. */
+/** For each subcommand of `backup`: its purpose, and the arguments that make it unambiguous. */
 const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]>> = {
   create: ["back up another application", "APP"],
   list: ["list an application's backups", "APP"],
@@ -18,13 +18,14 @@ const MEANINGS: Readonly<Record<string, readonly [purpose: string, rest: string]
 };
 
 /**
- * Throws {@linkcode UsageError} if `backup WORD` can mean both `subcommand` and a backup of the application WORD, as it did in version
- * 0.4.0. Call it before the subcommand's arguments are parsed. It asks the agent only if no argument follows WORD.
+ * Throws {@linkcode UsageError} if `backup WORD` could mean either `subcommand` or, as in version 0.4.0, a
+ * backup of the application WORD. Call this before the subcommand's arguments are parsed. It queries the
+ * agent only if no argument follows WORD.
  */
 export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io): Promise<void> {
   const backup = subcommand.parent!;
   const [word, ...rest] = backup.args;
-  // The group `offsite` has no flags of its own.
+  // Parse with the flags of `backup` for the command group `offsite`, which has no flags of its own.
   const command = subcommand.commands.length === 0 ? subcommand : backup;
   const { operands, unknown } = command.parseOptions(rest);
   if (operands.length > 0 || unknown.length > 0) return;
@@ -36,7 +37,7 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
   } catch (error) {
     // A token that may not see the application cannot back it up either.
     const isAbsent = [Code.NotFound, Code.PermissionDenied].includes(ConnectError.from(error).code);
-    // Only `restore` replaces data, so the others may run without an answer.
+    // If the agent does not respond, fail only for `restore`, the one subcommand that replaces data.
     if (isAbsent || word !== "restore") return;
     throw apiError("Cannot restore", api, error);
   }

@@ -23,7 +23,7 @@ export function addBackupCommands(program: Command, io: Io, finish: Finish): voi
   const backup = addCreateCommand(program, "backup") as unknown as Command;
   addCreateCommand(backup, "create");
   addListCommand(backup, "list", { io, finish });
-  // Version 0.4.0 has these commands at the top level.
+  // Also register the commands at the top level, where version 0.4.0 had them.
   addListCommand(program, "backups", { io, finish });
   for (const parent of [backup, program]) {
     addRestoreCommands(parent, io, finish);

@@ -29,8 +29,9 @@ export async function check(
 }
 
 /**
- * Prints to standard error what happens to an application if a node dies, and which firewalls are in its way. If that fails, prints only a
- * warning. After a deployment that `hasFailed`, prints nothing but the firewalls, which may be the cause.
+ * Prints to standard error what would happen to an application if a node died, and which firewalls block it.
+ * If the check fails, prints only a warning. If the deployment `hasFailed`, prints only the firewalls, which
+ * may be the cause.
  */
 export async function printForecast(
   application: string,
@@ -38,7 +39,8 @@ export async function printForecast(
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
-    // Right after a deployment, the floating address has not followed the services yet. The deployment reports on itself.
+    // Skip findings that would mislead right after a deployment: the floating address has not followed the
+    // services yet, and the deployment reports its own rollout.
     for (
       const finding of findings.filter(({ topic }) => !["visitors", "replicas", "rollout"].includes(topic))
     ) {

@@ -48,7 +48,10 @@ export async function dashboard(options: ClientOptions, io: Io): Promise<number>
 
 /** Matches the names of the request and response headers that the tunnel forwards. */
 const PASSED = /^(connect-|grpc-|x-grpc-|content-(type|encoding)$|accept$)/;
-/** Path of the method that would give a browser a login at the agent itself, which outlasts its session here. */
+/**
+ * Path of the RPC that the tunnel blocks. It would give a browser a login at the agent itself, which would
+ * outlive the tunnel's session.
+ */
 const CREATE_LOGIN = "/hypercore.v1.DashboardService/CreateLogin";
 
 /** Local server that shows the dashboard of a remote agent. */

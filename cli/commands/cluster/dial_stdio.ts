@@ -8,8 +8,8 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 
 /**
- * Runs `hypercore node dial-stdio`, the remote end of `--api ssh://`. Prints the credentials that this user has for the agent, and
- * connects standard input and output to its API until one side ends.
+ * Runs `hypercore node dial-stdio`, the remote end of `--api ssh://`. Prints this user's credentials for the
+ * agent, then connects standard input and output to the agent's API until either side closes.
  */
 export async function dialStdio(options: ClientOptions, io: Io): Promise<number> {
   const { url, trust, authorization } = apiEndpoint(options, io);

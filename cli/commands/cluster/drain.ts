@@ -9,12 +9,12 @@ import { resolveName } from "../project.ts";
 import { printDone } from "../../output/done.ts";
 
 type Options = ClientOptions & { json?: true };
-/** `minUptime` is in milliseconds. */
+/** Options of `node drain` and `move`. `minUptime` is in milliseconds. */
 type MoveOptions = Options & { minUptime?: number };
 
 /**
- * Runs `hypercore cordon NODE`, which excludes a node from the placement of new workloads, or `uncordon NODE`, which includes it
- * again.
+ * Runs `hypercore node cordon NODE`, which excludes a node from the placement of new workloads, or `node
+ * uncordon NODE`, which includes it again.
  */
 export async function cordon(
   request: { node: string; cordoned: boolean },
@@ -35,7 +35,10 @@ export async function cordon(
   return exitCode.ok;
 }
 
-/** Runs `hypercore drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if a workload or volume stays. */
+/**
+ * Runs `hypercore node drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if a workload
+ * or volume stays.
+ */
 export function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
   return follow(

@@ -10,12 +10,12 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatTime, printable } from "../../output/mod.ts";
 import { resolveNames } from "../project.ts";
 
-/** Number of past events that are asked for; the agent sends no more. */
+/** Number of past events to request, which is the maximum that the agent returns. */
 const PAST_EVENTS = 10_000;
-/** Longest delay of a timer, milliseconds. */
+/** Longest delay that `setTimeout` supports, in milliseconds. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
 
-/** Times are milliseconds since the epoch. */
+/** Options of `hypercore events`. `since` and `until` are in milliseconds since the epoch. */
 type EventsOptions = ClientOptions & {
   json?: true;
   since?: number;
@@ -60,11 +60,11 @@ async function followEvents(reading: Reading): Promise<void> {
     : undefined;
   try {
     if (since === undefined) await requireKnown(reading, "follow");
-    // The stream is opened first, so that no event falls between the past and it.
+    // Open the live stream before reading past events, so that no event is missed in between.
     const stream = api.client(ClusterAdminService).watchCluster({}, { ...interrupt.callOptions, signal })
       [Symbol.asyncIterator]();
     let next = stream.next();
-    next.catch(() => {}); // it is awaited below
+    next.catch(() => {}); // errors surface when `next` is awaited below
     const past = since === undefined ? [] : await readPast(reading);
     await print(past, reading);
     const keyOf = ({ atMs, node, name, event }: ClusterEvent) => `${atMs} ${node} ${name} ${event.case}`;
@@ -87,7 +87,7 @@ async function readPast(reading: Reading): Promise<ClusterEvent[]> {
   const request = { names: [...given], sinceMs: BigInt(since), untilMs: BigInt(until), limit: PAST_EVENTS };
   const { events, truncated } = await api.client(HistoryService).listEvents(request)
     .catch(api.failure("Cannot read past events"));
-  // A name with events is known, even if its workload is gone.
+  // Check the names only if there are no events. A name with events is valid even if its workload is gone.
   if (events.length === 0) await requireKnown(reading, "find");
   if (truncated) {
     await io.err(

@@ -7,7 +7,9 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 
-/** Maximum size of a payload from standard input, bytes. The agent has lower limits for events and queries. */
+/**
+ * Maximum size of a payload from standard input, in bytes. The agent has lower limits for events and queries.
+ */
 const MAX_PAYLOAD_BYTES = 64 * 1024;
 /** Margin by which the timeout of a query's API call exceeds the query's own timeout, in milliseconds. */
 const QUERY_SLACK_MS = 10_000;

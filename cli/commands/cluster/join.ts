@@ -12,7 +12,9 @@ import { formatTable, formatTime } from "../../output/mod.ts";
 
 type Options = ClientOptions & { json?: true };
 
-/** Runs `hypercore join ADDRESS…`. Makes the agent join a cluster through the members at these addresses. */
+/**
+ * Runs `hypercore node join ADDRESS…`. Makes the agent join a cluster through the members at these addresses.
+ */
 export async function join(given: readonly string[], options: Options, io: Io): Promise<number> {
   const addresses = given.flatMap((text) => {
     try {
@@ -35,7 +37,7 @@ export async function join(given: readonly string[], options: Options, io: Io): 
   return exitCode.ok;
 }
 
-/** Runs `hypercore leave`. Makes the agent leave the cluster and stop; its containers keep running. */
+/** Runs `hypercore node leave`. Makes the agent leave the cluster and stop; its containers keep running. */
 export async function leave(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   await api.client(ClusterAdminService).leave({}).catch(api.failure("Cannot leave the cluster"));
@@ -57,7 +59,10 @@ export async function forceLeave(node: string, options: Options & { prune?: true
   return exitCode.ok;
 }
 
-/** Runs `hypercore join-token create`. Prints the command that installs the agent on a new node and joins it to this cluster. */
+/**
+ * Runs `hypercore node join-token create`. Prints the command that installs the agent on a new node and joins
+ * it to this cluster.
+ */
 export async function createJoinToken(
   options: Options & { ttl: number; uses: number },
   io: Io,
@@ -68,7 +73,7 @@ export async function createJoinToken(
     .catch(api.failure("Cannot create a join token"));
   const { id } = created;
   const join = joinText(created);
-  // Shells take brackets for a pattern.
+  // Quote IPv6 addresses, because shells treat brackets as a glob pattern.
   const word = join.includes("[") ? `'${join}'` : join;
   await io.out(options.json ? `${JSON.stringify({ id, join })}\n` : `hypercore install --join ${word}\n`);
   await printDone("Created a join token. Run the command above as root on the new machine.", io, options);
@@ -80,7 +85,7 @@ export function joinText({ token, addresses }: CreateJoinTokenResponse): string 
   return `${token}@${addresses.join(",")}`;
 }
 
-/** Runs `hypercore join-token list`. */
+/** Runs `hypercore node join-token list`. */
 export async function listJoinTokens(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const answer = await api.client(ClusterAdminService).listJoinTokens({})
@@ -100,7 +105,7 @@ export async function listJoinTokens(options: Options, io: Io): Promise<number> 
   return exitCode.ok;
 }
 
-/** Runs `hypercore join-token remove ID`. */
+/** Runs `hypercore node join-token remove ID`. */
 export async function removeJoinToken(id: string, options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   await api.client(ClusterAdminService).removeJoinToken({ id })

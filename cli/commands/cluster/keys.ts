@@ -6,7 +6,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatTable } from "../../output/mod.ts";
 
-/** Size of a generated gossip key, bytes. */
+/** Size of a generated gossip key, in bytes. */
 const KEY_BYTES = 32;
 
 /** Runs `hypercore gossip keygen`. Prints a new gossip key. */

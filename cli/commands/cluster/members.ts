@@ -13,7 +13,7 @@ import { formatTable, printable, terminalWidth } from "../../output/mod.ts";
 
 const STATUSES: readonly string[] = ["alive", "leaving", "left", "failed"];
 
-/** Runs `hypercore members`. Prints the members of the cluster. */
+/** Runs `hypercore node list`. Prints the members of the cluster. */
 export async function members(
   options: ClientOptions & { json?: true; status?: string; detailed?: true },
   io: Io,
@@ -75,7 +75,10 @@ export async function members(
   return exitCode.ok;
 }
 
-/** Returns what a member holds of the way in, or else whether it could. */
+/**
+ * Returns a member's ingress status for the table: the addresses that it holds, or else "standby" or
+ * "failing".
+ */
 function ingressText({ entry, status }: Member): string {
   const held = entry.filter(({ isHolder }) => isHolder).map(({ subject }) => subject).join(",");
   if (held !== "" || entry.length === 0 || status !== "alive") return held;
@@ -101,8 +104,8 @@ const MAX_LINE = 600;
 type Options = ClientOptions & { json?: true };
 
 /**
- * Runs `hypercore members revoke NODE`. Excludes a node from the cluster permanently, and rotates the cluster's keys. Exits with 1
- * if a member has not received the new keys yet.
+ * Runs `hypercore node revoke NODE`. Excludes a node from the cluster permanently, and rotates the cluster's
+ * keys. Exits with 1 if a member has not received the new keys yet.
  */
 export async function revoke(node: string, options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
@@ -148,7 +151,10 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
   );
 }
 
-/** Runs `hypercore members review [NODE]`. Lists what revoked nodes wrote, and nobody has confirmed. */
+/**
+ * Runs `hypercore node review [NODE]`. Lists the records that revoked nodes wrote and that nobody has
+ * confirmed.
+ */
 export async function review(node: string | undefined, options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const { unconfirmed } = await api.client(ClusterAdminService).review({ node })
@@ -160,7 +166,10 @@ export async function review(node: string | undefined, options: Options, io: Io)
   return exitCode.ok;
 }
 
-/** Runs `hypercore members confirm|discard NODE [SUBJECT…]`. Prints the subjects that it has affected. */
+/**
+ * Runs `hypercore node confirm|discard NODE [SUBJECT…]`. Confirms or discards records that a revoked node
+ * wrote, and prints their subjects.
+ */
 export async function decide(
   { verb, node, subjects }: { verb: "confirm" | "discard"; node: string; subjects: string[] },
   options: Options,
@@ -181,7 +190,10 @@ export async function decide(
   return exitCode.ok;
 }
 
-/** Returns a heading with indented lines, which may come from a hostile node; nothing without lines. */
+/**
+ * Formats a heading with indented lines, or returns an empty string if there are no lines. The lines are
+ * sanitized, because they may come from a hostile node.
+ */
 function section(heading: string, lines: readonly string[]): string {
   return lines.length === 0
     ? ""

@@ -40,7 +40,8 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
   const node = program.command("node").description("list, add, drain and remove the cluster's machines");
   addListCommand(node, "list", { io, finish });
   addNodeCommands(node, io, finish);
-  // Version 0.4.0 has these commands at the top level, and those for revoked nodes under `members`.
+  // Also register the commands where version 0.4.0 had them: at the top level, and under `members` for
+  // revoked nodes.
   for (const parent of [node, program]) {
     addDrainCommands(parent, io, finish);
     addMemberCommands(parent, io, finish);
@@ -388,7 +389,7 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
       "declare dead nodes permanently lost, and restart their workloads from mirrors or backups; data that only they had is discarded",
     )
     .argument("<node...>", "names or ids of the nodes")
-    // Not set by a variable or a file, which would confirm every later loss too.
+    // `--yes` cannot be set by a variable or settings file, which would also confirm every later `node lost`.
     .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
     .option("--dry-run", "show what would be restored and what would be lost, without changing anything")
     .addOption(jsonOption())
@@ -435,7 +436,10 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
     });
 }
 
-/** Makes the flag `--data-dir` set `newDataDir`. The command still finds this machine's own directory by its variable or its settings. */
+/**
+ * Makes `--data-dir` of `node add` set the new node's directory (`newDataDir`). This machine's own data
+ * directory can still be set by its environment variable or settings file.
+ */
 function redirectDataDir(add: CommandUnknownOpts): void {
   const option = add.options.find(({ long }) => long === "--data-dir")!;
   option.description = "data directory of the new node";

@@ -20,9 +20,9 @@ import { ingressFlagsForNode } from "./node_ingress.ts";
 import { proxyForNode } from "./node_proxy.ts";
 import { makeUploadDirectory, SshLogin } from "./ssh_login.ts";
 
-/** Life of the join token, which includes the installation of packages, milliseconds. */
+/** Lifetime of the join token, in milliseconds. Long enough to install packages on the new node. */
 const TOKEN_TTL_MS = 3_600_000n;
-/** Time in which a node whose agent is ready must become a live member, milliseconds. */
+/** How long to wait for the new node to become a live member once its agent is ready, in milliseconds. */
 const JOIN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 250;
 
@@ -35,7 +35,7 @@ export interface NodeAddOptions extends ClientOptions {
   yes?: true;
 }
 
-/** What the steps of the command share. */
+/** The state that the steps of `node add` share. */
 interface Addition {
   cluster: Client<typeof ClusterAdminService>;
   login: SshLogin;
@@ -53,7 +53,7 @@ export async function nodeAdd(destination: SshDestination, options: NodeAddOptio
   const { bytes } = await readCandidate(options.binary ?? ownExecutable(io, versionInfo().build));
   const api = connectApi(options, io);
   const cluster = api.client(ClusterAdminService);
-  // Fails without the role that the join token needs.
+  // Fail early if the user's API token lacks the role needed to create a join token.
   await cluster.listJoinTokens({}).catch(api.failure(action));
   using interrupt = untilInterrupted(io);
   const addition = { cluster, login, options, io, signal: interrupt.signal };
@@ -112,7 +112,7 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
   const dir = cleanup.use(await makeUploadDirectory(login, { io, signal, machine: "that machine" })).path;
   const send = (script: string, input: Uint8Array | string) => login.run(script, { input, signal });
   await send(`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
-  // As a file, because all users of both machines can read the arguments of ssh and sudo.
+  // Pass the join token in a file, because all users of both machines can read the arguments of ssh and sudo.
   await send(`cat >${dir}/join`, joinText(created));
   const entry = await ingressFlagsForNode(await cluster.members({}), addition);
   const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}${entry}`;
@@ -125,7 +125,7 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
   return await joinedMember(id, addition);
 }
 
-/** Returns the further flags of `install`, for a shell. An address has no character that needs more than quotes. */
+/** Returns the extra flags for `install`, quoted for a shell. Double quotes are enough for any address. */
 function installFlags({ advertiseAddr, newDataDir, yes }: NodeAddOptions): string {
   const { host, port } = advertiseAddr ?? {};
   const address = host && port ? formatHostPort({ host, port }) : host;

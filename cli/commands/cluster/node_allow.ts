@@ -6,7 +6,10 @@ import type { Io } from "../../io.ts";
 import { printDone } from "../../output/done.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
 
-/** Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`: changes this machine's allowlist, and prints it. */
+/**
+ * Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`. Changes this machine's allowlist, and prints
+ * it.
+ */
 export async function changeAllowlist(
   texts: string[],
   { dataDir, isAllowed }: { dataDir: string; isAllowed: boolean },

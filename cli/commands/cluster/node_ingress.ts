@@ -8,8 +8,9 @@ import { printable } from "../../output/mod.ts";
 import type { SshLogin } from "./ssh_login.ts";
 
 /**
- * Returns the flags of `install`, for a shell, that give a new node its part in the cluster's way in: the floating addresses of the
- * live members that are in a network of the machine, and the entry command if the machine has that file. Says what it leaves out.
+ * Returns the shell-quoted `install` flags that let a new node take part in the cluster's ingress. They
+ * include the live members' floating addresses that are in one of the machine's networks, and the entry
+ * command if that file exists on the machine. Prints a note about anything omitted.
  */
 export async function ingressFlagsForNode(
   { members, entryCommand }: Pick<MembersResponse, "members" | "entryCommand">,
@@ -50,5 +51,5 @@ export async function ingressFlagsForNode(
   return flags;
 }
 
-/** Prints the machine's addresses in one line. */
+/** Shell command that prints the machine's IP addresses on a single line. */
 const LIST_ADDRESSES = "PATH=$PATH:/usr/sbin:/sbin ip -oneline address show | tr '\\n' ' '";

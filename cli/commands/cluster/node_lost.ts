@@ -17,7 +17,10 @@ export interface NodeLostOptions extends ClientOptions {
   json?: true;
 }
 
-/** Runs `hypercore node lost NODE…`. Prints the plan, asks, and carries it out. Exits with 1 if a step has failed. */
+/**
+ * Runs `hypercore node lost NODE…`. Prints the plan, asks for confirmation, and carries out the plan. Exits
+ * with 1 if a step fails.
+ */
 export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const client = api.client(LossService);
@@ -56,7 +59,10 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   return exitCode.ok;
 }
 
-/** Asks before a change that cannot be undone. Throws unless the user agrees; `action` begins the error without a terminal. */
+/**
+ * Asks for confirmation of an irreversible change, and throws unless the user agrees. `action` prefixes the
+ * error if there is no terminal.
+ */
 export async function confirm(action: string, io: Io): Promise<void> {
   if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
   if (!await isConfirmed("This cannot be undone. Continue?", io)) {

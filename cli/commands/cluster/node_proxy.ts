@@ -6,8 +6,9 @@ import { checkedProxy } from "../install/proxy.ts";
 import type { SshLogin } from "./ssh_login.ts";
 
 /**
- * Returns the proxy for a machine that becomes a node: that of the login there, which sudo would drop; else that of this command, else
- * that of this machine's agent. The last two do not count if they are on loopback. Throws if a variable is invalid.
+ * Returns the HTTP proxy settings for a new node. In order of preference, they come from the ssh login on
+ * that machine (sudo would drop them), this command's environment, or this machine's agent. The last two are
+ * skipped if the proxy is on loopback. Throws if a variable is invalid.
  */
 export async function proxyForNode(
   login: Pick<SshLogin, "run">,

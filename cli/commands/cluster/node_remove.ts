@@ -7,7 +7,10 @@ import { formatLines, printable } from "../../output/mod.ts";
 import { answersText, confirm, type NodeLostOptions } from "./node_lost.ts";
 import { MOVING, showProgress } from "../../client/operations.ts";
 
-/** Runs `hypercore node remove NODE`. Prints the plan, asks, and carries it out. Exits with 1 if the node stays a member, or would. */
+/**
+ * Runs `hypercore node remove NODE`. Prints the plan, asks for confirmation, and carries out the plan. Exits
+ * with 1 if the node cannot be removed.
+ */
 export async function nodeRemove(node: string, options: NodeLostOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const client = api.client(RemovalService);

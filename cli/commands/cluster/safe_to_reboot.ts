@@ -21,15 +21,16 @@ const POLL_MS = 1_000;
 const DEFAULT_TIMEOUT_MS = 30 * 60_000;
 /** The smallest cluster that keeps its majority without one node. */
 const MIN_MEMBERS = 3;
-/** Errors of the agent that waiting does not cure. */
+/** Error codes for which retrying does not help. */
 const PERMANENT_CODES = [Code.Unauthenticated, Code.PermissionDenied, Code.Unimplemented];
 
-/** The cluster, as far as it decides whether a node may reboot. */
+/** The part of the cluster's state that decides whether a node may reboot. */
 type RebootView = ClusterView & Omit<RebootState, "$typeName">;
 
 /**
- * Waits until any one node may reboot, and prints what it waits for. Returns 0 then, and 1 if `timeout` milliseconds pass first or the
- * cluster is too small. It also waits for an agent that does not respond, because the agent's machine may just have booted.
+ * Waits until any single node can safely reboot, and prints what it is waiting for. Returns 0 once that is
+ * so, and 1 if `timeout` milliseconds pass first or the cluster is too small. Also waits for an unresponsive
+ * agent, whose machine may just have booted.
  */
 export async function waitUntilSafeToReboot(
   options: ClientOptions & { timeout?: number; json?: true },
@@ -50,7 +51,7 @@ export async function waitUntilSafeToReboot(
   let clearSinceMs: number | undefined;
   while (!signal.aborted) {
     const view = await readView(api, signal);
-    // A connection over ssh does not outlive a reboot.
+    // Reconnect, because an ssh connection does not survive a reboot.
     if (typeof view === "string") api = connectApi(options, io);
     if (signal.aborted) break;
     if (typeof view !== "string" && view.memberCount < MIN_MEMBERS) {
@@ -61,7 +62,8 @@ export async function waitUntilSafeToReboot(
     const blockers = typeof view === "string" ? [view] : rebootBlockers(view);
     const nowMs = performance.now();
     if (typeof view !== "string" && blockers.length === 0) {
-      // A failure takes some seconds to be noticed, and a failback to be announced.
+      // Require the state to stay clear for a while, because detecting a failure or announcing a failback
+      // takes some seconds.
       clearSinceMs ??= nowMs;
       if (nowMs - clearSinceMs >= STABLE_MS) return await conclude(safeLines(view), []);
     } else {
@@ -81,7 +83,8 @@ export async function waitUntilSafeToReboot(
 function rebootBlockers(view: RebootView): string[] {
   const { liveMemberCount, memberCount, volumes, failbacks } = view;
   const ofNodes = nodeBlockers(view).map(({ text }) => `node ${text}`);
-  // A missing node explains the state of its copies.
+  // Report only the node problems, because an unavailable node also explains why its volume copies are out of
+  // sync.
   if (ofNodes.length > 0) return ofNodes;
   if (liveMemberCount < memberCount) return [`only ${liveMemberCount} of ${memberCount} nodes are reachable`];
   const unsynced = volumes.filter((volume) => volume.node !== "" && isMirrored(volume) && !isInSync(volume));
@@ -107,7 +110,10 @@ function safeLines({ volumes, memberCount }: RebootView): string[] {
   ];
 }
 
-/** Returns the cluster's state, or a sentence if the agent does not respond. Throws a `CommandError` if it never will. */
+/**
+ * Returns the cluster's state, or a message if the agent does not respond. Throws a `CommandError` for errors
+ * that retrying cannot fix.
+ */
 async function readView(api: Api, signal: AbortSignal): Promise<RebootView | string> {
   try {
     const [cluster, state] = await Promise.all([

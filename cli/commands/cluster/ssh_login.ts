@@ -5,16 +5,16 @@ import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { SshDestination } from "../../parse/ssh_destination.ts";
 
-/** Time after which ssh closes a shared connection that a killed command has left, seconds. */
+/** Idle time after which ssh closes a shared connection that a killed command left open, in seconds. */
 const IDLE_SECONDS = 120;
 
 export interface SshLoginOptions {
   io: Io;
-  /** File with a private key; those of ssh's configuration by default. */
+  /** Path of a private key. By default, ssh uses the keys from its configuration. */
   key?: string;
 }
 
-/** Runs scripts of one line with `sh`, in a user's home directory. */
+/** Runs one-line scripts with `sh` in a user's home directory. */
 export interface Login {
   /**
    * Runs a script with `input` as its standard input. Returns the last line of its output, because a login shell may print others. Throws
@@ -32,18 +32,18 @@ interface ScriptOptions {
 export class SshLogin implements Login, AsyncDisposable {
   private constructor(
     private readonly destination: SshDestination,
-    /** Private folder of the connection's socket. */
+    /** Private directory that holds the connection's control socket. */
     private readonly dir: string,
     private readonly options: SshLoginOptions,
   ) {}
 
   /** Prepares a login; the first script connects. Throws {@linkcode UsageError} if the key does not exist. */
   static async open(destination: SshDestination, options: SshLoginOptions): Promise<SshLogin> {
-    // ssh only warns of it.
+    // Check the key here, because ssh only warns about a missing key file.
     if (options.key !== undefined && !existsSync(options.key)) {
       throw new UsageError(`--ssh-key: there is no file "${options.key}"`);
     }
-    // Not in TMPDIR, which can be too long for the address of a socket.
+    // Use /tmp rather than TMPDIR, whose path can be too long for a socket address.
     return new SshLogin(destination, await Deno.makeTempDir({ dir: "/tmp", prefix: "hypercore-" }), options);
   }
 
@@ -58,7 +58,10 @@ export class SshLogin implements Login, AsyncDisposable {
     });
   }
 
-  /** Runs a script whose output the user sees, and whose questions they answer if they have a terminal. Returns whether it succeeded. */
+  /**
+   * Runs a script with its output shown to the user. If there is a terminal, the user can answer the script's
+   * prompts. Returns whether the script succeeded.
+   */
   async show(script: string, signal: AbortSignal): Promise<boolean> {
     const { io } = this.options;
     const ssh = this.#spawn([io.stdinIsTerminal ? "-qt" : "-T", ...sshArgs(this.destination, script)], {
@@ -106,7 +109,7 @@ export class SshLogin implements Login, AsyncDisposable {
   }
 }
 
-/** Returns the login of this command's user on this machine, which needs no ssh. */
+/** Returns a `Login` that runs scripts on this machine as the current user, without ssh. */
 export function localLogin(io: Io): Login {
   return {
     async run(script, { input, signal } = {}) {
@@ -124,12 +127,15 @@ export function localLogin(io: Io): Login {
   };
 }
 
-/** Creates a private folder for uploads, whose relative path needs no quotes. Disposal removes it, or warns that it remains. */
+/**
+ * Creates a private directory for uploads. Its relative path needs no shell quoting. Disposal removes the
+ * directory, or prints a warning if that fails.
+ */
 export async function makeUploadDirectory(
   login: Login,
   { io, signal, machine }: { io: Io; signal: AbortSignal; machine: string },
 ): Promise<{ path: string } & AsyncDisposable> {
-  // In the home directory, because the one for temporary files may forbid running programs.
+  // Use the home directory, because /tmp may be mounted with noexec.
   const path = `./.hypercore-${crypto.randomUUID()}`;
   await login.run(`mkdir -m 700 ${path}`, { signal });
   return {
