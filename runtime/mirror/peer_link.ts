@@ -4,7 +4,7 @@ import { AbortScope, untilAborted } from "../lib/async.ts";
 import { checkedId } from "./context.ts";
 import { type ExportRequest, type Peer, PeerError, type RecentWrites } from "./contract.ts";
 
-/** Timeout of a call to a peer that does not block the workload's writes, milliseconds. */
+/** Timeout of a call to a peer that does not block the workload's writes, in milliseconds. */
 export const CALL_TIMEOUT_MS = 60_000;
 
 /** A peer's open export. */
@@ -13,19 +13,25 @@ export interface PeerLink {
   key: string;
   host: string;
   port: number;
-  /** See `OpenExport.isOneTrip`. */
+  /**
+   * Whether the export makes each write durable before acknowledging it, so that a commit takes one round
+   * trip.
+   */
   isOneTrip: boolean;
-  /** See `OpenExport.recent`. */
+  /** The blocks that the peer's previous export wrote most recently; see `OpenExport.recent`. */
   recent?: RecentWrites;
 }
 
-/** Limits of a call to a peer. */
+/** Cancellation and timeout of a call to a peer. */
 export interface CallLimits {
   signal: AbortSignal;
   timeoutMs?: number;
 }
 
-/** Runs `work`, whose failure or timeout is the peer's fault: it throws {@linkcode PeerError}, unless `signal` has aborted. */
+/**
+ * Runs `work`, and attributes any failure or timeout to the peer by throwing {@linkcode PeerError}. If
+ * `signal` has aborted, throws its reason instead.
+ */
 export async function callPeer<T>(
   peer: Peer,
   work: (signal: AbortSignal) => Promise<T>,
@@ -41,7 +47,7 @@ export async function callPeer<T>(
   }
 }
 
-/** Has a peer replace its export by one with a new key. */
+/** Asks a peer to replace its export with one that uses a new key. */
 export function openLink(
   peer: Peer,
   request: Omit<ExportRequest, "key">,

@@ -3,26 +3,29 @@ import { RuntimeError } from "../lib/errors.ts";
 import { writeAll } from "../lib/streams.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
-/** Timeout of a command, milliseconds. */
+/** Timeout of a QMP command, in milliseconds. */
 const TIMEOUT_MS = 60_000;
 const POLL_MS = 5;
 
-/** Options with which a daemon accepts {@linkcode Monitor}. */
+/** Daemon options that open the QMP socket to which {@linkcode Monitor} connects. */
 export const MONITOR_OPTIONS: readonly DaemonOption[] = [
   ["chardev", "socket,id=qmp,path=qmp,server=on,wait=off"],
   ["monitor", "chardev=qmp"],
 ];
 
-/** A job has reached a status. `atMs` is the daemon's Unix time. */
+/** QEMU's event for a job that has reached a new status. `atMs` is the daemon's Unix time. */
 export interface JobEvent {
   id: string;
   status: string;
   atMs: number;
 }
 
-/** A session of the QEMU Machine Protocol. A daemon accepts one at a time; it is unusable after a timeout. */
+/**
+ * A session of the QEMU Machine Protocol (QMP). A daemon accepts one session at a time. A session is unusable
+ * after a timeout.
+ */
 export class Monitor implements Disposable {
-  /** Those that this session has read so far. */
+  /** The job events that this session has received so far. */
   readonly jobEvents: JobEvent[] = [];
   readonly #connection: Deno.Conn;
   readonly #signal: AbortSignal;
@@ -61,7 +64,9 @@ export class Monitor implements Disposable {
     }
   }
 
-  /** Resolves when the job `id` concludes, or after `timeoutMs`. It must be the last call of the session. */
+  /**
+   * Resolves when the job `id` concludes, or after `timeoutMs`. This must be the last call of the session.
+   */
   async awaitJob(id: string, timeoutMs: number): Promise<void> {
     using scope = new AbortScope([this.#signal], { timeoutMs });
     try {
@@ -116,12 +121,12 @@ export async function deleteExports(monitor: Monitor, matches: (id: string) => b
 
 interface NodeInfo {
   "node-name": string;
-  /** `count` is the size of the dirty blocks, bytes. */
+  /** The node's dirty bitmaps. `count` is the total size of the dirty blocks, in bytes. */
   "dirty-bitmaps"?: { name: string; count: number }[];
   image: { "virtual-size": number };
 }
 
-/** Returns the size and the bitmaps of a block node that exists. */
+/** Returns the size and the dirty bitmaps of a block node, which must exist. */
 export async function describeNode(monitor: Monitor, name: string): Promise<NodeInfo> {
   const nodes = await monitor.execute<NodeInfo[]>("query-named-block-nodes", { flat: true });
   return nodes.find((node) => node["node-name"] === name)!;

@@ -2,14 +2,18 @@ import { runCommand } from "../../lib/command.ts";
 import { reasonOf } from "../../lib/errors.ts";
 import type { CopyContext } from "../context.ts";
 
-/** Progress during a probe that shows a saturated link or disk. Less also trickles through a link that loses packets. */
+/**
+ * If at least this many bytes are written during a probe, the link or disk counts as saturated and not as
+ * failed. Smaller amounts also get through a link that loses packets.
+ */
 export const SATURATED_BYTES = 256 << 10;
 const TIMEOUT_MS = 10_000;
 
 /**
- * Tells whether a probe only waits behind data. Completed writes do not show that in time: QEMU answers parallel ones together, after
- * seconds on a slow link. So this counts what the mirrors' kernels acknowledge in the second half of the probe. That cannot hide a
- * mirror that hangs, because only a few MiB are sent without its answer.
+ * Detects whether a probe is slow only because it is queued behind data. Completed writes do not show this in
+ * time, because QEMU answers parallel writes together, which takes seconds on a slow link. So this class
+ * counts the TCP bytes that the mirrors acknowledge in the second half of the probe. That cannot hide a
+ * hanging mirror, because only a few MiB are sent without the mirror's answer.
  */
 export class SaturationWatch implements Disposable {
   readonly #context: Pick<CopyContext, "inNetwork" | "log">;
@@ -17,7 +21,10 @@ export class SaturationWatch implements Disposable {
   readonly #timer: ReturnType<typeof setTimeout>;
   #halfway: Promise<number> | undefined;
 
-  /** Begins with a probe of at most `probeMs`. `addresses` are those of the exports, as `[host]:port`. */
+  /**
+   * Create the watch at the start of a probe that takes at most `probeMs`. `addresses` are the mirrors'
+   * exports, as `[host]:port`.
+   */
   constructor(
     context: Pick<CopyContext, "inNetwork" | "log">,
     { addresses, probeMs }: { addresses: readonly string[]; probeMs: number },
@@ -27,7 +34,10 @@ export class SaturationWatch implements Disposable {
     this.#timer = setTimeout(() => this.#halfway = this.#acknowledgedBytes(), probeMs / 2);
   }
 
-  /** Reports whether enough data has arrived until now. Never throws. */
+  /**
+   * Returns whether the mirrors have acknowledged enough data since the middle of the probe to show
+   * saturation. Never throws.
+   */
   async isSaturated(): Promise<boolean> {
     const before = await this.#halfway;
     return before !== undefined && await this.#acknowledgedBytes() - before >= SATURATED_BYTES / 2;
@@ -37,7 +47,9 @@ export class SaturationWatch implements Disposable {
     clearTimeout(this.#timer);
   }
 
-  /** Returns the sum over the connections; NaN if it is unknown. */
+  /**
+   * Returns the total bytes acknowledged on the TCP connections to the mirrors, or NaN if that is unknown.
+   */
   async #acknowledgedBytes(): Promise<number> {
     if (this.#addresses.length === 0) return NaN;
     const { inNetwork, log } = this.#context;

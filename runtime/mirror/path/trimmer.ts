@@ -4,11 +4,17 @@ import type { FileSystem } from "../file_system.ts";
 import type { Image } from "../image.ts";
 import type { SystemCalls } from "../system_calls.ts";
 
-/** Amount of deleted data that starts a trim, bytes. */
+/** Amount of deleted data that triggers a trim, in bytes. */
 const TRIGGER_BYTES = 16 << 20;
-/** Size of the smallest extent that is given back, bytes. Each one blocks the workload's writes for some round trips. */
+/**
+ * Minimum size of a free extent that is trimmed, in bytes. Each trimmed extent blocks the workload's writes
+ * for a few round trips.
+ */
 const MIN_EXTENT_BYTES = 1 << 20;
-/** Distance at which the image is sampled for data, bytes. Smaller holes are trimmed along with the data around them. */
+/**
+ * Step size with which the image is scanned for data, in bytes. Smaller holes are trimmed along with the data
+ * around them.
+ */
 const STEP_BYTES = 8 << 20;
 
 interface Parts {
@@ -17,12 +23,21 @@ interface Parts {
   calls: SystemCalls;
 }
 
-/** Gives the space of deleted files back. It skips the holes of the image, because all that is trimmed becomes dirty in the bitmaps. */
+/**
+ * Frees the space of deleted files in a volume's images. Skips the existing holes of the image, because every
+ * trimmed block becomes dirty in the bitmaps.
+ */
 export class Trimmer {
   readonly #parts: Parts;
-  /** Lowest excess since the last trim: the journal, inode tables and small free extents. */
+  /**
+   * The smallest difference between the image's disk usage and the files' usage since the last trim. This
+   * overhead cannot be trimmed: the journal, inode tables and small free extents.
+   */
   #floorBytes = 0;
-  /** ext4 frees blocks only with the next commit of its journal, so each trim is repeated once. */
+  /**
+   * Whether the last trim must be repeated. ext4 frees blocks only with the next journal commit, so each trim
+   * runs twice.
+   */
   #needsRepeat = false;
   #isRunning = false;
 
@@ -49,7 +64,7 @@ export class Trimmer {
     }
   }
 
-  /** Returns how much more space the image takes than the files in it. */
+  /** Returns how many more bytes the image occupies than the files in it. */
   async #excessBytes(): Promise<number> {
     const { image, fileSystem } = this.#parts;
     return 512 * (await Deno.stat(image.path)).blocks! - await fileSystem.usedBytes();
@@ -61,7 +76,7 @@ export class Trimmer {
     const hasData = (offset: number, bytes: number) => calls.nextData(file.fd, offset) < offset + bytes;
     for (let start, end = 0; (start = calls.nextData(file.fd, end)) < Infinity; await nextTurn()) {
       end = start + MIN_EXTENT_BYTES;
-      // This skips the scattered metadata of empty block groups.
+      // Skip isolated data, such as the scattered metadata of empty block groups.
       if (!hasData(end - MIN_EXTENT_BYTES / 2, MIN_EXTENT_BYTES / 2)) continue;
       for (; hasData(end, STEP_BYTES); await nextTurn()) end += STEP_BYTES;
       yield { start, end };

@@ -1,16 +1,28 @@
-/** Rate at which the long queue of 16 MiB is written in a third of a second, as the short one is at 100 Mbit/s. */
+/**
+ * Write rate that counts as high. At this rate, the long queue of 16 MiB drains in a third of a second, as
+ * the short queue does at 100 Mbit/s.
+ */
 const HIGH_BYTES_PER_SECOND = 48 << 20;
-/** Shortest interval that is measured, milliseconds. Writes complete in batches, so a shorter one would overstate the rate. */
+/**
+ * Shortest interval over which the write rate is measured, in milliseconds. Writes complete in batches, so a
+ * shorter interval would overstate the rate.
+ */
 const MIN_INTERVAL_MS = 400;
-/** Time for which a high rate is remembered, milliseconds. */
+/** How long a high write rate is remembered, in milliseconds. */
 export const RATE_MEMORY_MS = 10_000;
 
-/** Tells whether a volume has lately been written so fast that a long queue would hardly delay its commits. */
+/**
+ * Detects whether a volume has recently been written so fast that a long queue would hardly delay its
+ * commits.
+ */
 export class WriteRate {
   #last: { nowMs: number; writtenBytes: number } | undefined;
   #highAtMs = -Infinity;
 
-  /** Takes the device's total of written bytes at a monotonic time. */
+  /**
+   * Records a sample, and returns whether the write rate has recently been high. The sample is the device's
+   * total of written bytes at a monotonic time.
+   */
   isHigh(sample: { nowMs: number; writtenBytes: number }): boolean {
     const last = this.#last ??= sample;
     const intervalMs = sample.nowMs - last.nowMs;

@@ -7,21 +7,24 @@ import { type Daemon, type DaemonOption, NEW_SOCKET } from "../daemon.ts";
 import { NbdClient } from "../nbd.ts";
 import { Monitor } from "../qmp.ts";
 
-/** Options of an export's daemon, whose socket must get the name `qmp`. */
+/** Monitor options for an export's daemon. The agent must then rename the socket to `qmp`. */
 export const EXPORT_MONITOR: readonly DaemonOption[] = [
   ["chardev", `socket,id=qmp,path=${NEW_SOCKET},server=on,wait=off`],
   ["monitor", "chardev=qmp"],
 ];
 /** Maximum number of ranges in {@linkcode RecentWrites}, which must fit into one message. */
 const MAX_RANGES = 1 << 18;
-/** QEMU's block node of the image. */
+/** Name of QEMU's block node for the image. */
 const node = "disk";
 
-/** The dirty bitmaps of an export. They are in its daemon's memory, so they need no agent, and end with the daemon. Calls must not overlap. */
+/**
+ * The dirty bitmaps of an export. They are in the daemon's memory, so they need no agent, and are lost when
+ * the daemon exits. Calls must not overlap.
+ */
 export class ExportBitmaps {
   readonly #context: CopyContext;
   readonly #daemon: Daemon;
-  /** File with the latest request that was settled. */
+  /** File that stores the request with which the current bitmap was settled. */
   readonly #record: string;
 
   constructor(context: CopyContext, daemon: Daemon) {
@@ -30,7 +33,7 @@ export class ExportBitmaps {
     this.#record = `${daemon.dir}/settled.json`;
   }
 
-  /** See `Mirror.track`. */
+  /** Starts or settles a dirty bitmap; see `Mirror.track`. */
   async track({ backEnd, bitmap, isSettled }: TrackRequest): Promise<void> {
     const request = { backEnd: checkedId(backEnd), bitmap: checkedId(bitmap) };
     using scope = this.#deadline();
@@ -50,7 +53,10 @@ export class ExportBitmaps {
     }
   }
 
-  /** Disconnects the holder, and returns the recent writes to the image; undefined in any doubt. End the daemon afterwards. Never throws. */
+  /**
+   * Disconnects the primary, and returns the recent writes to the image, or undefined if there is any doubt
+   * about them. The caller must stop the daemon afterwards. Never throws.
+   */
   async finish(image: { sizeBytes(): Promise<number> }): Promise<RecentWrites | undefined> {
     try {
       const settled = await this.#settled();
@@ -66,10 +72,13 @@ export class ExportBitmaps {
     }
   }
 
-  /** Replaces the server on the network by a local one with a bitmap. */
+  /**
+   * Replaces the NBD server on the network with a local server that exports a dirty bitmap, and connects to
+   * it.
+   */
   async #exportOnly(name: string, signal: AbortSignal): Promise<NbdClient> {
     using monitor = await Monitor.open(this.#daemon, signal);
-    // Waits for the writes under way.
+    // Stopping the server waits for the writes in flight.
     await monitor.execute("nbd-server-stop");
     await monitor.execute("block-dirty-bitmap-disable", { node, name });
     const addr = { type: "unix", data: { path: NEW_SOCKET } };
@@ -89,7 +98,10 @@ export class ExportBitmaps {
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** A replacement of the export may be waiting, which must end within one step. */
+  /**
+   * Returns a timeout of half of `stepMs`. A call that replaces the export may be waiting for this one, and
+   * must finish within `stepMs`.
+   */
   #deadline(): AbortScope {
     return new AbortScope([], { timeoutMs: this.#context.stepMs / 2, ignoresStalls: true });
   }

@@ -1,7 +1,8 @@
 /**
- * When a holder dies, two mirrors can differ only in the writes that were under way. So each export records its recent writes
- * (export_bitmaps.ts), the holder tells them which ones all copies have, and its successor compares only the rest.
- * See docs/explanations/mirrors.md.
+ * Limits the comparison of mirrors after a failover. When a primary dies, two mirrors can differ only in the
+ * writes that were in flight. So each export records its recent writes (export_bitmaps.ts), the primary tells
+ * the exports which writes all copies have, and the new primary compares only the rest. See
+ * docs/explanations/mirrors.md.
  *
  * @module
  */
@@ -17,24 +18,32 @@ import {
 import { type CallLimits, callPeer, type PeerLink } from "../peer_link.ts";
 import { countBlocks, unite } from "../resync/block_ranges.ts";
 
-/** Amount of writes after which the exports get new bitmaps, bytes. If they are scattered, 16 times as much is compared. */
+/**
+ * Amount of writes after which the exports get new dirty bitmaps, in bytes. If the writes are scattered, up
+ * to 16 times as much is compared after a failover.
+ */
 const RENEWAL_BYTES = 8 << 20;
 
-/** A back end that serves equal copies. */
+/** The back end that is serving the in-sync mirrors. */
 interface Served extends CallLimits {
-  /** See {@linkcode RecentWrites.backEnd}. */
+  /** Unique name of the back end; see {@linkcode RecentWrites.backEnd}. */
   backEnd: string;
-  /** Amount that the mount has written so far. */
+  /** Number of bytes that were written to the volume since it was mounted. */
   writtenBytes: number;
-  /** Resolves when all writes that have begun are complete. Returns whether it is still the same back end. */
+  /**
+   * Waits until all writes that have started are complete. Returns whether the back end is still the same.
+   */
   drain(): Promise<boolean>;
 }
 
-/** The holder's part; see `Primary.trackWrites`. */
+/** The primary's side of tracking recent writes: it rotates the dirty bitmaps of the mirrors. */
 export class WriteTracking {
   #last: { key: string; writtenBytes: number } | undefined;
 
-  /** Replaces the bitmaps of the peers, if they have none yet or enough was written. Throws {@linkcode PeerError}. */
+  /**
+   * Gives the peers new dirty bitmaps, if they have none yet or enough was written. Throws {@linkcode
+   * PeerError}.
+   */
   async renewIfDue(
     peers: readonly Peer[],
     { backEnd, writtenBytes, drain, ...limits }: Served,
@@ -49,7 +58,8 @@ export class WriteTracking {
         ),
       );
     await tell(false);
-    // A write that is in no new bitmap has begun before, so all copies have it afterwards.
+    // Any write that is missing from a new bitmap started before the bitmap did, so all copies have that
+    // write after the drain.
     if (!await drain()) return;
     await tell(true);
     this.#last = { key, writtenBytes };
@@ -57,8 +67,9 @@ export class WriteTracking {
 }
 
 /**
- * Runs a pass that makes a peer equal to the unmounted copy, whose export has recorded `own`. Limits it to the recent writes of both
- * if these are known, and otherwise to `fullPassMs`. Throws {@linkcode PeerError} when that time is over.
+ * Runs a pass that makes a peer identical to the unmounted local copy. `own` has the recent writes that the
+ * local export recorded. If the recent writes of both copies are known, the pass covers only these blocks.
+ * Otherwise it covers all data, and throws {@linkcode PeerError} after `fullPassMs`.
  */
 export async function withRecentWrites<T extends PassOptions>(
   pass: (link: PeerLink, options: NoInfer<T> & { ranges?: BlockRange[] }) => Promise<void>,

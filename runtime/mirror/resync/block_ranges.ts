@@ -1,5 +1,6 @@
 /**
- * Sets of blocks as lists of ranges, whose length does not depend on the size of an image. Ranges are in order, and do not overlap.
+ * Represents sets of blocks as lists of ranges, so that the length of a list does not depend on the size of
+ * the image. Ranges are in order, and do not overlap.
  *
  * @module
  */
@@ -10,7 +11,7 @@ export function blocksOf({ first, count }: BlockRange): number[] {
   return Array.from({ length: count }, (_, index) => first + index);
 }
 
-/** Returns the runs of consecutive numbers, each of at most `maxCount`. */
+/** Groups block numbers into ranges of consecutive blocks, each with at most `maxCount` blocks. */
 export function rangesOf(blocks: readonly number[], maxCount = Infinity): BlockRange[] {
   const ranges: BlockRange[] = [];
   for (const block of blocks) {
@@ -21,7 +22,7 @@ export function rangesOf(blocks: readonly number[], maxCount = Infinity): BlockR
   return ranges;
 }
 
-/** Returns the number of the first block behind a range. */
+/** Returns the number of the first block after a range. */
 export function endOf({ first, count }: BlockRange): number {
   return first + count;
 }

@@ -1,8 +1,9 @@
 /**
- * Finds the blocks in which two copies differ. Its cost depends on their data, not on their size. See docs/explanations/mirrors.md.
+ * Finds the blocks in which two copies differ. The cost depends on the amount of data, not on the size of the
+ * copies. See docs/explanations/mirrors.md.
  *
- * QEMU's own records cannot replace this after a crash: its persistent bitmaps need qcow2 and a clean close, and `blklogwrites` logs
- * only after the write.
+ * QEMU's own records cannot replace this comparison after a crash: persistent bitmaps need qcow2 and a clean
+ * close, and `blklogwrites` logs a write only after it has happened.
  *
  * @module
  */
@@ -20,7 +21,10 @@ import { CALL_TIMEOUT_MS, callPeer } from "../peer_link.ts";
 import { batchesOf, endOf, rangesOf, subtract } from "./block_ranges.ts";
 import { pipeline } from "./pipeline.ts";
 
-/** Number of pending calls for checksums. The peer answers one at a time; the others keep its disk busy during the round trip. */
+/**
+ * Number of checksum requests that are in flight at a time. The peer answers one at a time, and the queued
+ * requests keep its disk busy during the round trip.
+ */
 const PENDING_CALLS = 3;
 
 interface Options {
@@ -28,11 +32,17 @@ interface Options {
   /** The blocks to compare; by default all. */
   ranges?: readonly BlockRange[];
   signal: AbortSignal;
-  /** Whether only blocks with data in both copies are read. The others are then not among the differing ones. */
+  /**
+   * Whether to read only the blocks that have data in both copies. Blocks that are holes in either copy are
+   * then not reported as differing.
+   */
   skipsHoles?: boolean;
 }
 
-/** Blocks that may have data, and those of them that are known to be holes in each copy. */
+/**
+ * A batch of blocks that may have data, with the blocks that are known to be holes in the local copy and in
+ * the peer's copy.
+ */
 interface Part {
   blocks: number[];
   ownHoles: number[];
@@ -41,11 +51,14 @@ interface Part {
 
 interface Outcome {
   differing: number[];
-  /** Number of the blocks; zero if both copies have only holes there. */
+  /** Number of blocks that were read. Zero if all of them are holes in both copies. */
   readCount: number;
 }
 
-/** Compares the blocks, except the one with the stamp, and yields the outcome part by part. Throws {@linkcode PeerError}. */
+/**
+ * Compares the local blocks with a peer's, except for the block with the stamp, and yields the result in
+ * batches. Throws {@linkcode PeerError}.
+ */
 export function compareParts(peer: Peer, options: Options): AsyncGenerator<Part & Outcome> {
   const { image, signal, skipsHoles } = options;
   return pipeline(
@@ -59,7 +72,7 @@ export function compareParts(peer: Peer, options: Options): AsyncGenerator<Part 
   );
 }
 
-/** Compares the blocks of one part. Throws {@linkcode PeerError}. */
+/** Compares one batch of blocks with a peer's. Throws {@linkcode PeerError}. */
 export async function compareBlocks(
   peer: Peer,
   blocks: number[],
@@ -84,7 +97,10 @@ export async function listPeerData(peer: Peer, range: BlockRange, signal: AbortS
   throw new PeerError(peer.id, "its list of blocks is invalid");
 }
 
-/** Waits for a peer's checksums for as long as it reads, however slow or busy its disk is. Throws {@linkcode PeerError}. */
+/**
+ * Requests checksums from a peer, and waits for as long as the peer keeps reading, however slow or busy its
+ * disk is. Throws {@linkcode PeerError}.
+ */
 function peerChecksums(peer: Peer, blocks: number[], signal: AbortSignal): Promise<Uint8Array> {
   const counter = async () =>
     (await callPeer(peer, (signal) => peer.inspect(signal), { signal })).hashedBlocks;
@@ -103,7 +119,8 @@ async function* listParts(peer: Peer, { ranges, ...options }: Options): AsyncGen
   const short: BlockRange[] = [];
   if (ranges === undefined) return yield* partsWithData(peer, { first: 0, count }, options);
   for (const range of subtract(ranges, [{ first: count, count: Infinity }])) {
-    // Only a long range is worth a call for its holes. A trim leaves such ranges.
+    // Ask the peer for its holes only if the range is long enough to justify a call. A trim leaves such long
+    // ranges.
     if (range.count < MAX_CHECKSUM_BLOCKS) short.push(range);
     else {
       yield* wholeParts(image, short.splice(0));
@@ -133,7 +150,8 @@ async function* partsWithData(
       image.listData([rest]),
       listPeerData(peer, rest, signal),
     ]);
-    // A full list says nothing about the blocks behind it.
+    // A list of maximum length is truncated, and says nothing about later blocks. Continue after its last
+    // block.
     first = Math.min(
       ...[own, theirs].map((list) => list.length < MAX_LISTED_BLOCKS ? end : list.at(-1)! + 1),
     );

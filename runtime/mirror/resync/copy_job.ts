@@ -8,9 +8,15 @@ import { deleteExports, describeNode, type JobEvent, Monitor } from "../qmp.ts";
 import { subtract } from "./block_ranges.ts";
 import type { Slice } from "./transfer.ts";
 
-/** Number of a job's requests in flight. QEMU's NBD client allows 16, so some are left for the workload. */
+/**
+ * Number of requests that a copy job has in flight. QEMU's NBD client allows 16, so some are left for the
+ * workload.
+ */
 const WORKERS = 12;
-/** Time for which the wait for a job occupies the daemon's monitor before others get their turn, milliseconds. */
+/**
+ * How long a wait for a job may occupy the daemon's monitor before other callers get their turn, in
+ * milliseconds.
+ */
 const TURN_MS = 200;
 const BITMAP = "slice";
 
@@ -22,7 +28,7 @@ interface JobInfo {
 
 /** The block nodes of a {@linkcode CopyJob}, as options of `blockdev-add`. */
 export interface JobNodes {
-  /** Must report no holes, for which the job would allocate zeros. */
+  /** The node to copy from. It must report no holes, because the job would write allocated zeros for them. */
   source: object;
   target: object;
   sizeBytes: number;
@@ -35,24 +41,34 @@ export function failing(image: object | string, rules: readonly object[]): objec
 }
 
 /**
- * Copies slices between two block nodes of a daemon, each with QEMU's backup job. A write to the source that meets a block of the running
- * slice waits until that block is copied. The source node and the job have the given name.
+ * Copies slices of blocks between two block nodes of a daemon, each slice with QEMU's backup job. A write to
+ * a block of the running slice waits until that block is copied. The source node and the job are both called
+ * `name`.
  */
 export class CopyJob {
   readonly #daemon: Daemon;
   readonly #turn: Semaphore;
   readonly #signal: AbortSignal;
   readonly #target: string;
-  /** An empty disk. QMP cannot set the bits of a bitmap, but it can copy those that discards on this disk have set. */
+  /**
+   * Name of an empty helper disk for marking the blocks of a slice. QMP cannot set the bits of a bitmap
+   * directly, but it can copy the bits that discards on this disk have set.
+   */
   readonly #marks: string;
-  /** The child that {@linkcode attach} gives a quorum. */
+  /** Name of the child node that {@linkcode attach} adds to a quorum. */
   readonly #branch: string;
-  /** Name of the node by which zeros bypass the job, and of its bitmap; set by {@linkcode attach}. */
+  /**
+   * Name of the node through which zero writes bypass the job, and of that node's dirty bitmap. Set by
+   * {@linkcode attach}.
+   */
   #bypass: string | undefined;
-  /** Events of the latest job. Those between two sessions are missing. */
+  /** Events of the latest job. Events that occurred between two monitor sessions are missing. */
   #events: JobEvent[] = [];
 
-  /** The jobs of a daemon share `turn`, because it accepts one monitor at a time. All calls reject when `signal` aborts. */
+  /**
+   * All jobs of a daemon must share `turn`, because a daemon accepts one monitor session at a time. All calls
+   * reject when `signal` aborts.
+   */
   constructor(
     readonly name: string,
     { daemon, turn, signal }: { daemon: Daemon; turn: Semaphore; signal: AbortSignal },
@@ -65,7 +81,7 @@ export class CopyJob {
     this.#branch = `${name}-branch`;
   }
 
-  /** Adds the nodes. */
+  /** Adds the job's block nodes to the daemon. */
   create({ source, target, sizeBytes }: JobNodes): Promise<void> {
     const nodes = {
       [this.name]: source,
@@ -85,8 +101,9 @@ export class CopyJob {
   }
 
   /**
-   * Lets the quorum `parent` pass its requests to the source, which must report all writes and flushes as failed. Requests to write zeros
-   * go to `target` directly, because the job's filter would turn the holes of a trim into allocated space.
+   * Makes the quorum `parent` forward its requests to the job's source, which must report all writes and
+   * flushes as failed. Requests to write zeros go to `target` directly, because the job's filter would turn
+   * the holes of a trim into allocated space.
    */
   attach(parent: string, target: object): Promise<void> {
     const node = this.#branch;
@@ -101,7 +118,8 @@ export class CopyJob {
         name: bypass,
         granularity: BLOCK_BYTES,
       });
-      // QEMU confirms the flushes of a node by itself until that has had a write.
+      // Write once, and verify that writes and flushes fail. Until a node has had a write, QEMU acknowledges
+      // its flushes without forwarding them.
       await addExport(monitor, node);
       using client = await NbdClient.open(this.#daemon, { name: node, signal: this.#signal });
       for (const request of [() => client.probeWrite(), () => client.flush()]) {
@@ -117,20 +135,21 @@ export class CopyJob {
     });
   }
 
-  /** See `Channel.copy`. Throws `exhausted` or `failed` after an error of a node. */
+  /** Copies one slice; see `Channel.copy`. Throws `exhausted` or `failed` after an error of a block node. */
   async copy({ ranges, ...limits }: Slice): Promise<number | undefined> {
     let busyMs = 0;
     while (ranges.length > 0) {
       const startedMs = performance.now();
       if (!await this.#run({ ranges, ...limits })) return undefined;
       busyMs += runningMs(this.#events) ?? performance.now() - startedMs;
-      // The job may have put old data over zeros that have bypassed it.
+      // Copy the blocks again that were zeroed meanwhile. The zeros bypassed the job, which may have
+      // overwritten them with old data.
       ranges = subtract(ranges, subtract(ranges, await this.#takeZeroed()));
     }
     return busyMs;
   }
 
-  /** Removes whatever the daemon has of this job and its nodes. */
+  /** Removes this job and its block nodes from the daemon, as far as they exist. */
   async remove(): Promise<void> {
     await this.#finish(0);
     await this.#session(async (monitor) => {
@@ -182,7 +201,9 @@ export class CopyJob {
     );
   }
 
-  /** Returns the blocks that zeros have bypassed the job for, and forgets them. No job may be running. */
+  /**
+   * Returns the blocks whose zero writes have bypassed the job, and clears that list. No job may be running.
+   */
   async #takeZeroed(): Promise<BlockRange[]> {
     const name = this.#bypass;
     const bitmap = { node: name, name };
@@ -206,7 +227,10 @@ export class CopyJob {
     });
   }
 
-  /** Waits for the job's end, and returns its outcome; undefined if there is none, or it was canceled after `limitMs`. */
+  /**
+   * Waits for the job to finish, and returns its outcome. Returns undefined if there is no job, or if it was
+   * canceled after `limitMs`.
+   */
   async #finish(limitMs: number): Promise<JobInfo | undefined> {
     const id = this.name;
     const startedMs = performance.now();
@@ -216,7 +240,7 @@ export class CopyJob {
         const job = (await monitor.execute<JobInfo[]>("query-jobs")).find((each) => each.id === id);
         if (job?.status === "concluded") await monitor.execute("job-dismiss", { id });
         else if (job !== undefined && elapsedMs >= limitMs && !isCanceled) {
-          // Refused if the job has just ended.
+          // QEMU rejects the cancellation if the job has just finished.
           isCanceled = await monitor.execute("job-cancel", { id }).then(() => true, () => false);
         } else if (job !== undefined) await monitor.awaitJob(id, TURN_MS);
         return job;
@@ -236,8 +260,9 @@ export class CopyJob {
 }
 
 /**
- * Returns the time for which a job has moved blocks, if its events tell that. Before and after it, QEMU waits for the workload's pending
- * requests, which takes seconds on a busy disk.
+ * Returns how long a job was copying blocks in milliseconds, or undefined if its events do not show that.
+ * This excludes the time before and after the copying, in which QEMU waits for the workload's pending
+ * requests. That can take seconds on a busy disk.
  */
 function runningMs(events: readonly JobEvent[]): number | undefined {
   const [began, ended] = ["running", "waiting"].map((name) => events.find(({ status }) => status === name));

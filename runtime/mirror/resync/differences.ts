@@ -1,5 +1,5 @@
 /**
- * Finds the blocks that a transfer must copy. Nothing here changes a copy.
+ * Finds the blocks that a transfer must copy. Nothing in this file modifies a volume copy.
  *
  * @module
  */
@@ -9,7 +9,10 @@ import { countBlocks, endOf, rangesOf, subtract } from "./block_ranges.ts";
 import { compareParts, listPeerData } from "./comparison.ts";
 import { type Extents, pacer } from "./transfer.ts";
 
-/** Compares all data with a peer's. With `isReceiving`, the peer is the source. Throws `PeerError`. */
+/**
+ * Compares all data of the local image with a peer's, and returns the blocks to copy. With `isReceiving`, the
+ * peer is the source. Throws `PeerError`.
+ */
 export async function findDifferences(
   peer: Peer,
   options: PassOptions & { image: BlockImage; isReceiving?: boolean },
@@ -28,17 +31,21 @@ export async function findDifferences(
     seenBytes += (blocks.length - freed.length) * BLOCK_BYTES;
     differingBytes += countBlocks(data) * BLOCK_BYTES;
     totalBytes = Math.max(totalBytes, seenBytes);
-    // The rest is assumed to differ as much as what has been compared.
+    // Estimate the remaining bytes by assuming that the rest differs as much as the part compared so far.
     const leftBytes = totalBytes * differingBytes / Math.max(1, seenBytes);
     const progress = { doneBytes: seenBytes - differingBytes, totalBytes, leftBytes };
-    // A report may wait for the turn on disk and link. A new copy reads nothing, so it can get ready while another one is sent.
+    // Report progress only if blocks were read, because the callback may wait for this resync's turn on the
+    // disk and link. A new copy reads nothing, so it can get ready while another copy is being sent.
     if (readCount > 0) await options.onProgress?.(progress);
     await pace(0);
   }
   return { extents, comparedBytes: totalBytes };
 }
 
-/** Divides blocks into the image's data and holes. Leaves out the stamp, and holes that the peer has too. Throws `PeerError`. */
+/**
+ * Splits the wanted blocks into those with data and those that are holes in the local image. Omits the
+ * stamp's block, and holes that the peer has too. Throws `PeerError`.
+ */
 export async function extentsOf(
   wanted: readonly BlockRange[],
   { image, peer, signal }: { image: BlockImage; peer: Peer; signal: AbortSignal },
@@ -52,7 +59,10 @@ export async function extentsOf(
   return { data, holes: subtract(holes, subtract(holes, theirs)) };
 }
 
-/** Calls `list` until it has covered the ranges, and returns all that it has listed. */
+/**
+ * Calls `list`, which returns a limited number of blocks, until all ranges are covered. Returns all listed
+ * blocks.
+ */
 async function listAll(
   ranges: BlockRange[],
   list: (rest: BlockRange[]) => Promise<number[]>,

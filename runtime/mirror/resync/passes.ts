@@ -1,5 +1,6 @@
 /**
- * Passes over all data of a copy: those that make an unmounted copy and a peer's equal, and the comparison of a mounted one.
+ * Passes over all data of a volume copy: making an unmounted copy and a peer's copy identical, and comparing
+ * a mounted copy with a peer's.
  *
  * @module
  */
@@ -13,18 +14,21 @@ import { incompleteStamp, type Stamp } from "../stamp.ts";
 import { findDifferences } from "./differences.ts";
 import { type OpenChannel, pacer, transfer } from "./transfer.ts";
 
-/** Options of a pass, with the holder's file. */
+/** Options of a pass, including the primary's image. */
 type Options = PassOptions & { image: BlockImage };
 
-/** Options of a pass that overwrites a copy. If that `isOutdated`, it is marked as incomplete from its first overwritten block on. */
+/**
+ * Options of a pass that overwrites a copy. With `isOutdated`, that copy is marked as incomplete before its
+ * first block is overwritten.
+ */
 type CopyOptions = Options & { openChannel: OpenChannel; isOutdated?: boolean };
 
-/** Makes a peer equal to the unmounted image. */
+/** Makes a peer's copy identical to the unmounted local image. */
 export async function equalize(link: PeerLink, options: CopyOptions): Promise<void> {
   await copyDifferences(link, { ...options, direction: "send", stamp: await options.image.stamp() });
 }
 
-/** Makes the unmounted image equal to a peer's; see `Primary.fetch`. */
+/** Makes the unmounted local image identical to a peer's copy. */
 export async function fetchDifferences(
   peer: Peer,
   options: Omit<CopyOptions, "bytesPerSecond">,
@@ -32,7 +36,7 @@ export async function fetchDifferences(
   const { image, isOutdated } = options;
   const inspect = () => callPeer(peer, (signal) => peer.inspect(signal), options);
   const { sizeBytes } = await inspect();
-  // With a new key, no former holder changes that copy any more.
+  // Open the export with a new key, so that no former primary can modify the peer's copy any more.
   const link = await openLink(
     peer,
     { sizeBytes, hasTrailer: true, isContinued: false, isReadOnly: true },
@@ -49,7 +53,10 @@ export async function fetchDifferences(
   await copyDifferences(link, { ...options, bytesPerSecond: Infinity, direction: "receive", stamp });
 }
 
-/** `stamp` is that of the source. */
+/**
+ * Finds the differing blocks and copies them in `direction`. `stamp` is the source's stamp, which the target
+ * gets at the end.
+ */
 async function copyDifferences(
   link: PeerLink,
   { stamp, ...options }: CopyOptions & { direction: "send" | "receive"; stamp: Stamp | undefined },
@@ -58,7 +65,8 @@ async function copyDifferences(
   const { extents, comparedBytes } = options.onlyIfEqual
     ? await requireEqual(link.peer, options)
     : await findDifferences(link.peer, { ...options, isReceiving });
-  // Fails if the peer has restarted meanwhile, perhaps from a snapshot, which its checksums would not show.
+  // Opening the channel fails if the peer has restarted since the comparison, perhaps from a machine
+  // snapshot. The checksums would not show that.
   await using channel = await options.openChannel(link, options);
   if (options.isOutdated && stamp !== undefined && extents.data.length + extents.holes.length > 0) {
     await channel.setStamp(incompleteStamp(crypto.randomUUID()));
@@ -67,7 +75,10 @@ async function copyDifferences(
   await (stamp === undefined ? channel.flush() : channel.setStamp(stamp));
 }
 
-/** Like {@linkcode findDifferences}, but throws {@linkcode CopiesDifferError} at the first one. A hole equals written zeros. */
+/**
+ * Like {@linkcode findDifferences}, but throws {@linkcode CopiesDifferError} at the first difference. A hole
+ * counts as equal to written zeros.
+ */
 async function requireEqual(peer: Peer, options: Options): ReturnType<typeof findDifferences> {
   let doneBytes = 0;
   for await (const { differing, readCount } of compareParts(peer, options)) {
@@ -82,7 +93,10 @@ async function requireEqual(peer: Peer, options: Options): ReturnType<typeof fin
   return { extents: { data: [], holes: [] }, comparedBytes: doneBytes };
 }
 
-/** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */
+/**
+ * Returns the blocks in which a served peer differs from the local copy. Blocks that are written during their
+ * comparison are not reported.
+ */
 export async function compare(peer: Peer, front: FrontEnd, options: Options): Promise<number[]> {
   const { signal } = options;
   const pace = pacer(options);

@@ -1,8 +1,9 @@
 import { AbortScope } from "../../lib/async.ts";
 
 /**
- * Yields the results of `work` in the order of the items, and starts it for the next item whenever there is room beside the pending
- * ones. Nothing starts while the consumer is busy. After a failure or an early return, pending work is aborted and awaited.
+ * Runs `work` for several items concurrently, and yields the results in the order of the items. Starts the
+ * next item whenever `hasCapacity` allows it. Nothing starts while the consumer is busy. After a failure or
+ * an early return, pending work is aborted and awaited.
  */
 export async function* pipeline<T, R>(
   items: AsyncIterable<T> | Iterable<T>,
@@ -15,7 +16,7 @@ export async function* pipeline<T, R>(
   try {
     for await (const item of items) {
       const result = work(item, scope.signal);
-      result.catch(() => {}); // thrown below, in its turn
+      result.catch(() => {}); // the error is thrown below, when this result is due
       pending.push({ item, result });
       while (!hasCapacity(pending.map(({ item }) => item))) yield await pending.shift()!.result;
     }

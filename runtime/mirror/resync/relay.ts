@@ -17,9 +17,15 @@ import type { OpenChannel } from "./transfer.ts";
 
 /** Name of the block node and export through which a relay reaches the peer. */
 export const RELAY_EXPORT = "peer";
-/** Pause between the probes of the peer, and between the lines for the guard; milliseconds. */
+/**
+ * Interval between the probes of the peer, and between the keep-alive lines for the cleanup process, in
+ * milliseconds.
+ */
 const PROBE_MS = 250;
-/** Kills the relay $1 as soon as the agent has ended, or has written no line to descriptor 3 for $2 seconds. */
+/**
+ * Script of the cleanup process. It kills the relay $1 as soon as the agent has exited, or has written no
+ * line to descriptor 3 for $2 seconds.
+ */
 const CLEANUP_SCRIPT = /* bash */ `
 echo $$ >ready
 while read -r -t "$2" -u 3; do :; done
@@ -28,18 +34,22 @@ while read -r -t "$2" -u 3; do :; done
 interface Options {
   link: PeerLink;
   direction: "send" | "receive";
-  /** Time for which a request may wait for the peer, milliseconds. A stalled agent has twice that. */
+  /**
+   * How long a request may wait for the peer, in milliseconds. If the agent stalls, the relay is killed after
+   * twice this time.
+   */
   patienceMs: number;
   signal: AbortSignal;
 }
 
 /**
- * A daemon that holds the connection to a peer's export during a transfer. QEMU's NBD client has no timeout, but killing this daemon
- * fails all requests to it at once and for good. It never answers with an error. So while it lives, the peer has missed no write.
+ * A daemon that holds the connection to a peer's export during a transfer. QEMU's NBD client has no timeout,
+ * but killing this daemon fails all requests to it at once and permanently. The relay never answers with an
+ * error, so as long as it is alive, the peer has missed no write.
  */
 export class Relay {
   readonly daemon: Daemon;
-  /** Shortest time that a probe has taken. */
+  /** Shortest time that a probe of the peer has taken, in milliseconds. */
   roundTripMs = Infinity;
   readonly #context: CopyContext;
   readonly #options: Options;
@@ -54,18 +64,21 @@ export class Relay {
     this.daemon = new Daemon(context, RELAY_PREFIX + crypto.randomUUID().slice(0, 8));
   }
 
-  /** Aborts when the relay ends: with a {@linkcode PeerError} if the peer has failed or is too slow. */
+  /**
+   * Aborts when the relay ends. The reason is a {@linkcode PeerError} if the peer has failed or is too slow.
+   */
   get signal(): AbortSignal {
     return this.#scope.signal;
   }
 
-  /** Connects to the peer, and begins to probe it. Call {@linkcode end} also after a failure. */
+  /** Connects to the peer, and starts probing it. Call {@linkcode end} even after a failure. */
   async start(): Promise<void> {
     const { link: { peer, key, host, port }, direction } = this.#options;
     const writable = direction === "send";
     const server = { type: "inet", host, port: String(port) };
     const client = { ...RECONNECTING_CLIENT, server, export: "disk", "tls-creds": "tls" };
-    // A quorum reads from the outdated copy after an error of the local disk. That must end the transfer.
+    // Make reads fail when sending. After an error of the local disk, the quorum would read from the outdated
+    // copy, and that must end the transfer.
     const node = failing(client, [{ iotype: writable ? "read" : "block-status" }]);
     const credentials = await this.daemon.credentials("tls", { key, endpoint: "client" });
     using scope = new AbortScope([this.signal], { timeoutMs: 2 * this.#context.stepMs, ignoresStalls: true });
@@ -98,19 +111,22 @@ export class Relay {
     await this.flush();
   }
 
-  /** Throws {@linkcode PeerError} unless the export that this relay has connected to still answers. */
+  /** Throws {@linkcode PeerError} unless the export that this relay is connected to still responds. */
   requireAnswer(): Promise<void> {
     return this.#probe();
   }
 
-  /** Lets requests wait from now on, because the peer is about to replace its export. */
+  /**
+   * Stops probing the peer, so that requests may wait from now on. Call this when the peer is about to
+   * replace its export.
+   */
   stopProbing(): void {
     this.#probing.abort();
   }
 
   /** Throws {@linkcode PeerError} if the relay has ended, so that the peer may have missed a write. */
   async requireAlive(): Promise<void> {
-    // A process that is being killed closes its connections before it has ended.
+    // Test with a connection, because a process that is being killed closes its sockets before it has exited.
     using connection = await this.daemon.connect("nbd").catch(() => undefined);
     if (connection !== undefined && !this.signal.aborted) return;
     const { reason } = this.signal;
@@ -118,7 +134,7 @@ export class Relay {
     throw new PeerError(this.#options.link.peer.id, "its resync was interrupted");
   }
 
-  /** Kills the daemon, and lets all calls reject with `reason`. Its directory stays. */
+  /** Kills the relay's daemon, and makes all calls reject with `reason`. The daemon's directory is kept. */
   async end(reason: unknown = new RuntimeError("canceled", "Cannot copy blocks: canceled")): Promise<void> {
     this.#ended.abort(reason);
     await this.daemon.signal("SIGKILL");
@@ -151,7 +167,10 @@ export class Relay {
     }
   }
 
-  /** Waits in the same queue as the workload's writes. Meanwhile it asks the peer's agent, which may know that no answer will come. */
+  /**
+   * Probes the peer with a request that waits in the same queue as the workload's writes. Meanwhile, polls
+   * the peer's agent, which may already know that the export has failed.
+   */
   async #probe(): Promise<void> {
     const { link: { peer }, direction, patienceMs } = this.#options;
     const done = new AbortController();
@@ -175,7 +194,10 @@ export class Relay {
     }
   }
 
-  /** Throws {@linkcode PeerError} if the peer's agent reports a failure of the export. A transfer goes on without that agent. */
+  /**
+   * Throws {@linkcode PeerError} if the peer's agent reports a failure of the export. If that agent is
+   * unreachable, the transfer continues.
+   */
   async #checkExport(signal: AbortSignal): Promise<void> {
     const { peer } = this.#options.link;
     const { log, stepMs: timeoutMs } = this.#context;
@@ -193,11 +215,14 @@ export class Relay {
   }
 }
 
-/** Returns what opens the channels of an unmounted image. Their jobs run in the relay itself. */
+/**
+ * Returns a function that opens transfer channels for an unmounted image. The copy jobs of these channels run
+ * in the relay daemon itself.
+ */
 export function unmountedChannels(context: CopyContext, image: Image): OpenChannel {
   return async (link, { direction, signal }) => {
     await using stack = new AsyncDisposableStack();
-    // Opened now, because fsync reports only errors since the open.
+    // Open the image now, because fsync reports only errors that occur after the open.
     const file = stack.use(await Deno.open(image.path));
     const sizeBytes = await image.sizeBytes();
     const relay = new Relay(context, { link, direction, signal, patienceMs: CALL_TIMEOUT_MS });
@@ -209,7 +234,7 @@ export function unmountedChannels(context: CopyContext, image: Image): OpenChann
       : [RELAY_EXPORT, image.blockdev];
     const job = new CopyJob("copy", { daemon: relay.daemon, turn: new Semaphore(1), signal: relay.signal });
     await job.create({
-      // A quorum takes all for data if its child cannot tell.
+      // Wrap the source in a quorum, which reports all blocks as data if its child cannot report holes.
       source: {
         driver: "quorum",
         children: [from],

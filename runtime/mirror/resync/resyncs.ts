@@ -32,7 +32,7 @@ import { extentsOf, findDifferences } from "./differences.ts";
 import { Relay, RELAY_EXPORT } from "./relay.ts";
 import { type Channel, type Extents, transfer } from "./transfer.ts";
 
-/** Default interval at which a catch-up records how far it is, milliseconds. */
+/** Default interval at which a resync records its progress, in milliseconds. */
 const CHECKPOINT_MS = 5_000;
 
 /** The parts of a mounted volume. */
@@ -45,24 +45,30 @@ interface Parts {
   whileSteady<T>(work: () => Promise<T>): Promise<T>;
 }
 
-/** A peer that gets the writes, but does not count. */
+/** A peer that receives the volume's writes during a resync, but does not count as in sync. */
 interface Learner {
   relay: Relay;
   hasResynced: boolean;
 }
 
-/** Ends a catch-up that continues with the next back end. */
+/**
+ * Error that interrupts a resync because the back end is being replaced. The resync continues with the next
+ * back end.
+ */
 class BackEndReplaced extends RuntimeError {}
 
-/** The peers of a mounted volume that catch up, or have done so and are not served yet. */
+/**
+ * Manages the peers of a mounted volume that are being resynced, or have finished their resync and are not
+ * served yet.
+ */
 export class Resyncs {
   readonly #context: CopyContext;
   readonly #parts: Parts;
-  /** By the id of the peer. One is removed as its relay ends. */
+  /** The resyncing peers by id. An entry is removed when the peer's relay ends. */
   readonly #learners = new Map<string, Learner>();
   readonly #monitor = new Semaphore(1);
   readonly #sweeping = new Semaphore(1);
-  /** Whether a relay may have ended since the last sweep, also one of an earlier agent. */
+  /** Whether a relay may have exited since the last sweep, including a relay of an earlier agent. */
   #needsSweep = true;
 
   constructor(context: CopyContext, parts: Parts) {
@@ -70,18 +76,26 @@ export class Resyncs {
     this.#parts = parts;
   }
 
-  /** Whether writes wait for a peer that is not served. */
+  /**
+   * Whether a resync is active, so that writes are also sent to, and may wait for, a peer that is not served.
+   */
   get isActive(): boolean {
     return this.#learners.size > 0;
   }
 
-  /** Returns the relay of a peer that has all blocks and still gets each write; otherwise undefined. */
+  /**
+   * Returns the relay of a peer that has finished its resync and still receives each write. Otherwise returns
+   * undefined.
+   */
   completed(peerId: string): Relay | undefined {
     const learner = this.#learners.get(peerId);
     return learner?.hasResynced ? learner.relay : undefined;
   }
 
-  /** See `Primary.catchUp`. Afterwards the peer gets the writes until `lifetime` aborts. Calls for one peer must not overlap. */
+  /**
+   * Resyncs a peer. Afterwards, the peer keeps receiving writes until `lifetime` aborts. Calls for the same
+   * peer must not overlap.
+   */
   async run(peer: Peer, options: PassOptions & { lifetime: AbortSignal }): Promise<void> {
     for (;;) {
       await this.#learners.get(peer.id)?.relay.end();
@@ -93,7 +107,10 @@ export class Resyncs {
     }
   }
 
-  /** Takes all peers but `kept` out of the data path, before the back end is replaced. Their catch-ups continue afterwards. */
+  /**
+   * Removes all resyncing peers except `kept` from the data path, before the back end is replaced. Their
+   * resyncs continue afterwards.
+   */
   async suspend(kept: readonly Peer[] = []): Promise<void> {
     const reason = new BackEndReplaced(
       "unavailable",
@@ -103,12 +120,12 @@ export class Resyncs {
     await allDone(others.map(([, { relay }]) => relay.end(reason)));
   }
 
-  /** Takes all peers out of the data path, and lets their catch-ups fail. */
+  /** Removes all resyncing peers from the data path, and fails their resyncs. */
   async fail(reason: string): Promise<void> {
     await allDone([...this.#learners].map(([id, { relay }]) => relay.end(new PeerError(id, reason))));
   }
 
-  /** Removes the relays that have ended, and their branches in the running back end. Never throws. */
+  /** Removes the relays that have exited, and their branches in the running back end. Never throws. */
   async sweep(signal: AbortSignal): Promise<void> {
     if (!this.#needsSweep) return;
     this.#needsSweep = false;
@@ -126,7 +143,7 @@ export class Resyncs {
     });
   }
 
-  /** Removes the relays that have ended. No back end may have their branches any more. */
+  /** Removes the relays that have exited. No back end may still have a branch to one of them. */
   async removeRelays(): Promise<void> {
     for (const daemon of await this.#endedRelays()) await daemon.remove();
   }
@@ -145,7 +162,8 @@ export class Resyncs {
         return unite(found.extents.data, found.extents.holes);
       },
     });
-    // A stall is blamed on the catch-ups first, so repeated attempts would keep a failed mirror from being dropped.
+    // Wait until writes flow again. A stall is first blamed on active resyncs, so repeated attempts would
+    // keep a failed mirror from being dropped.
     await front.drain(signal);
     const learner = await whileSteady(async () => {
       if (await image.sizeBytes() !== layout.sizeBytes) {
@@ -160,7 +178,7 @@ export class Resyncs {
       await this.#copy(peer, { ...options, relay, pending, comparedBytes, signal: relay.signal });
       learner.hasResynced = true;
     } catch (error) {
-      // What fails after the end of the relay is only a consequence.
+      // If the relay has exited, report that as the cause. Any later error is only a consequence.
       if (!(error instanceof PeerError)) await relay.requireAlive().catch((cause) => relay.end(cause));
       await relay.end(error);
       throw relay.signal.reason;
@@ -180,7 +198,7 @@ export class Resyncs {
     return learner;
   }
 
-  /** Lets a peer join the data path, and copies the blocks that are `pending` or in its bitmap. */
+  /** Adds a peer to the data path, and copies the blocks that are `pending` or dirty in the peer's bitmap. */
   async #copy(
     peer: Peer,
     options: PassOptions & { relay: Relay; pending: BlockRange[]; comparedBytes: number },
@@ -194,7 +212,7 @@ export class Resyncs {
     await job.create(nodes);
     await stamper.markIncomplete(peer.id, { pending, setStamp });
     await job.attach("all", nodes.target);
-    // A block becomes dirty only when its write completes.
+    // Flush before reading the bitmap, because a block becomes dirty only when its write completes.
     await front.flush(signal);
     const dirty = await front.dirtyRanges((await front.bitmapOf(peer.id))!, signal);
     const extents = await extentsOf(unite(pending, dirty), { image, peer, signal });
@@ -234,7 +252,10 @@ export class Resyncs {
   }
 }
 
-/** Returns the branch as the source of a job, and a second connection to the relay as its target: a quorum shares no child. */
+/**
+ * Returns the block nodes for a resync's copy job. The source is the quorum branch to the relay. The target
+ * is a second connection to the relay, because a quorum cannot share a child.
+ */
 function branchTo(
   { daemon }: Relay,
   { path, sizeBytes, hasTrailer }: { path: string; sizeBytes: number; hasTrailer: boolean },
@@ -245,7 +266,8 @@ function branchTo(
     { driver: "file", filename: path, locking: "off", discard: "ignore" },
     ["write", "write-zeroes", "discard", "flush", "block-status"].map((iotype) => ({ iotype })),
   );
-  // No commit waits for the peer's disk, and no stamp makes its copy look complete. Zeros take another way; see `CopyJob.attach`.
+  // Block flushes, so that no commit waits for the peer's disk. Block stamp writes, so that the peer's copy
+  // never looks complete. Zero writes take another route; see `CopyJob.attach`.
   const stamps = hasTrailer ? [{ iotype: "write", sector: sizeBytes / STAMP_BYTES - 1 }] : [];
   const children = [local, failing(target, [{ iotype: "flush" }, { iotype: "write-zeroes" }, ...stamps])];
   return {

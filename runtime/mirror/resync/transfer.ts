@@ -1,6 +1,6 @@
 /**
- * Divides the blocks that a copy lacks into slices of about a second, which a {@linkcode Channel} moves one after the other. Between two
- * slices a transfer can pause, record how far it is, and adapt to the link.
+ * Divides the blocks that a copy lacks into slices of about a second, which a {@linkcode Channel} copies one
+ * after the other. Between two slices, a transfer can pause, record its progress, and adapt to the link.
  *
  * @module
  */
@@ -10,39 +10,63 @@ import type { PeerLink } from "../peer_link.ts";
 import type { Stamp } from "../stamp.ts";
 import { countBlocks, takeBlocks } from "./block_ranges.ts";
 
-/** Number of blocks in flight at first, and at most. */
+/** Initial and maximum size of the window, which is the number of blocks in flight. */
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
-/** Size of a slice, in windows, and of one that only probes whether the link can carry more. */
+/**
+ * Size of a regular slice, and of a slice that only tests whether the link can carry more, as multiples of
+ * the window.
+ */
 const [SLICE_WINDOWS, PROBE_WINDOWS] = [12, 3];
-/** A window that is too small by the first factor has limited the rate itself. The link is then assumed to be faster by the second. */
+/**
+ * If the window is too small by the factor `FAR_TOO_SMALL`, the window itself has limited the measured rate.
+ * The link is then assumed to be faster by the factor `PROBING_GAIN`.
+ */
 const [FAR_TOO_SMALL, PROBING_GAIN] = [1.5, 2.5];
 /** Largest factor by which the window grows from one slice to the next. */
 const MAX_GROWTH = 8;
-/** Time for which blocks may queue on the link beyond a round trip, milliseconds. The workload's writes wait behind them. */
+/**
+ * How long blocks may queue on the link in addition to a round trip, in milliseconds. The workload's writes
+ * wait behind these blocks.
+ */
 const QUEUE_MS = 50;
-/** Factor by which a slice may exceed its planned time, and the shortest such limit in milliseconds. It is then repeated with a small window. */
+/**
+ * A slice is canceled, and repeated with a small window, if it takes `OVERRUN` times as long as planned, and
+ * at least `MIN_OVERRUN_MS` milliseconds.
+ */
 const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
-/** Amount that is copied during a flush before the transfer waits for it, bytes. It bounds the duration of the next one. */
+/**
+ * Maximum amount that is copied while a flush is running, before the transfer waits for the flush, in bytes.
+ * This bounds the duration of the next flush.
+ */
 const MAX_UNFLUSHED_BYTES = 64 << 20;
-/** Time that a flush should take at most, milliseconds. A slow disk gets less data between two, so that none of them times out. */
+/**
+ * Target for the maximum duration of a flush, in milliseconds. A slow disk gets less data between two
+ * flushes, so that no flush times out.
+ */
 const FLUSH_MS = 10_000;
-/** Amount that even the slowest disk gets between two flushes, bytes. */
+/** Minimum amount that is copied between two flushes, even to the slowest disk, in bytes. */
 const MIN_UNFLUSHED_BYTES = 4 << 20;
-/** Interval at which a paused pass asks whether it may continue, milliseconds. */
+/** How often a paused pass checks whether it may continue, in milliseconds. */
 const PAUSE_MS = 100;
 
-/** Moves blocks between this node's copy and a peer's. Zeros become holes. Failures of the peer are `PeerError`s. */
+/**
+ * Copies blocks between this node's copy of a volume and a peer's. Zeros become holes. Failures of the peer
+ * are `PeerError`s.
+ */
 export interface Channel {
   readonly roundTripMs: number;
-  /** Copies blocks. Returns the milliseconds for which they were under way; undefined if it has given up after `limitMs`. */
+  /**
+   * Copies a slice of blocks. Returns how long the copying took in milliseconds, or undefined if it was
+   * canceled after `limitMs`.
+   */
   copy(slice: Slice): Promise<number | undefined>;
   /** Makes all that was copied durable, and proves that the peer still has the same export. */
   flush(): Promise<void>;
-  /** Flushes, and then gives the receiving copy a stamp, durably. */
+  /** Flushes, and then durably writes a stamp to the receiving copy. */
   setStamp(stamp: Stamp): Promise<void>;
 }
 
-/** Opens a channel for an unmounted copy. Its calls reject when `signal` aborts. */
+/** Opens a channel for an unmounted copy. The channel's calls reject when `signal` aborts. */
 export type OpenChannel = (
   link: PeerLink,
   options: { direction: "send" | "receive"; signal: AbortSignal },
@@ -55,20 +79,23 @@ export interface Slice {
   limitMs: number;
 }
 
-/** Blocks that a copy lacks, by what the source has there. */
+/** The blocks that a copy lacks, split by whether the source has data or a hole there. */
 export interface Extents {
   data: BlockRange[];
   holes: BlockRange[];
 }
 
 interface Options extends PassOptions {
-  /** For the progress: the data that a comparison has covered before, bytes. */
+  /** Amount of data that the preceding comparison has covered, in bytes. Used for progress reports. */
   comparedBytes?: number;
-  /** Awaited after each flush, while the transfer goes on. `left` has all blocks that the flush has not covered. */
+  /**
+   * Called and awaited after each flush, while the transfer continues. `left` has all blocks that the flush
+   * has not covered.
+   */
   afterFlush?(left: Extents): Promise<void>;
 }
 
-/** Resolves when the extents are copied. The caller must then flush the channel, or set a stamp. */
+/** Copies the extents through a channel. The caller must then flush the channel, or set a stamp. */
 export async function transfer(channel: Channel, extents: Extents, options: Options): Promise<void> {
   const pace = pacer(options);
   let leftBytes = BLOCK_BYTES * countBlocks(extents.data);
@@ -90,7 +117,8 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
     for await (const { bytes, left } of copySlices(channel, extents, maxSliceBytes)) {
       leftBytes -= bytes;
       unflushedBytes += bytes;
-      // The disk writes some slices while the link carries the next ones. The caller flushes the last one.
+      // Flush in the background, so that the disk writes earlier slices while the link carries the next ones.
+      // The caller flushes the last slice.
       const isLast = left.data.length + left.holes.length === 0;
       if (!isLast && (!isFlushing || unflushedBytes >= Math.min(flushableBytes, MAX_UNFLUSHED_BYTES))) {
         await flushed;
@@ -98,7 +126,7 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
           isFlushing = false
         );
         [isFlushing, unflushedBytes] = [true, 0];
-        flushed.catch(() => {}); // thrown where it is awaited
+        flushed.catch(() => {}); // the error is thrown where `flushed` is awaited
       }
       await report();
       await pace(bytes);
@@ -108,7 +136,10 @@ export async function transfer(channel: Channel, extents: Extents, options: Opti
   }
 }
 
-/** Yields the size of the data in each slice that is copied, and what is left. The holes go first, because they make room. */
+/**
+ * Copies the extents slice by slice. After each slice, yields the bytes of data copied and the remaining
+ * extents. Holes are copied first, because they free space.
+ */
 async function* copySlices(
   channel: Channel,
   left: Extents,

@@ -2,8 +2,9 @@ import { reasonOf } from "../../lib/errors.ts";
 import { runCommand } from "../../lib/command.ts";
 
 /**
- * What `copy_job.ts` uses although QEMU marks it as unstable, so that any release may change it without notice. Each is a command,
- * followed by the path to one of its arguments or results.
+ * The QMP interfaces that `copy_job.ts` uses although QEMU marks them as unstable, so that any release may
+ * change them without notice. Each entry is a command, followed by the path to one of its arguments or
+ * results.
  */
 const UNSTABLE = [
   "x-blockdev-change parent",
@@ -19,14 +20,14 @@ const UNSTABLE = [
 ];
 const TIMEOUT_MS = 30_000;
 /**
- * Runs `$0` with its output in a file in memory, and then prints that file. At `quit`, QEMU 7.2 drops the output that has not fitted
- * into a pipe; see findings/qemu-quit-cuts-response.sh.
+ * Shell script that runs `$0` with its output redirected to a file in memory, and then prints that file. At
+ * `quit`, QEMU 7.2 drops any output that has not fitted into a pipe; see findings/qemu-quit-cuts-response.sh.
  */
 const THROUGH_FILE = /* sh */ `file=$(mktemp -p /dev/shm) || exec "$0" "$@"
 "$0" "$@" >"$file"; code=$?
 cat "$file"; rm "$file"; exit "$code"`;
 
-/** A command or a type; see `SchemaInfo` in QEMU's qapi/introspect.json. */
+/** A command or a type in the QMP schema; see `SchemaInfo` in QEMU's qapi/introspect.json. */
 interface SchemaEntry {
   name: string;
   "arg-type"?: string;
@@ -35,7 +36,10 @@ interface SchemaEntry {
   members?: { name: string; type: string }[];
 }
 
-/** Returns why catch-ups would fail with this qemu-storage-daemon; undefined if its schema has all that they need. */
+/**
+ * Returns the reason why resyncs would fail with this qemu-storage-daemon, or undefined if its QMP schema has
+ * everything that they need.
+ */
 export async function checkInterfaces(program: string): Promise<string | undefined> {
   try {
     const schema = await readSchema(program);
@@ -61,7 +65,10 @@ async function readSchema(program: string): Promise<Map<string, SchemaEntry>> {
   return new Map(entries.map((entry) => [entry.name, entry]));
 }
 
-/** Returns the start of a path up to the first name that the schema lacks; undefined if it has all. */
+/**
+ * Returns the path up to and including the first name that the schema lacks, or undefined if the schema has
+ * the whole path.
+ */
 function missingPart(schema: ReadonlyMap<string, SchemaEntry>, path: readonly string[]): string | undefined {
   const membersOf = (type = "") => schema.get(schema.get(type)?.["element-type"] ?? type)?.members ?? [];
   const command = schema.get(path[0]);

@@ -17,13 +17,16 @@ import { deleteExports, type Monitor } from "../qmp.ts";
 
 /** Name of the front end's NBD client, which is below all slots. */
 export const VOLUME_NODE = "volume";
-/** Beginning of the names of all nodes, exports and directories of snapshots. */
+/** Name prefix of all block nodes, exports and directories of snapshots. */
 export const SNAPSHOT_PREFIX = "snapshot";
 
 /** A place for one snapshot in the front end's block graph. Its methods throw `failed`. */
 export class Slot {
   readonly name: string;
-  /** Name of an export whose reads fail once a block was overwritten without being saved. */
+  /**
+   * Name of an export for checking the snapshot: reading it fails once a block was overwritten without being
+   * saved.
+   */
   readonly probe: string;
   readonly #below: string;
   readonly #filter: string;
@@ -35,12 +38,18 @@ export class Slot {
     this.#filter = `${this.name}-filter`;
   }
 
-  /** The option with which the front end has this slot, empty. It must follow that of the node below. */
+  /**
+   * The daemon option that adds this slot, empty, to the front end. It must come after the option of the node
+   * below.
+   */
   get option(): DaemonOption {
     return ["blockdev", this.#leadingTo(this.#below)];
   }
 
-  /** Adds the filter beside the data path. `target` describes the node that gets the old blocks. */
+  /**
+   * Creates the copy-before-write filter, without inserting it into the data path yet. `target` describes the
+   * node that receives the old blocks.
+   */
   async prepare(monitor: Monitor, target: object): Promise<void> {
     await monitor.execute("blockdev-add", {
       driver: "copy-before-write",
@@ -67,7 +76,7 @@ export class Slot {
     await monitor.execute("block-export-add", { type: "nbd", id: this.probe, "node-name": this.probe });
   }
 
-  /** Undoes whichever of the other steps were made. */
+  /** Empties the slot, by undoing whichever setup steps were completed. */
   async clear(monitor: Monitor): Promise<void> {
     await deleteExports(monitor, (id) => id === this.probe);
     const nodes = await monitor.execute<{ "node-name": string }[]>("query-named-block-nodes", { flat: true });
@@ -85,5 +94,5 @@ export class Slot {
   }
 }
 
-/** The slots of each front end, from the top. */
+/** The snapshot slots of each front end, topmost first. */
 export const SLOTS: readonly Slot[] = Array.from({ length: MAX_SNAPSHOTS }, (_, index) => new Slot(index));

@@ -13,9 +13,9 @@ import { SnapshotDisk } from "./snapshot_disk.ts";
 import { SnapshotMount } from "./snapshot_mount.ts";
 import { type Flushable, WriteBack } from "./write_back.ts";
 
-/** Interval at which a snapshot is checked, milliseconds. */
+/** Interval at which a snapshot's health is checked, in milliseconds. */
 const WATCH_MS = 1_000;
-/** Timeout of a probe, which can wait for the next back end. */
+/** Timeout of a snapshot's probe. It is long because the probe may have to wait for a new back end. */
 const PROBE_LIMITS = { timeoutMs: 120_000, ignoresStalls: true };
 const DISK_FULL =
   "the disk of its node has too little free space to keep the blocks that are overwritten while the snapshot exists; free space there";
@@ -27,9 +27,15 @@ export interface VolumeParts {
   fileSystem: Flushable;
 }
 
-/** One use of a slot. Whatever ends it also removes its parts, without waiting for the disposal. */
+/**
+ * A snapshot that occupies one slot of the front end. When it ends for any reason, its parts are removed at
+ * once, without waiting for disposal.
+ */
 export class QemuSnapshot implements Snapshot {
-  /** Resolves after the end, when the parts are removed. If that has failed, the slot's directory remains. */
+  /**
+   * Resolves after the snapshot has ended and its parts are removed. If the removal fails, the slot's
+   * directory remains.
+   */
   readonly removed: Promise<void>;
   readonly #context: CopyContext;
   readonly #parts: VolumeParts;
@@ -38,7 +44,7 @@ export class QemuSnapshot implements Snapshot {
   readonly #mount: SnapshotMount;
   readonly #writeBack: WriteBack;
   readonly #ended = new AbortController();
-  /** Keeps the steps and the removal apart. Two probes must not overlap either. */
+  /** Serializes the snapshot's steps, its probes and its removal. */
   readonly #turn = new Mutex();
   #taken: { unflushedSinceMs?: number } | undefined;
   #probe: NbdClient | undefined;
@@ -59,7 +65,7 @@ export class QemuSnapshot implements Snapshot {
     return this.#ended.signal;
   }
 
-  /** Implements `Primary.prepareSnapshot`. The slot must be empty. */
+  /** Does the slow part of the snapshot while the workload runs. The slot must be empty. */
   async prepare(signal: AbortSignal): Promise<void> {
     await this.#step(async (signal) => {
       const { image, front } = this.#parts;
@@ -101,7 +107,7 @@ export class QemuSnapshot implements Snapshot {
     });
   }
 
-  /** Ends the snapshot, unless it has ended. Returns {@linkcode removed}. */
+  /** Ends the snapshot, unless it has already ended. Returns {@linkcode removed}. */
   end(reason: string): Promise<void> {
     this.#ended.abort(new RuntimeError("unavailable", reason));
     return this.removed;
@@ -111,7 +117,7 @@ export class QemuSnapshot implements Snapshot {
     return this.end("the snapshot is no longer in use");
   }
 
-  /** Runs `work` alone. Its failure ends the snapshot. */
+  /** Runs `work` under the snapshot's lock. If `work` fails, the snapshot ends. */
   async #step<T>(work: (signal: AbortSignal) => Promise<T>, signal?: AbortSignal): Promise<T> {
     using scope = new AbortScope([this.broken, signal]);
     try {
@@ -139,7 +145,10 @@ export class QemuSnapshot implements Snapshot {
     }
   }
 
-  /** QEMU notes that it could not save a block before it overwrites it, so a probe vouches for all reads before it. */
+  /**
+   * Throws if the snapshot is broken. QEMU records a failure to save a block before it overwrites the block,
+   * so a successful probe proves that all earlier reads were correct.
+   */
   async #check(): Promise<void> {
     await this.#disk.check();
     this.#mount.check();
@@ -153,7 +162,10 @@ export class QemuSnapshot implements Snapshot {
     });
   }
 
-  /** The front end comes last, because it does not answer while a write waits for a mirror. Never throws. */
+  /**
+   * Removes the snapshot's parts. The front end comes last, because it does not respond while a write waits
+   * for a mirror. Never throws.
+   */
   async #remove(): Promise<void> {
     const { front } = this.#parts;
     const dir = `${this.#context.dir}/${this.#slot.name}`;

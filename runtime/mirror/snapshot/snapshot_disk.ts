@@ -10,22 +10,29 @@ import { formatOverlay } from "../overlay.ts";
 import { createFuseFile, removeFuseFile } from "../path/fuse_file.ts";
 import { Monitor, MONITOR_OPTIONS } from "../qmp.ts";
 
-/** The daemon's descriptors of the overlays' files. */
+/** The daemon's file descriptors for the two overlay files. */
 const [OLD_FD, REPLAYED_FD] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
-/** Name of the node and the export to which the front end writes. */
+/** Name of the block node and export to which the front end saves old blocks. */
 const TARGET = "target";
-/** Distance from the disk's reserve at which a snapshot gives way, bytes. It is more than is written between two measurements. */
+/**
+ * A snapshot is killed when the free space comes this close to the disk's reserve, in bytes. The margin
+ * exceeds what can be written between two measurements.
+ */
 const MARGIN_BYTES = 256 << 20;
-/** Space that a snapshot may take nevertheless, up to a quarter of what is free, so that a nearly full node has backups too. Bytes. */
+/**
+ * Space that a snapshot may use even on a nearly full disk, so that such a node still has backups, in bytes.
+ * The snapshot never gets more than a quarter of the free space.
+ */
 const SMALL_BYTES = 32 << 20;
 
 /**
- * Kills the daemon when the disk fills, when the agent ends, or when the daemon is stopped, for which writes would wait. Its arguments
- * are the daemon's pid, its file, and the disk's reserve in millionths.
+ * Script of the cleanup process. It kills the snapshot's daemon when the disk fills up, when the agent exits,
+ * or when the daemon is stopped by a signal, which would block the volume's writes. The arguments are the
+ * daemon's pid, the overlay file, and the disk's reserve in millionths.
  *
- * - The pause is what a writer of 1 GB/s needs to reach the margin, from 0.1 to 1 s.
- * - The reason overwrites `ready` in place, which needs no free space.
- * - Nothing writes to the pipe `errors`, so reading it is a sleep.
+ * - The polling interval is the time that a writer of 1 GB/s needs to reach the margin, from 0.1 to 1 s.
+ * - The reason for the kill overwrites the file `ready` in place, which needs no free space.
+ * - Nothing writes to the pipe `errors`, so reading it with a timeout is a sleep.
  */
 const CLEANUP_SCRIPT = /* bash */ `
 echo $$ >ready
@@ -62,7 +69,7 @@ export class SnapshotDisk {
   readonly #cleanupProcess: Daemon;
   readonly #diskReserve: number;
 
-  /** `name` is that of the snapshot's directory. */
+  /** `name` is the name of the snapshot's directory. */
   constructor(context: CopyContext, name: string) {
     this.device = `${context.dir}/${name}/disk`;
     this.#name = name;
@@ -71,12 +78,18 @@ export class SnapshotDisk {
     this.#diskReserve = context.diskReserve ?? 0;
   }
 
-  /** Description of the node to which the front end saves old blocks. Its requests fail at once when the daemon has ended. */
+  /**
+   * Description of the block node to which the front end saves old blocks. Requests to the node fail at once
+   * when the daemon has exited.
+   */
   get target(): object {
     return { driver: "nbd", export: TARGET, server: { type: "unix", path: `../${this.#daemon.name}/nbd` } };
   }
 
-  /** Starts the daemon and its guard. `sizeBytes` is the size of the front end's device. Call {@linkcode remove} after a failure. */
+  /**
+   * Starts the daemon and its cleanup process. `sizeBytes` is the size of the front end's device. Call
+   * {@linkcode remove} after a failure.
+   */
   async start(
     image: Pick<Image, "path" | "blockdev">,
     { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
@@ -125,7 +138,7 @@ export class SnapshotDisk {
     await monitor.execute("block-export-add", exported);
   }
 
-  /** Throws unless both processes run. */
+  /** Throws unless the daemon and its cleanup process are both running. */
   async check(): Promise<void> {
     await allDone([requirePid(this.#daemon), requirePid(this.#cleanupProcess)]);
   }
@@ -136,12 +149,12 @@ export class SnapshotDisk {
     for (const fd of [OLD_FD, REPLAYED_FD]) await syncFile(`/proc/${pid}/fd/${fd}`);
   }
 
-  /** Reports whether the guard has ended the daemon for lack of space. */
+  /** Returns whether the cleanup process has killed the daemon because the disk was nearly full. */
   async hasFilledDisk(): Promise<boolean> {
     return (await readIfThere(`${this.#cleanupProcess.dir}/ready`)).startsWith("full");
   }
 
-  /** Fails all reads, also those that wait. */
+  /** Kills the daemon, which fails all reads of the snapshot, including pending ones. */
   interrupt(): Promise<void> {
     return this.#daemon.signal("SIGKILL");
   }
@@ -152,7 +165,7 @@ export class SnapshotDisk {
   }
 }
 
-/** Creates a file without a name, whose space is freed by the end of its last user or of the machine. */
+/** Creates an unlinked file, whose space is freed when its last user exits or the machine restarts. */
 async function createUnlinked(path: string): Promise<FileHandle> {
   await using stack = new AsyncDisposableStack();
   const file = stack.use(await open(path, "w+", 0o600));
