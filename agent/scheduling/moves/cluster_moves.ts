@@ -333,8 +333,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The group
-   * members (`companions`) that run next to it are stopped too.
+   * Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The other
+   * group members that run next to it are stopped too.
    */
   async putBack(
     request: VmSpawnRequest,

@@ -7,7 +7,7 @@ import { copiesOf, isInSyncOn } from "../../storage/volumes/core/mirroring.ts";
 import type { Home } from "../../storage/volumes/home_node_records.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
-/** Statuses of the replicas that neither run nor fail over. */
+/** Statuses of replicas that are not running and do not fail over. */
 const IDLE = ["stopped", "completed", "failed"];
 
 export interface IdleTakeoverOptions {
@@ -18,8 +18,8 @@ export interface IdleTakeoverOptions {
 }
 
 /**
- * Takes over the mirrored volumes for which a new home waits, if their holder is unreachable and has no service whose failover would bring
- * them. Throws like `Takeovers.failOver`.
+ * Takes over the mirrored volumes that a new home node is waiting for, if their primary is unreachable and
+ * runs no service whose failover would move them. Throws the errors of `Takeovers.failOver`.
  */
 export async function takeIdleVolumes(options: IdleTakeoverOptions, signal: AbortSignal): Promise<void> {
   const due = options.volumeRecords.homes.nodes().flatMap((home) =>
@@ -30,7 +30,10 @@ export async function takeIdleVolumes(options: IdleTakeoverOptions, signal: Abor
   await allDone(due.map(({ volumes }) => takeOverUnused(volumes, { ...options, signal })));
 }
 
-/** Makes this node the primary of mirrored volumes that no workload uses, all or none. Throws like `Takeovers.failOver`. */
+/**
+ * Makes this node the primary of mirrored volumes that no workload uses, either all of them or none. Throws
+ * the errors of `Takeovers.failOver`.
+ */
 export function takeOverUnused(
   volumes: readonly string[],
   { takeovers, signal }: Pick<IdleTakeoverOptions, "takeovers"> & { signal: AbortSignal },
@@ -39,7 +42,10 @@ export function takeOverUnused(
   return takeovers.failOver({ mounts }, signal);
 }
 
-/** Returns the id of the node that is to take over: the home, or else a mirror from which that then fetches the volumes; undefined for none. */
+/**
+ * Returns the id of the node that should take over these idle volumes: the home node if possible, or else a
+ * mirror from which the home node then fetches them. Returns undefined if no takeover is due.
+ */
 function successorOf(
   volumes: readonly string[],
   { home, core, volumeRecords }: IdleTakeoverOptions & { home: Home },

@@ -1,7 +1,10 @@
 /**
- * Moves of workloads to other nodes, with their volumes: move, drain, the hand-over at a shutdown, and the return to a home.
- * mover.ts leads a move; volume_receiver.ts on the new node fetches the volumes from transfer_service.ts on the old one.
- * Transfers open before placement, which starts workloads with them, and moves after it.
+ * Moves workloads, with their volumes, to other nodes: for `move` and `drain`, at a shutdown, and for a
+ * failback to the home node. mover.ts leads a move. volume_receiver.ts on the new node fetches the volumes
+ * from transfer_service.ts on the old node.
+ *
+ * Transfers are opened before placement, which uses them to start workloads. Moves are opened after
+ * placement.
  */
 
 import { HomeService } from "../../../proto/gen/hypercore/v1/home_pb.ts";
@@ -38,14 +41,14 @@ export interface TransfersOptions extends VolumeReceiverOptions {
   signedCalls: SignedCalls;
 }
 
-/** Both ends of the transfer of volumes. */
+/** The sending and the receiving side of volume transfers between nodes. */
 export interface Transfers extends Feature {
   receiver: VolumeReceiver;
-  /** Client with which the two nodes of a move settle which of them has the workload. */
+  /** The client through which the two nodes of a move agree on which of them owns the workload. */
   calls: TransferCalls;
 }
 
-/** Lets this node send and receive the volumes of workloads that move. */
+/** Opens the services with which this node sends and receives the volumes of moving workloads. */
 export function openTransfers(options: TransfersOptions): Transfers {
   const {
     core,
@@ -105,13 +108,16 @@ export interface MovesOptions {
 export interface Moves extends Feature {
   operations: ClusterMoves;
   mover: Mover;
-  /** See {@linkcode explicitMove}. */
+  /**
+   * Implements `hypercore move`, after which a workload does not fail back automatically. See {@linkcode
+   * explicitMove}.
+   */
   explicitMove: Mover["move"];
   /** Moves workloads to other nodes because this machine shuts down; see {@linkcode handOver}. */
   handOver(): Promise<void>;
 }
 
-/** Opens moves, drains and the hand-over. */
+/** Opens the components for moves, drains, and moving workloads away at a shutdown. */
 export function openMoves(
   { identity, cluster, network, manager, placement, apps, volumeRecords, otherMembers, takeovers, log }:
     MovesOptions,
@@ -155,7 +161,10 @@ export function openMoves(
   };
 }
 
-/** Brings volumes and replicas back whose home this node is, and sends others to theirs. */
+/**
+ * Opens the failback feature, which fetches the volumes and replicas whose home node is this node, and sends
+ * others to their home nodes.
+ */
 export function openFailback(
   options: FailbackOptions & HomeServiceOptions,
 ): Feature & Pick<Failback, "noteShutdown"> {

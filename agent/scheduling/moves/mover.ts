@@ -20,7 +20,7 @@ import {
 } from "./cluster_moves.ts";
 import type { SetMoves } from "./set_moves.ts";
 
-/** Maximum number of moves of a drain that copy data or start a container at the same time. */
+/** Maximum number of concurrent moves in a drain that are copying data or starting a container. */
 export const MOVES_AT_ONCE = 4;
 /** Maximum value of {@linkcode MoveOptions.minUptimeMs}. */
 export const LONGEST_UPTIME_MS = 3_600_000;
@@ -58,8 +58,8 @@ export class Mover {
   }
 
   /**
-   * Moves a workload whose lock was granted, then releases the lock. Yields no steps if the workload is no longer on the node
-   * `from`.
+   * Moves a workload under a lock that the caller has taken, then releases the lock. Yields no steps if the
+   * workload is no longer on the node `from`.
    */
   async *#locked(
     lock: Lock,
@@ -72,7 +72,7 @@ export class Mover {
     try {
       turn = await this.#sets.lock(this.#cluster.find(id), signal);
       if (options.needsHealthySet) yield* this.#awaitSet(id, options);
-      // Another move may have ended just before.
+      // Look the workload up again, because another move may have finished just before the lock was granted.
       const workload = this.#cluster.find(id);
       if (from !== undefined && workload.nodeId !== from) return;
       const { nodeName } = workload;
@@ -86,7 +86,7 @@ export class Mover {
       const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
       const members = this.#cluster.members(workload, request);
       const isSetMember = turn !== undefined && requestedVolumes(request).length > 0;
-      // The volumes that an image declares make no group.
+      // A workload whose only volumes are declared by its image has no group, so treat it as a group of one.
       if (isSetMember && members.length === 0) {
         members.push({ ...workload, name: replicaName(workload.replica!), awaitedIds: [] });
       }
@@ -101,7 +101,7 @@ export class Mover {
       const node = await this.#cluster.place(request, placing);
       changed = node.id;
       if (!node.tookOver) return yield* this.#replace(workload, node, options);
-      // The old instance has stopped first, and does not restart.
+      // The old instance was stopped before the new one started, and will not restart.
       yield { id, step: "stopping", node: nodeName };
       yield { id, step: "started", node: node.name };
       const isStopped = await this.#cluster.evict(workload, {
@@ -132,7 +132,10 @@ export class Mover {
     }
   }
 
-  /** Waits until the other members of a workload's stateful set are healthy, if it is still on the node `from`. Throws if one is not. */
+  /**
+   * Waits until the other members of a workload's stateful set are healthy, unless the workload has left the
+   * node `from`. Throws if a member does not become healthy in time.
+   */
   async *#awaitSet(id: string, { from, signal }: MoveOptions & { from?: string }): AsyncGenerator<MoveStep> {
     const workload = this.#cluster.find(id);
     const awaited = this.#sets.unhealthy(workload);
@@ -149,8 +152,9 @@ export class Mover {
   }
 
   /**
-   * Ends the old instance once the new one is healthy, and all nodes route to it. If the new one fails, or the move is canceled before it
-   * is healthy, stops it and throws the reason; the old instance is kept.
+   * Stops the old instance once the new one is healthy and all nodes route to it. If the new instance fails,
+   * or the move is canceled before it is healthy, stops the new instance, keeps the old one, and throws the
+   * reason.
    */
   async *#replace(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
     const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewInstance } = options;
@@ -165,11 +169,13 @@ export class Mover {
         reason = await this.#endOld(workload, node, options);
       }
     } finally {
-      // Also reached if the caller stops reading the steps.
+      // This block also runs if the caller stops reading the steps.
       const isKept = reason === undefined || (signal.aborted && keepsNewInstance?.());
-      // Without the old instance, the new one is all that is left of the workload.
+      // Stop the new instance only if the old one still exists. Otherwise the new instance is all that is
+      // left of the workload.
       if (!isKept && this.#cluster.generation(workload) !== undefined) {
-        // Each restart has increased the generation of the new instance. It would replace the old one if it continued to run.
+        // Stop every generation of the new instance, because each restart has increased it. If the instance
+        // kept running, it would replace the old one.
         const all = {
           generation: Number.MAX_SAFE_INTEGER,
           remainingNodeId: workload.nodeId,
@@ -181,16 +187,20 @@ export class Mover {
         });
       }
     }
-    // The two nodes complete the move by themselves while this one is cut off.
+    // Check once more before failing, because the two nodes can complete the move on their own while this
+    // node is cut off.
     if (reason !== undefined && !await this.#cluster.hasMoved(workload, node.id)) {
       throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
     }
     yield { id, step: "moved", node: node.name };
   }
 
-  /** Ends the old instance in favor of the one on `node`. Returns the reason if the old node refuses. */
+  /**
+   * Stops the old instance in favor of the new one on `node`. Returns the reason if the old node rejects
+   * that.
+   */
   async #endOld(workload: Movable, node: Target, { signal, by }: MoveOptions): Promise<string | undefined> {
-    // It may have restarted during the wait.
+    // Read the generation again, because the old instance may have restarted during the wait.
     const generation = (this.#cluster.generation(workload) ?? workload.generation) + 1;
     try {
       const isStopped = await this.#cluster.evict(workload, {
@@ -230,7 +240,10 @@ export class Mover {
     }
   }
 
-  /** Yields a failure for each volume that is left on a node without a workload. Those of global services belong to their node. */
+  /**
+   * Yields a "failed" step for each volume that remains on a drained node without a workload. Volumes of
+   * global services are not reported, because they belong to their node.
+   */
   async *#unusedVolumes(nodeId: string, { signal }: MoveOptions): AsyncGenerator<MoveStep> {
     const volumes = await this.#cluster.volumesOn(nodeId, signal);
     const remaining = new Set(this.#cluster.on(nodeId).map(({ id }) => id));
@@ -240,13 +253,16 @@ export class Mover {
     }
   }
 
-  /** Like {@linkcode drain}, for a node that accepts no workloads already. With `only`, moves only the workloads with these ids. */
+  /**
+   * Moves all workloads off a node that is already cordoned; see {@linkcode drain}. With `only`, moves only
+   * the workloads with these ids.
+   */
   async *moveAll(
     nodeId: string,
     options: MoveOptions & { only?: ReadonlySet<string> },
   ): AsyncGenerator<MoveStep> {
     const found = new Set<string>();
-    // The workloads of a group move as one.
+    // The groups that have yet to move. The workloads of a group move together.
     const waiting: Movable[][] = [];
     const look = () => {
       const others = this.#cluster.on(nodeId).filter(({ id, replica }) =>
@@ -257,7 +273,8 @@ export class Mover {
     };
     look();
     const running = new Map<AsyncGenerator<MoveStep>, Promise<NextStep>>();
-    // Moves that only wait for the health of their new instance do not hold up others.
+    // The moves that count towards the concurrency limit. A move that only waits for its new instance to
+    // become healthy does not count.
     const placing = new Set<AsyncGenerator<MoveStep>>();
     const advance = (move: AsyncGenerator<MoveStep>) => {
       running.set(move, move.next().then((result) => ({ move, result })));
@@ -274,11 +291,12 @@ export class Mover {
         if (result.done || result.value.step === "started") placing.delete(move);
         if (result.done) {
           running.delete(move);
-          // Workloads whose start was in progress when the node was cordoned appear later.
+          // Look again at the end, because workloads that were starting when the node was cordoned appear
+          // late.
           if (running.size === 0 && waiting.length === 0) look();
           continue;
         }
-        // The move continues while the caller processes the step.
+        // Advance before yielding, so that the move continues while the caller processes the step.
         advance(move);
         yield result.value;
       }
@@ -288,8 +306,8 @@ export class Mover {
   }
 
   /**
-   * Moves one workload, or those of one group, away from a drained node. First waits for the end of any concurrent move of them.
-   * Never throws: a failure is yielded as "failed" steps.
+   * Moves one workload, or one group, off a drained node. First waits for any concurrent move of the same
+   * group to finish. Never throws: a failure is yielded as "failed" steps.
    */
   async *#moveOff(nodeId: string, group: readonly Movable[], options: MoveOptions): AsyncGenerator<MoveStep> {
     // A workload that was stopped in the meantime needs no move.
@@ -327,7 +345,7 @@ function movingTo(nodeName: string | undefined): string {
   return nodeName === undefined ? "it is being moved" : `it is being moved to ${nodeName}`;
 }
 
-/** Options of {@linkcode GroupMove}. `workload` is the member that was asked for. */
+/** Options of {@linkcode GroupMove}. `workload` is the group member whose move was requested. */
 interface GroupMoveOptions extends PlaceMoved {
   /** All workloads of the group, dependencies first. */
   members: readonly Member[];
@@ -335,13 +353,15 @@ interface GroupMoveOptions extends PlaceMoved {
 }
 
 /**
- * The move of workloads that share volumes. The first one moves like a single workload, but all stop with it and it takes all volumes
- * along, in one step. The others then start where their data is. If this node fails in between, their application starts them there.
+ * Moves a group of workloads that share volumes. The first workload moves like a single one, but all members
+ * stop with it, and it takes all volumes along in one step. The other members then start where their data is.
+ * If this node fails in between, their application's controller starts them there.
  *
- * A member of a stateful set moves like this too: what it confirms to the others before it is healthy must return with it.
+ * A member of a stateful set also moves this way. It may acknowledge writes to its peers before it is
+ * healthy, so its data must move back with it if the move fails.
  */
 class GroupMove {
-  /** Id of the node to which the volumes have gone last; undefined if they have not moved. */
+  /** Id of the node to which the volumes have most recently moved. Undefined if they have not moved. */
   nodeId: string | undefined;
   readonly #cluster: MoveOperations;
   readonly #options: GroupMoveOptions;
@@ -351,7 +371,10 @@ class GroupMove {
     this.#options = options;
   }
 
-  /** Moves the group and yields each step. If a member is unhealthy on the new node, moves all back and throws the reason. */
+  /**
+   * Moves the group and yields each step. If a member is unhealthy on the new node, moves the whole group
+   * back and throws the reason.
+   */
   async *run(): AsyncGenerator<MoveStep> {
     const { workload: { id, nodeName }, members, minUptimeMs, signal, by } = this.#options;
     const all = await Promise.all(
@@ -364,9 +387,11 @@ class GroupMove {
     const placing = { ...this.#options, workload: first, companions };
     const node = await this.#cluster.place(first.request, placing);
     this.nodeId = node.id;
-    // No step is yielded before the starts, so that they do not depend on a caller that reads the steps.
+    // Start the other members before yielding any step, so that the starts do not depend on the caller
+    // reading the steps.
     const failure = await this.#follow(companions, node.id);
-    // The old node needs its instances to continue, see stranded_workloads.ts.
+    // If the new node has failed, leave the old instances in place. The old node needs them to recover the
+    // workloads; see stranded_workloads.ts.
     if (failure !== undefined && !await this.#cluster.hasAny(node.id, all)) {
       const hint = `"hypercore apps" shows where the services are running now`;
       throw refusal(id, "unavailable", `node "${node.name}" has failed meanwhile: ${failure}; ${hint}`);
@@ -391,10 +416,14 @@ class GroupMove {
     for (const { id } of all) yield { id, step: "moved", node: node.name };
   }
 
-  /** Starts the companions, each once those that it awaits are healthy. Returns the reason if one cannot start. */
+  /**
+   * Starts the other group members, each after its dependencies are healthy. Returns the reason if one cannot
+   * start.
+   */
   async #follow(groupMembers: readonly Moved[], nodeId: string): Promise<string | undefined> {
     const { members, by } = this.#options;
-    // They have stopped for good on the old node, so this goes on if the move is canceled.
+    // Ignore a cancellation of the move, because these workloads have already stopped permanently on the old
+    // node.
     const { signal } = new AbortController();
     for (const groupMember of groupMembers) {
       const awaited = members.filter(({ id }) => groupMember.awaitedIds.includes(id));
@@ -407,7 +436,10 @@ class GroupMove {
     }
   }
 
-  /** Moves the members that have started on `node` back with the volumes, and starts the others on the old node too. */
+  /**
+   * Moves the volumes, and the members that have started on `node`, back to the old node. Then starts the
+   * remaining members there too.
+   */
   async #moveBack(all: readonly Moved[], node: Target): Promise<void> {
     const { workload: { nodeId }, isSetMember, by } = this.#options;
     const { signal } = new AbortController();
@@ -425,13 +457,14 @@ class GroupMove {
       by,
     });
     this.nodeId = nodeId;
-    // An instance that has failed for good is still there, and would count as the replica.
+    // Remove the members' instances on the new node first. A permanently failed instance would still be
+    // listed there, and count as the replica.
     await Promise.all(others.map((each) => this.#evict(each, node.id)));
     const failure = await this.#follow(others, nodeId);
     if (failure !== undefined) throw new Error(failure);
   }
 
-  /** Waits until a node has removed its instance of a member. */
+  /** Removes a group member's instance from a node, and waits until that is done. */
   async #evict({ id }: Member, nodeId: string): Promise<void> {
     const { signal } = new AbortController();
     await this.#cluster.evict({ id, nodeId }, {

@@ -5,17 +5,21 @@ import { recentShutdowns, shutsDownTooOften } from "./core/failback.ts";
 
 const FILE = "shutdowns.json";
 
-/** The content of the file. */
+/** The content of the file `shutdowns.json`. */
 interface Stored {
-  /** Times of the recent shutdowns, milliseconds since the epoch. */
+  /** Times of the recent shutdowns, in milliseconds since the epoch. */
   timesMs: number[];
-  /** Keys of the groups that the last shutdown has sent away. Empty once an agent has read them. */
+  /**
+   * Keys of the service groups that moved away because of the last shutdown. Emptied once the next agent has
+   * read them.
+   */
   groups: string[];
 }
 
 /**
- * Tells the next agent of a home node which groups left because the machine was shut down on purpose. The note is a file in the data
- * directory, so it needs neither a majority nor support from other nodes. If it is lost, the groups wait as after a failure.
+ * Records, for the next start of a home node's agent, which service groups moved away because the machine was
+ * shut down on purpose. The record is a file in the data directory, so it needs neither a majority nor
+ * support from other nodes. If the file is lost, the groups wait before failing back, as after a failure.
  */
 export class PlannedShutdowns {
   readonly #path: string;
@@ -27,7 +31,10 @@ export class PlannedShutdowns {
     this.#log = log;
   }
 
-  /** Returns the keys that the previous agent has saved, and erases them, so that a later crash does not count as planned. Never throws. */
+  /**
+   * Returns the group keys that the previous agent saved, and erases them, so that a later crash does not
+   * count as a planned shutdown. Never throws.
+   */
   async take(): Promise<string[]> {
     try {
       const text = await readIfExists(this.#path);
@@ -42,7 +49,10 @@ export class PlannedShutdowns {
     }
   }
 
-  /** Records a shutdown, with the keys of the groups that may fail back at once after it. Never throws. */
+  /**
+   * Records a planned shutdown, with the keys of the groups that may fail back immediately after the next
+   * boot. Never throws.
+   */
   async save(groups: string[]): Promise<void> {
     const timesMs = recentShutdowns(this.#timesMs, Date.now());
     const isFlapping = shutsDownTooOften(timesMs);

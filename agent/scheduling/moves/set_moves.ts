@@ -6,15 +6,21 @@ import { type Lock, type Locks, patiently } from "../../cluster/state/locks.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { MEMBER_WAIT_MS, type SetReplica } from "../../storage/volumes/stateful_sets.ts";
 
-/** Interval at which the health of the other members is polled, milliseconds. */
+/** How often the health of a stateful set's other members is polled, in milliseconds. */
 const POLL_MS = 100;
 
 export interface SetMovesOptions {
   core: Pick<ClusterCore, "replicas">;
   locks: Pick<Locks, "take">;
-  /** Returns the replicas that should run in the other members of the stateful sets that a replica's group is in. */
+  /**
+   * Returns a replica's peers in its stateful sets: the replicas that should be running and are outside the
+   * replica's own group.
+   */
   otherMembers(replica: Replica): readonly SetReplica[];
-  /** Maximum wait for the other members; {@linkcode MEMBER_WAIT_MS} by default. */
+  /**
+   * Maximum wait for the other members to become healthy, in milliseconds. Defaults to {@linkcode
+   * MEMBER_WAIT_MS}.
+   */
   waitMs?: number;
 }
 
@@ -23,7 +29,7 @@ interface Moving {
   replica?: Replica;
 }
 
-/** Lets the members of stateful sets move one at a time, also if several nodes are drained at once. */
+/** Makes the members of stateful sets move one at a time, even if several nodes are drained at once. */
 export class SetMoves {
   readonly #options: SetMovesOptions;
 
@@ -32,8 +38,9 @@ export class SetMoves {
   }
 
   /**
-   * Waits until no other member moves, and keeps them from it. Returns undefined if the workload is in no set. An application has
-   * one lock, because a group can be in several sets.
+   * Takes the lock that lets only one member of a stateful set move at a time, waiting if necessary. Returns
+   * undefined if the workload is in no set. There is one lock per application, because a group can be in
+   * several sets.
    */
   async lock({ replica }: Moving, signal: AbortSignal): Promise<Lock | undefined> {
     const { locks, otherMembers } = this.#options;
@@ -44,7 +51,10 @@ export class SetMoves {
     );
   }
 
-  /** Returns the name of another member that is not healthy; undefined if all are. */
+  /**
+   * Returns the name of an unhealthy member of the workload's stateful set, or undefined if all other members
+   * are healthy.
+   */
   unhealthy({ replica }: Moving): string | undefined {
     if (replica === undefined) return undefined;
     const { core, otherMembers } = this.#options;
@@ -57,7 +67,10 @@ export class SetMoves {
     return down && replicaName({ application, service: down.release.service!.name, slot: down.slot });
   }
 
-  /** Waits until the other members are healthy. Returns the name of one that is not in time. */
+  /**
+   * Waits until the other members of the workload's stateful set are healthy. On timeout, returns the name of
+   * an unhealthy one.
+   */
   async awaitOthers(workload: Moving, signal: AbortSignal): Promise<string | undefined> {
     const endMs = performance.now() + (this.#options.waitMs ?? MEMBER_WAIT_MS);
     for (;;) {
@@ -68,7 +81,10 @@ export class SetMoves {
   }
 }
 
-/** Returns the key of the lock by which moves and restarts take turns to stop a replica of an application. */
+/**
+ * Returns the key of the lock that keeps moves and restarts from stopping several replicas of an application
+ * at once.
+ */
 export function setsLockKey(application: string): string {
   return `sets/${application}`;
 }

@@ -8,17 +8,19 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { Companion, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
 
 /**
- * Duration of the lease that keeps a workload stopped on the source node during its move, milliseconds. When the lease expires, the
- * source node restarts the workload. This node stops its own instance earlier, after {@linkcode SILENCE_MS}, so that two instances never
- * run at once.
+ * Duration of the lease that keeps a workload stopped on the source node during its move, in milliseconds.
+ * When the lease expires, the source node restarts the workload. This node stops its own instance earlier,
+ * after {@linkcode SILENCE_MS}, so that two instances never run at once.
  */
 const LEASE_MS = 30_000;
 /**
- * Interval between lease renewals, and time without a successful renewal after which this node stops its own instance, milliseconds.
+ * `RENEW_MS` is the interval between lease renewals. After `SILENCE_MS` without a successful renewal, this
+ * node stops its own instance. Both are in milliseconds.
  */
 const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
 /**
- * Timeout of a `Hold` call, milliseconds. The call waits until the workload has stopped, so the timeout exceeds any grace period.
+ * Timeout of a `Hold` call, in milliseconds. The call waits until the workload has stopped, so the timeout
+ * exceeds any grace period.
  */
 const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 
@@ -27,9 +29,12 @@ type Source = Pick<Client<typeof TransferService>, "hold" | "renew">;
 export interface SourceHoldOptions extends ReceiveOptions {
   volumes: readonly Pick<TransferredVolume, "name">[];
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
-  /** Reports whether the workload stays on this node. The source node then keeps its instance stopped until the move removes it. */
+  /**
+   * Returns whether the move is committed, so that the workload stays on this node. The source node then
+   * keeps its instance stopped until the move removes it.
+   */
   isSettled(): boolean;
-  /** Called at disposal, while the lease lasts, unless the move is settled. */
+  /** Called on disposal if the move was not committed, while the lease is still valid. */
   beforeEnd(): Promise<void> | undefined;
 }
 
@@ -88,7 +93,10 @@ export class SourceHold implements SourceLease {
     if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
   }
 
-  /** Sends each renewal without waiting for the one before, so that late answers on a slow link or a busy machine still count. */
+  /**
+   * Renews the lease until it is lost or disposed. Sends each renewal without waiting for the previous one,
+   * so that late responses on a slow link or a busy machine still count.
+   */
   async #renew(): Promise<void> {
     const { signal } = this.#lost;
     const lose = () => this.#lost.abort(silence(this.#options.id));
@@ -114,7 +122,7 @@ export class SourceHold implements SourceLease {
   }
 }
 
-/** Returns the ids of the workloads that move with another one. */
+/** Returns the workload ids of the other members of a moving group. */
 export function idsOf(groupMembers: readonly Companion[] = []): string[] {
   return groupMembers.map(({ id }) => id);
 }

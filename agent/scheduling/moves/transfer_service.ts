@@ -85,7 +85,8 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
         throw groupChanged(id, "the volumes that move with it have changed");
       }
-      // From then on, the hold keeps the volumes from being mounted at their paths.
+      // Block access to the managed directories until the hold is in place. From then on, the hold keeps the
+      // volumes from being mounted at their paths.
       using _sealed = await volumes.copies.covers?.sealPlain(names);
       return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },
@@ -114,7 +115,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
   };
 }
 
-/** Describes volumes of this node to their receiver. Throws if one cannot be sent. */
+/** Describes volumes of this node for the node that will receive them. Throws if one cannot be sent. */
 export async function describeVolumes(
   names: readonly string[],
   { manager, volumes, signal }: Pick<TransferServiceOptions, "manager" | "volumes"> & { signal: AbortSignal },
@@ -125,7 +126,8 @@ export async function describeVolumes(
     const described = { ...volume, ...await volumes.handover.describe(volume.name, signal) };
     if (path === undefined) return { ...described, sizeBytes: 0n, isMirrored: true };
     const sizeBytes = await volumeSize(path, signal);
-    // Other volumes are sent as they are: that saves CPU time, and the bytes on the wire show the progress.
+    // Offer compression only for volumes with large sparse holes. Sending the others uncompressed saves CPU
+    // time, and lets the transferred bytes show the progress.
     const offersCompression = canCompress && await hasLargeHoles(path, { sizeBytes, signal });
     return { ...described, sizeBytes: BigInt(sizeBytes), isMirrored: false, offersCompression };
   }));
@@ -143,7 +145,10 @@ function successorOf(
   return { nodeId: callerOf(context).nodeId, generation: Number(generation) };
 }
 
-/** Asks a node which incarnation its agent has. Returns undefined unless it answers, and counts as live. */
+/**
+ * Asks a node for the incarnation of its agent. Returns undefined if the node does not respond or does not
+ * count as live.
+ */
 async function liveIncarnation(
   { core, states }: TransferServiceOptions,
   nodeId: string,
@@ -152,12 +157,15 @@ async function liveIncarnation(
   return isLive ? core.root(nodeId)?.incarnation : undefined;
 }
 
-/** Returns the names of the volumes that leave this node with a workload: also those of services of its group that do not run. */
+/**
+ * Returns the names of the volumes that leave this node with a workload. Includes the volumes of services in
+ * its group that are not running.
+ */
 async function movedVolumes(
   { manager, apps }: TransferServiceOptions,
   { id, companionIds }: { id: string; companionIds: readonly string[] },
 ): Promise<string[]> {
-  // The caller may not know yet that a companion has ended.
+  // Skip group members that no longer exist, because the caller may not know yet that they have stopped.
   const members = [manager.get(id), ...companionIds.flatMap((each) => manager.find(each) ?? [])];
   const mounted = await Promise.all(members.map((each) => manager.volumesOf(each)));
   const { replica } = members[0].spec;
@@ -172,7 +180,9 @@ function groupChanged(id: string, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}; try again`);
 }
 
-/** Describes volumes of this node. A mirrored one has no `path`, because it is not read. */
+/**
+ * Looks up volumes of this node by name. A mirrored volume gets no `path`, because its files are not copied.
+ */
 async function pathsOf(manager: Pick<WorkloadManager, "volumes">, names: readonly string[]) {
   const all = await manager.volumes();
   return await Promise.all(names.map(async (name) => {

@@ -9,18 +9,19 @@ import { describeVolumes, type TransferServiceOptions } from "./transfer_service
 
 export interface SendOptions extends OnBehalf, Pick<TransferServiceOptions, "manager" | "volumes"> {
   network: Pick<PeerNetwork, "client">;
-  /** Id of the receiver. */
+  /** Id of the node that receives the volumes. */
   to: string;
   signal: AbortSignal;
 }
 
 /**
- * Moves volumes of this node that no workload uses to another node, with the steps of a workload's move. They keep their ids, and so
- * their backups. The plain ones change their holder in one step, and so do the mirrored ones. Throws if one stays; can be repeated.
+ * Moves unused volumes of this node to another node, with the same steps as a workload's move. The volumes
+ * keep their ids, and thus their backups. All plain volumes change their primary in one step, and all
+ * mirrored volumes in another. Throws if a volume was not moved. Safe to retry.
  */
 export async function sendUnused(names: readonly string[], options: SendOptions): Promise<void> {
   const { manager, volumes: { copies, handover }, network, to, signal, by } = options;
-  // An interrupted attempt may have released them.
+  // Reclaim the volumes first, because an interrupted attempt may have released them.
   for (const name of names) if (!isAnonymous(name)) await copies.require(name, { signal, takesBack: true });
   const described = await describeVolumes(names, options);
   const used = names.find((name) => manager.usersOf(name).length > 0 || copies.reserved.has(name));
@@ -48,7 +49,10 @@ export async function sendUnused(names: readonly string[], options: SendOptions)
   }
 }
 
-/** Completes the moves from the node `from` during which this agent has ended, after the registers had made this node the holder. */
+/**
+ * Completes volume moves from the node `from` that were interrupted by an exit of this agent, after the
+ * registers had already made this node the primary.
+ */
 export async function acceptDecided({ store, copies, handover }: NodeVolumes, from: string): Promise<void> {
   for (const volume of await store.list()) {
     if (volume.takenFrom === from && copies.stateOf(volume) === "current") {

@@ -29,8 +29,8 @@ import { movesStopFirst } from "./core/move_order.ts";
 /** Maximum number of copy passes before the workload is stopped for the final pass. */
 const MAX_LIVE_PASSES = 3;
 /**
- * Duration below which a copy pass counts as short, milliseconds. After a short pass little is left to copy, so the workload is
- * stopped for the final pass.
+ * A copy pass that takes less than this many milliseconds counts as short. Little is then left to copy, so
+ * the workload is stopped for the final pass.
  */
 const SHORT_PASS_MS = 2_000;
 
@@ -82,8 +82,9 @@ export class VolumeReceiver implements IncomingVolumes {
   }
 
   /**
-   * Fetches volumes that no workload uses, all mirrored or all plain, from the node that has reserved them for that. This node then holds
-   * mirrored ones; plain ones wait for `Handover.accept`.
+   * Fetches unused volumes from the node `from`, which has reserved them for the transfer. They must be all
+   * mirrored or all plain. This node becomes the primary of mirrored volumes at once, and of plain volumes
+   * only after `Handover.accept`.
    */
   async take(
     volumes: readonly TransferredVolume[],
@@ -117,7 +118,10 @@ export class VolumeReceiver implements IncomingVolumes {
     }
   }
 
-  /** The services that share a network move in one order. */
+  /**
+   * Returns whether a replica must stop on the old node before it starts here. Services that share a network
+   * namespace all use the same order.
+   */
   #stopsFirst({ replica }: VmSpawnRequest): boolean {
     if (replica === undefined) return false;
     const { apps, volumeRecords: { homes } } = this.#options;
@@ -137,7 +141,7 @@ export class VolumeReceiver implements IncomingVolumes {
     const volumes = options.volumes.filter(({ isMirrored }) => !isMirrored);
     const names = options.volumes.filter(({ isMirrored }) => isMirrored).map(({ name }) => name);
     const switched = names.length > 0 ? { names, from } : undefined;
-    // Their registers could not change in one step.
+    // Reject a mix of mirrored and plain volumes, because their registers cannot change in one step.
     const plain = switched && volumes.find((volume) => volume.id !== "");
     if (plain !== undefined) {
       throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others that move with it`);
@@ -158,7 +162,7 @@ export class VolumeReceiver implements IncomingVolumes {
     for (const { imageRef, imageDigest } of [...mountedImages(request), ...options.companions ?? []]) {
       await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
     }
-    // The move continues if no node has room for the backups, because it may be what frees a full disk.
+    // Continue even if no node has space for the backups, because this move may be what frees a full disk.
     for (const volume of options.volumes) await this.#options.custody.share(volume.id, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
@@ -211,7 +215,7 @@ export class VolumeReceiver implements IncomingVolumes {
     const { network, volumes: { taken, operations } } = this.#options;
     let onProgress: OnProgress;
     const isCompressed = offersCompression && (await requireRsync()).canCompress;
-    // The progress counts the bytes on the wire, whose total is unknown if they are compressed.
+    // Progress is measured in transferred bytes, whose total is unknown if the data is compressed.
     let totalBytes = isCompressed ? 0 : Number(sizeBytes);
     const open: OpenPass = async function* ({ sinceMs, ...pass }, signal) {
       const request = {
@@ -245,8 +249,8 @@ export class VolumeReceiver implements IncomingVolumes {
 }
 
 /**
- * Timeout of a `Give` call, milliseconds. The call transfers the ownership of a moved workload to this node. Two attempts must fit
- * into the lease that keeps the workload stopped on the source node.
+ * Timeout of a `Give` call, in milliseconds. The call transfers the ownership of a moved workload to this
+ * node. Two attempts must fit into the lease that keeps the workload stopped on the source node.
  */
 const ANSWER_MS = 5_000;
 

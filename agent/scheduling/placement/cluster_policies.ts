@@ -39,7 +39,10 @@ export interface ClusterPoliciesOptions {
 
 /** A spawn request after the evaluation of its placement policy. */
 export interface JudgedRequest {
-  /** The request with its policy embedded as JSON. Other nodes may not have the policy that the original request names. */
+  /**
+   * The request with its policy embedded as JSON, because other nodes may not have a policy of the requested
+   * name.
+   */
   request: VmSpawnRequest;
   /**
    * Result of the evaluation for each node. Absent if no policy is in force, or if the evaluation failed and `on_failure` is
@@ -50,7 +53,7 @@ export interface JudgedRequest {
   chosen?(nodeId: string): void;
 }
 
-/** Returns why a policy refuses a node; undefined if it does not. */
+/** Returns why a policy rejects a node, or undefined if the policy allows it. */
 export type Refusals = (nodeId: string) => string | undefined;
 
 /** Applies this node's policies to the whole cluster: evaluates placements and answers policy queries. */
@@ -81,8 +84,9 @@ export class ClusterPolicies {
   }
 
   /**
-   * Returns a function that prepares a forecast of a request's placement on the nodes as they are now, without metrics or logged verdicts. It
-   * resolves to undefined if no policy is in force. Otherwise, its result evaluates the policy, and tells why a node is refused.
+   * Returns a function for forecasting placements on the nodes as they are now, without recording metrics or
+   * logging verdicts. For a request, that function resolves to undefined if no policy is in force. Otherwise
+   * it resolves to an evaluator, which tells why the policy rejects a node.
    */
   judges(): (request: VmSpawnRequest, id: string) => Promise<(() => Refusals) | undefined> {
     const { gate, log } = this.#options;
@@ -110,7 +114,7 @@ export class ClusterPolicies {
     };
   }
 
-  /** Returns all nodes as candidates, this one first. */
+  /** Returns all nodes as placement candidates, starting with this node. */
   candidates(): readonly Candidate[] {
     return this.#options.nodes.list();
   }
