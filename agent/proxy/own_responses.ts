@@ -3,7 +3,10 @@ import { type HttpError, REASON_PHRASES } from "./http_error.ts";
 import { joinBytes, latin1Bytes } from "./http1/bytes.ts";
 import { headerLines } from "./rules/header_rules.ts";
 
-/** Length of the Accept field that is considered, characters. It bounds the work that a refused request can cause. */
+/**
+ * Maximum number of characters of the Accept header that are parsed. This bounds the work that a rejected
+ * request can cause.
+ */
 const MAX_ACCEPT_CHARS = 256;
 
 /** A response that the proxy itself generates. */
@@ -15,7 +18,10 @@ export interface OwnResponse {
 
 type App = Hono<{ Bindings: HttpError }>;
 
-/** Created for a worker's first own response, so that workers start without Hono. */
+/**
+ * The Hono app that renders the proxy's own responses. It is created on first use, so that workers start
+ * without loading Hono.
+ */
 let app: Promise<App> | undefined;
 
 /**
@@ -23,7 +29,7 @@ let app: Promise<App> | undefined;
  * HTML, other clients JSON.
  */
 export async function ownResponse(reason: HttpError, accept: string): Promise<OwnResponse> {
-  // The client's request may be malformed, so it cannot be converted to a `Request`.
+  // Uses a synthetic `Request`, because the client's request may be too malformed to convert.
   const request = new Request("http://proxy/", { headers: { accept: accept.slice(0, MAX_ACCEPT_CHARS) } });
   const response = await (await (app ??= createApp())).fetch(request, reason);
   const body = await response.bytes();
@@ -49,7 +55,7 @@ async function createApp(): Promise<App> {
     const title = REASON_PHRASES[status];
     const json = "application/json";
     if (accepts(c, { header: "Accept", supports: [json, "text/html"], default: json }) === json) {
-      // With a line break at the end, for terminals.
+      // The JSON ends with a line break, so that it displays well in a terminal.
       return c.body(`${JSON.stringify({ error: message, status, title })}\n`, {
         headers: { "Content-Type": json },
       });
@@ -63,7 +69,7 @@ async function createApp(): Promise<App> {
   });
 }
 
-/** Encodes a response for HTTP/1.1. Field names are capitalized, as is usual there. */
+/** Encodes a response for HTTP/1.1. Field names are capitalized, as is customary in HTTP/1.1. */
 export function encodeResponse(
   { status, headers, body }: OwnResponse,
   { isHead }: { isHead: boolean },

@@ -7,14 +7,17 @@ export const PORT_TAKEN = "the port is taken by another program";
 
 /** Checks whether the proxy can open ports. */
 export class PortChecks {
-  /** Keys of the ports that an earlier proxy holds and shares. They pass without a check. */
+  /**
+   * Keys of the ports that the previous proxy process still has open and shares with this process. These
+   * ports are not checked.
+   */
   inherited: ReadonlySet<string> = new Set();
-  /** Keys of the ports that were in use at their last check. */
+  /** Keys of the ports that were in use when they were last checked. */
   readonly #inUse = new Set<string>();
 
   /**
-   * Checks ports concurrently, and returns those that cannot be opened. `conflict` returns the reason if the proxy itself uses a port
-   * for something else.
+   * Checks ports concurrently, and returns the ports that cannot be opened. `conflict` returns the reason if
+   * the proxy itself uses a port for something else.
    */
   async failures(
     ports: readonly RelayPort[],
@@ -29,11 +32,12 @@ export class PortChecks {
   }
 
   /**
-   * Returns the reason why a port cannot be opened; undefined if it can. Checks this with an exclusive bind. The workers' own binds
-   * use SO_REUSEPORT, and can succeed even if another process of the same user listens on the port.
+   * Returns the reason why a port cannot be opened, or undefined if it can. The check uses an exclusive bind,
+   * because the workers bind with SO_REUSEPORT, which can succeed even if another process of the same user
+   * listens on the port.
    *
-   * The bind is not retried if the port was in use at its last check. Otherwise, a program that keeps a port would delay each change
-   * of the routes.
+   * The bind is not retried if the port was in use at the last check. Otherwise a program that keeps a port
+   * would delay every change of the routes.
    */
   async problem(port: RelayPort, bindHosts: readonly string[]): Promise<string | undefined> {
     const { hostPort, protocol, hosts = bindHosts } = port;

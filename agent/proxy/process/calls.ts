@@ -15,13 +15,19 @@ import {
   type Settings,
 } from "./protocol.ts";
 
-/** Maximum number of workloads whose requests are reported, so that their counters fit into a message. The busiest go first. */
+/**
+ * Maximum number of workloads whose request counters are reported, so that the counters fit into one message.
+ * The busiest workloads take precedence.
+ */
 const MAX_REPORTED_WORKLOADS = 10_000;
 
-/** What an agent can call in the proxy's process: the methods of {@linkcode ReplaceableProxy} with plain data, and those for an adoption. */
+/**
+ * The methods that an agent can call in the proxy process: the methods of {@linkcode ReplaceableProxy} with
+ * plain data as arguments, and methods for adopting a running process.
+ */
 export class ProxyCalls {
   readonly #state = emptyState();
-  /** Addresses of the sleeping workloads for which requests wait. */
+  /** Addresses of the sleeping workloads that requests are waiting for. */
   readonly #wanted = new Set<string>();
   readonly #reservations = new Map<string, { release(): Promise<void> }>();
   #retiredMs?: number;
@@ -31,19 +37,25 @@ export class ProxyCalls {
     private readonly options: { onWanted(address: string): void; log: Log },
   ) {}
 
-  /** Reports whether there is anything to serve without an agent. */
+  /** Reports whether the proxy has anything to serve while no agent is running. */
   hasWork(): boolean {
     const { groups, settings, names } = this.#state;
     return groups.size > 0 || Boolean(settings.applyRelays?.published.length || names.clients?.length);
   }
 
-  /** Reports whether the proxy was replaced, and has finished its connections or used up its time. */
+  /**
+   * Reports whether the proxy was replaced and can exit, because all connections have closed or the time
+   * limit has passed.
+   */
   async isDone(): Promise<boolean> {
     if (this.#retiredMs === undefined) return false;
     return performance.now() - this.#retiredMs >= MAX_RETIRED_MS || !await this.proxy.isBusy();
   }
 
-  /** Replaces the whole state. What the old and the new one have in common is served throughout. */
+  /**
+   * Replaces the whole state of the proxy. Everything that is in both the old and the new state is served
+   * without interruption.
+   */
   async restore({ groups, listening, settings, names, defaultCertificate, held }: ProxyState): Promise<void> {
     const restore = async (name: Setter) => {
       if (!(name in settings) || isDeepStrictEqual(settings[name], this.#state.settings[name])) return;
@@ -55,7 +67,8 @@ export class ProxyCalls {
     await Promise.all([...held].map((address) => this.hold(address)));
     await Promise.all([this.setDefaultCertificate(defaultCertificate), ...EARLY_SETTERS.map(restore)]);
     if (this.#state.groups.size === 0) {
-      // A port gets requests as soon as it is open, and those for other nodes need the credentials.
+      // Installs the routes and the hop credentials before opening any port, because requests arrive as soon
+      // as a port is open, and requests for other nodes need the credentials.
       await this.update(groups, { isInternal: true });
       await restore("setHop");
     }
@@ -109,7 +122,8 @@ export class ProxyCalls {
   hold(address: string) {
     const { onWanted } = this.options;
     this.#state.held.add(address);
-    // The workers report only the first request, which an earlier agent may have missed.
+    // Reports waiting requests again, because the workers report only the first request, which an earlier
+    // agent may have missed.
     if (this.#wanted.has(address)) onWanted(address);
     return this.proxy.sleeping.hold(address, () => {
       this.#wanted.add(address);
@@ -117,7 +131,10 @@ export class ProxyCalls {
     });
   }
 
-  /** Releases all other workloads. The last agent may have ended while it woke one. */
+  /**
+   * Releases the held requests of all workloads except those in `addresses`. This is needed if the previous
+   * agent exited while it was waking a workload.
+   */
   async holdOnly(addresses: ReadonlySet<string>): Promise<void> {
     await Promise.all(Array.from(this.#state.held.difference(addresses), (address) => this.release(address)));
   }

@@ -9,39 +9,46 @@ import { setReplyTimeout, starvedMsOf } from "../rpc/reply_timeout.ts";
 import { SOCKET_FILE, STAT_FILE } from "./protocol.ts";
 import { ERRORS_FILE, type ProxyProgram, spawnSandboxed } from "./sandbox.ts";
 
-/** File in a process's folder that identifies its build and options. */
+/** File in a proxy process's directory that identifies the process's build and options. */
 const KIND_FILE = "kind";
-/** Time that a process gets to finish its requests, and to end after SIGKILL, milliseconds. */
+/**
+ * Time that a proxy process gets to finish the requests in flight, and again to exit after SIGKILL, in
+ * milliseconds.
+ */
 const STOP_MS = DEFAULT_LIMITS.shutdownGraceMs + 2_000;
 const POLL_MS = 10;
-/** Length of the error output that is reported, characters. */
+/** Maximum number of characters that are reported from the end of a proxy process's error output. */
 const LAST_WORDS_CHARS = 2_000;
 
-/** Ends the proxies of a node whose agent does not run. They get `graceMs` to finish their requests. */
+/**
+ * Stops the proxy processes of a node whose agent is not running. They get `graceMs` to finish the requests
+ * in flight.
+ */
 export async function stopProxies(stateDir: string, graceMs?: number): Promise<void> {
   await Promise.all((await ProxyChild.all(stateDir)).map((child) => child.stop(graceMs)));
 }
 
 /**
- * A proxy's process, which this agent or an earlier one has started. All that is known about it is in a folder that only root writes, so
- * the process cannot make root open another file or signal another process.
+ * A proxy process, started by this agent or an earlier agent. All information about the process is in a
+ * directory that only root can write, so a compromised proxy cannot trick root into opening another file or
+ * signalling another process.
  */
 export class ProxyChild {
-  /** The process that waits for this one, if this agent has started it. */
+  /** The wrapper process that waits for the proxy to exit. Set only if this agent has started the proxy. */
   #parent?: { pid: number; hasEnded: boolean };
 
   private constructor(private readonly folder: string) {}
 
-  /** Returns the processes of a node, also those that have ended unnoticed. */
+  /** Returns all proxy processes of a node, including processes that have exited unnoticed. */
   static async all(stateDir: string): Promise<ProxyChild[]> {
     const dir = resolve(stateDir, "proxies");
     return (await directories(dir)).map((name) => new ProxyChild(`${dir}/${name}`));
   }
 
-  /** Makes the folder of a new process. */
+  /** Creates the directory for a new proxy process. */
   static create(stateDir: string): ProxyChild {
     const dir = resolve(stateDir, "proxies");
-    // This mode keeps all other users from the socket.
+    // Mode 0700 keeps all other users from reaching the socket.
     Deno.mkdirSync(dir, { recursive: true, mode: 0o700 });
     const directory = Deno.makeTempDirSync({ dir });
     Deno.chmodSync(directory, 0o711);
@@ -56,36 +63,41 @@ export class ProxyChild {
     Deno.writeTextFileSync(`${this.folder}/${KIND_FILE}`, kind);
   }
 
-  /** Keeps later agents from adopting the process. */
+  /** Prevents later agents from adopting the process. */
   forgetKind(): void {
     rmSync(`${this.folder}/${KIND_FILE}`, { force: true });
   }
 
-  /** Undefined unless the process runs. */
+  /** The pid of the proxy process, or undefined if the process is not running. */
   get pid(): number | undefined {
     const first = read(`${this.folder}/${STAT_FILE}`);
     const pid = parseInt(first);
     const { state, threads, startedAt } = parseStat(read(`/proc/${pid}/stat`));
-    // A folder can outlive a reboot, after which pids and times of start repeat.
+    // Checks the user too, because the directory can survive a reboot, after which pids and start times
+    // repeat.
     const isSame = startedAt === parseStat(first).startedAt &&
       read(`/proc/${pid}/status`).includes(`\nUid:\t${PROXY_USER}\t`);
     return isSame && (state !== "Z" || threads > 1) ? pid : undefined;
   }
 
-  /** The pids of a process that this agent has started, and of its parent. */
+  /** The pids of the proxy process and, if this agent has started the proxy, of the wrapper process. */
   get pids(): number[] {
     return [this.#parent?.pid, this.pid].filter((pid) => pid !== undefined);
   }
 
-  /** The end of its error output. */
+  /** The last part of the process's error output. */
   get lastWords(): string {
     return read(`${this.folder}/${ERRORS_FILE}`).slice(-LAST_WORDS_CHARS).trim();
   }
 
-  /** Waits for the process to connect. With `program`, starts it first. Throws if it ends, or stays silent for `timeoutMs`. */
+  /**
+   * Waits for the proxy process to connect to the agent. With `program`, starts the process first. Throws if
+   * the process exits, or does not connect within `timeoutMs`.
+   */
   async connect({ program, timeoutMs }: { program?: ProxyProgram; timeoutMs: number }): Promise<Deno.Conn> {
     using stack = new DisposableStack();
-    // The path of a socket may have only 107 bytes.
+    // Addresses the socket through a file descriptor of the directory, because a socket path is limited to
+    // 107 bytes.
     const path = `/proc/self/fd/${stack.adopt(openSync(this.folder, "r"), closeSync)}/${SOCKET_FILE}`;
     await removeAll(path);
     const listener = stack.use(Deno.listen({ transport: "unix", path }));
@@ -104,7 +116,10 @@ export class ProxyChild {
   /** Returns the total time for which the process's main thread has waited for a CPU, milliseconds. */
   readonly starvedMs = (): number => starvedMsOf(`/proc/${this.pid}`);
 
-  /** Ends the process, with all that it has started, and removes its folder. It gets `graceMs` to finish its requests. */
+  /**
+   * Stops the proxy process and all of its children, and removes the process's directory. The process gets
+   * `graceMs` to finish the requests in flight.
+   */
   async stop(graceMs = STOP_MS): Promise<void> {
     if (graceMs > 0) await this.#end("SIGTERM", graceMs);
     await this.#end("SIGKILL", STOP_MS);
@@ -125,7 +140,10 @@ export class ProxyChild {
   }
 }
 
-/** Returns the text of a file; empty if the file or its process is gone. */
+/**
+ * Returns the text of a file, or an empty string if the file cannot be read, for example a /proc file of a
+ * process that has exited.
+ */
 function read(path: string): string {
   try {
     return Deno.readTextFileSync(path);

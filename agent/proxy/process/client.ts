@@ -14,9 +14,15 @@ import { emptyState, MAX_UNATTENDED_MS, type Setter, type Settings } from "./pro
 import type { ProxyProcess } from "./proxy_process.ts";
 import { parseActivity, parseFailures, parseRequests, parseStats } from "./reports.ts";
 
-/** Interval at which the agent and the process show each other that they are alive, milliseconds. */
+/**
+ * How often the agent pings the proxy process, which shows each side that the other is alive, in
+ * milliseconds.
+ */
 const PING_MS = 2_000;
-/** Activity of a workload while there is no process. It does not count as idle. */
+/**
+ * The activity that is assumed for a workload while there is no proxy process. The idle time is zero, so the
+ * workload is not put to sleep.
+ */
 const UNKNOWN_ACTIVITY = { inUse: 0, idleMs: 0 };
 
 export interface ProxyClientOptions
@@ -26,8 +32,9 @@ export interface ProxyClientOptions
 }
 
 /**
- * The agent's side of a proxy that runs in a process of its own. It keeps the desired state, and gives it to each new process. Disposal
- * leaves the process running unless that says it has nothing to serve.
+ * The agent's client for the proxy, which runs in a separate process. The client keeps the desired state, and
+ * sends it to each new process. On disposal the process keeps running, unless it reports that there is
+ * nothing to serve.
  */
 export class ProxyClient implements Proxy {
   readonly #keeper: ProxyKeeper;
@@ -36,12 +43,15 @@ export class ProxyClient implements Proxy {
   readonly #onRequest = new Map<string, () => void>();
   readonly #timers = new DisposableStack();
   #opening?: Promise<void>;
-  /** Whether the process has this agent's state. An adopted one or a predecessor serves that of the last agent until `commit`. */
+  /**
+   * Whether the proxy process has this agent's state. Until `commit`, an adopted process or a predecessor
+   * keeps serving the previous agent's state.
+   */
   #isRestored = false;
   #isFrozen = false;
   #isFinal = false;
   #isAlone?: boolean;
-  /** The ports on which the process claims to listen. */
+  /** The ports on which the proxy process claims to listen. The list is not trusted. */
   #ports: readonly number[] = [];
   #acceptedPorts?: string;
   #resync?: () => Promise<unknown>;
@@ -74,8 +84,9 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Adopts the process, or begins to start one; further calls wait for the first. Throws an Error if the certificate is not usable. If no
-   * process can be started, `commit` throws at the latest.
+   * Adopts the running proxy process, or begins to start a new process. Repeated calls share the first call's
+   * result. Throws an Error if the certificate is not usable. If no process can be started, `commit` throws
+   * at the latest.
    */
   open(): Promise<void> {
     return this.#opening ??= this.#open();
@@ -98,7 +109,10 @@ export class ProxyClient implements Proxy {
     await this.#ask("ownPorts");
   }
 
-  /** Says whether this node is the only one. Only then does the process serve without an agent for any length of time. */
+  /**
+   * Tells the proxy whether this node is the only node in the cluster. Only then does the proxy keep serving
+   * indefinitely without an agent.
+   */
   setAlone(isAlone: boolean): void {
     if (isAlone === this.#isAlone) return;
     this.#isAlone = isAlone;
@@ -109,12 +123,12 @@ export class ProxyClient implements Proxy {
     this.#isFrozen = true;
   }
 
-  /** Makes disposal end the process, because no agent will follow. */
+  /** Makes disposal stop the proxy process too, because no other agent will be started. */
   endWithAgent(): void {
     this.#isFinal = true;
   }
 
-  /** Kills the process, for an agent that is about to kill itself. */
+  /** Kills the proxy process. Used by an agent that is about to kill itself. */
   kill(): void {
     void this.#keeper.current?.child.stop(0);
     void this.#keeper.predecessors.close({ isFinal: true });
@@ -173,14 +187,20 @@ export class ProxyClient implements Proxy {
   readonly setSiteSettings: Proxy["setSiteSettings"] = async (settings) =>
     void await this.#set("setSiteSettings", settings);
 
-  /** Does not wait for `commit`: the node announces the port when it joins. */
+  /**
+   * Opens the hop port without waiting for `commit`, because the node announces the port when it joins the
+   * cluster.
+   */
   readonly setHop: Proxy["setHop"] = async (hop) => {
     this.#state.settings.setHop = hop;
     if (this.#isWithPredecessor(hop.port)) return;
     await this.#insist((process) => process.call("set", "setHop", hop));
   };
 
-  /** Does not wait for `commit`: each part is complete, and containers that start meanwhile need their names. */
+  /**
+   * Updates the name table without waiting for `commit`, because each part of the table is complete in
+   * itself, and containers that start meanwhile need DNS.
+   */
   readonly setNames: Proxy["setNames"] = async (change) => {
     Object.assign(this.#state.names, change);
     if (!this.#isFrozen) await this.#ask("setNames", change);
@@ -214,7 +234,11 @@ export class ProxyClient implements Proxy {
     this.#timers.use(everyTick(PING_MS, () => this.#ping()));
   }
 
-  /** A process that does not answer may still serve. It ends by itself if it has no work, and the next agent replaces it if it hangs. */
+  /**
+   * Reports whether the proxy process may still have something to serve. An unresponsive process counts as
+   * busy. That is safe, because the process exits by itself if it has no work, and the next agent replaces a
+   * hung process.
+   */
   async #mayHaveWork(process: ProxyProcess): Promise<boolean> {
     try {
       return await process.call("hasWork") !== false;
@@ -232,14 +256,20 @@ export class ProxyClient implements Proxy {
     void this.#keeper.predecessors.call("ping", this.#isAlone);
   }
 
-  /** Gives a new process the state. While a predecessor serves, it gets only the names, because it must open no port before `commit`. */
+  /**
+   * Sends the state to a new proxy process. While a predecessor is still serving, only the DNS names are
+   * sent, because the new process must not open any port before `commit`.
+   */
   async #prepare(process: ProxyProcess): Promise<void> {
     const { ports } = this.#keeper.predecessors;
     if (this.#isRestored || ports.length === 0) return await this.#restore(process);
     await Promise.all([process.call("inheritPorts", ports), process.call("setNames", this.#state.names)]);
   }
 
-  /** Reports whether a predecessor still serves a port. If the process opened it, it would get requests without having routes. */
+  /**
+   * Reports whether a predecessor process still serves a port. If the new process opened the port, it would
+   * receive requests before it has routes.
+   */
   #isWithPredecessor(port: number): boolean {
     return !this.#isRestored && this.#keeper.predecessors.ports.includes(port);
   }
@@ -260,7 +290,10 @@ export class ProxyClient implements Proxy {
     return this.#change((process) => process.call("set", name, settings[name]));
   }
 
-  /** Sends a change of the state, and returns the result. Returns an empty list if the process must not get it now. */
+  /**
+   * Sends a state change to the proxy process, and returns the result. Returns an empty list without sending
+   * anything if the state is not restored yet or is frozen.
+   */
   async #change(send: (process: ProxyProcess) => Promise<unknown>): Promise<unknown> {
     if (!this.#isRestored || this.#isFrozen) return [];
     const result = await this.#insist(send);
@@ -268,7 +301,10 @@ export class ProxyClient implements Proxy {
     return result;
   }
 
-  /** Calls the process, or its replacement if it fails meanwhile. Throws if that one fails too. */
+  /**
+   * Calls the proxy process. If the process fails during the call, retries once with the replacement process,
+   * and throws if that fails too.
+   */
   async #insist(send: (process: ProxyProcess) => Promise<unknown>): Promise<unknown> {
     try {
       return await send(this.#keeper.current ?? await this.#keeper.ready);
@@ -278,7 +314,10 @@ export class ProxyClient implements Proxy {
     }
   }
 
-  /** Makes a call that concerns only the current process. Returns undefined if there is none, or if it fails meanwhile. */
+  /**
+   * Calls the current proxy process without retrying. Returns undefined if there is no process, or if the
+   * process fails during the call.
+   */
   async #ask<Name extends keyof HostCalls>(
     name: Name,
     ...args: ArgumentsOf<HostCalls[Name]>
@@ -288,7 +327,9 @@ export class ProxyClient implements Proxy {
     });
   }
 
-  /** Like `#ask`, and also calls the predecessors, whose requests use the same workloads. */
+  /**
+   * Like `#ask`, but also calls the predecessor processes, whose remaining requests use the same workloads.
+   */
   #askAll<Name extends LastingCall>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>) {
     return Promise.all([this.#ask(name, ...args), this.#keeper.predecessors.call(name, ...args)]);
   }
@@ -300,7 +341,10 @@ export class ProxyClient implements Proxy {
     return activity;
   }
 
-  /** Reports the open ports after a change. The firewall opens them to containers, so only those count that the agent has asked for. */
+  /**
+   * Reports the open ports after a change. The firewall opens these ports to containers, so only ports that
+   * the agent has asked for are accepted from the proxy's list.
+   */
   #reportPorts(): void {
     if (this.#resync === undefined || this.#ports.join() === this.#acceptedPorts) return;
     const { groups, listening: { closedPorts }, settings } = this.#state;

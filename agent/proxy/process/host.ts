@@ -7,25 +7,28 @@ import type { ProxyOptions, ReplaceableProxy } from "../types.ts";
 import { ProxyCalls } from "./calls.ts";
 import { type AgentCalls, type FixedOptions, MAX_UNATTENDED_MS } from "./protocol.ts";
 
-/** Interval at which a proxy without an agent looks for one, milliseconds. */
+/** How often a proxy without an agent tries to connect to one, in milliseconds. */
 const CONNECT_MS = 100;
-/** Interval at which the proxy checks whether it must end, milliseconds. */
+/** How often the proxy checks whether it must exit, in milliseconds. */
 const CHECK_MS = 2_000;
-/** Maximum size of the log and access log that is kept for the next agent, characters. Further entries are counted and dropped. */
+/**
+ * Maximum size of the log and access log entries that are buffered for the next agent, in characters. Further
+ * entries are counted and dropped.
+ */
 export const MAX_BACKLOG_CHARS = MAX_MESSAGE_BYTES / 2;
 
-/** All that an agent can call. */
+/** All methods that an agent can call in the proxy process. */
 export type HostCalls = ProxyCalls & Pick<ProxyHost, "start" | "ping">;
 
 export interface HostOptions {
-  /** Connects to the agent. Throws if none listens. */
+  /** Connects to the agent. Throws if no agent is listening. */
   connect(): Promise<Pick<Deno.Conn, "read" | "write" | "close">>;
-  /** Reports whether the process's folder is gone, so that no agent can find it any more. */
+  /** Reports whether the process's directory was deleted, so that no agent can find the process any more. */
   isAbandoned(): boolean;
   openProxy(options: ProxyOptions): Promise<ReplaceableProxy>;
 }
 
-/** The main thread of the proxy's process. It serves one agent after the other, and decides when the process ends. */
+/** The main thread of the proxy process. It serves successive agents, and decides when the process exits. */
 export class ProxyHost {
   readonly log: Log = {
     debug: (...entry) => this.#record("log", "debug", ...entry),
@@ -39,7 +42,10 @@ export class ProxyHost {
   #opening?: Promise<void>;
   #proxy?: ReplaceableProxy;
   #calls?: ProxyCalls;
-  /** Resolves once the last `restore` has ended. Later calls wait for it, because it would undo them. */
+  /**
+   * Resolves once the last `restore` has finished. Later calls wait for this, because `restore` would undo
+   * their changes.
+   */
   #restored: Promise<unknown> = Promise.resolve();
   #ports: readonly number[] = [];
   #isAlone = false;
@@ -48,7 +54,9 @@ export class ProxyHost {
 
   constructor(private readonly options: HostOptions) {}
 
-  /** Serves until the proxy must end, and finishes its requests. Returns the reason. */
+  /**
+   * Serves until the proxy must exit, then finishes the requests in flight. Returns the reason for exiting.
+   */
   async run(): Promise<string> {
     using _checks = everyTick(CHECK_MS, () => this.#check());
     const attending = this.#attend();
@@ -64,17 +72,24 @@ export class ProxyHost {
     this.#ended.resolve(reason);
   }
 
-  /** The first call of each agent. Starts the workers, unless an earlier agent has. */
+  /**
+   * The first call that each agent makes. Starts the workers, unless an earlier agent has already started
+   * them.
+   */
   async start(options: FixedOptions): Promise<void> {
     await (this.#opening ??= this.#open(options));
     this.#link?.notify("ports", this.#ports);
     this.#flush();
   }
 
-  /** Shows that the agent is alive. `isAlone` says whether its node is the only one, and is undefined while it does not know. */
+  /**
+   * Tells the proxy that the agent is alive. `isAlone` says whether the node is the only node in the cluster,
+   * and is undefined while the agent does not know yet.
+   */
   ping(isAlone: boolean | undefined): void {
     this.#isAlone = isAlone ?? this.#isAlone;
-    // An agent that fails during each start brings no new routes.
+    // Only a fully started agent resets the timeout, because an agent that crashes during every start
+    // delivers no new routes.
     if (isAlone !== undefined) this.#heardMs = performance.now();
     this.#flush();
   }
@@ -127,7 +142,7 @@ export class ProxyHost {
     }
   }
 
-  /** Sends an entry of a log, or keeps it until an agent reads. */
+  /** Sends a log or access log entry to the agent, or buffers the entry until an agent can receive it. */
   #record<Name extends "log" | "access">(name: Name, ...args: ArgumentsOf<AgentCalls[Name]>): void {
     const send = () => this.#link?.notify(name, ...args);
     const backlog = this.#backlog;

@@ -13,40 +13,49 @@ import { CALL_MS, ProxyProcess } from "./proxy_process.ts";
 import { checkedCalls } from "./reports.ts";
 import { type ProxyProgram, proxyProgram, sandboxAdvice } from "./sandbox.ts";
 
-/** Time after which a process that does not answer a ping counts as hanging, milliseconds. */
+/** A proxy process counts as hung if it does not respond to a ping within this many milliseconds. */
 const HANG_MS = 10_000;
-/** Delays between starts that follow each other within `STABLE_MS`, milliseconds. The first one has none. */
+/**
+ * Backoff between proxy restarts that follow each other within `STABLE_MS`, in milliseconds. The first
+ * restart is immediate.
+ */
 const BACKOFF = { firstMs: 100, maxMs: 5_000 }, STABLE_MS = 60_000;
 
 export interface KeeperOptions {
   stateDir: string;
   fixed: FixedOptions;
   agent: AgentCalls;
-  /** Gives the state to a new process, which has just become the current one. */
+  /** Sends the state to a new proxy process, which has just become the current process. */
   restore(process: ProxyProcess): Promise<void>;
-  /** Called with each new pid, to move it out of the agent's cgroup. */
+  /** Called with the pid of each new process, to move the process out of the agent's cgroup. */
   detach?(pid: number): Promise<void>;
   /** Replaces {@linkcode HANG_MS}; for tests. */
   hangMs?: number;
   log: Log;
 }
 
-/** Keeps one proxy process running: adopts that of an earlier agent or starts one, and replaces it when its link ends. */
+/**
+ * Keeps one proxy process running. Adopts the process of an earlier agent or starts a new process, and
+ * replaces the process when the connection to it closes.
+ */
 export class ProxyKeeper {
-  /** Undefined while the process is replaced. */
+  /** The current proxy process. Undefined while the process is being replaced. */
   current?: ProxyProcess;
-  /** The latest attempt to get a process with the state. */
+  /** The latest attempt to start or adopt a proxy process. Resolves once the process is ready. */
   ready!: Promise<ProxyProcess>;
   readonly predecessors: Predecessors;
   #program!: ProxyProgram;
-  /** What a process must have in common with this agent to be adopted. */
+  /**
+   * Identifies this agent's build, network namespace and proxy options. A running process is adopted only if
+   * it has the same value.
+   */
   #kind = "";
   readonly #hangMs: number;
   readonly #closing = new AbortController();
   #restarts = 0;
-  /** Whether a process of an earlier agent has answered at {@linkcode open}. */
+  /** Whether a proxy process from an earlier agent responded during {@linkcode open}. */
   hasFoundProcess = false;
-  /** Why the last attempt to replace the process has failed; undefined once one has succeeded. */
+  /** Why the last attempt to replace the proxy process failed. Undefined once an attempt has succeeded. */
   failure?: string;
 
   constructor(private readonly options: KeeperOptions) {
@@ -54,7 +63,10 @@ export class ProxyKeeper {
     this.predecessors = new Predecessors(options.log);
   }
 
-  /** Adopts a process, or begins to start one. Waits for that start only if it follows a predecessor; `ready` has its outcome. */
+  /**
+   * Adopts a running proxy process, or begins to start a new process. Waits for the start only if an older
+   * process is being replaced. Otherwise `ready` reports the outcome.
+   */
   async open(): Promise<void> {
     const { stateDir, fixed } = this.options;
     this.#program = await proxyProgram(resolve(stateDir, "proxy-code"));
@@ -63,17 +75,20 @@ export class ProxyKeeper {
       this.#watch(process)
     );
     if (this.hasFoundProcess) await this.ready;
-    else this.ready.catch(() => {}); // its users get the error
+    else this.ready.catch(() => {}); // callers that await `ready` get the error
   }
 
-  /** Replaces no process any more. Returns the current one. */
+  /** Stops replacing failed processes. Returns the current process. */
   async close(): Promise<ProxyProcess | undefined> {
     this.#closing.abort();
-    await this.ready?.catch(() => {}); // reported by its users or `#replace`
+    await this.ready?.catch(() => {}); // the error is reported by callers that await `ready`, or by `#replace`
     return this.current;
   }
 
-  /** Returns the running process if it has this agent's build and options. All others become predecessors. */
+  /**
+   * Returns the running proxy process if it has this agent's build and options. All other running processes
+   * become predecessors.
+   */
   async #adopt(): Promise<ProxyProcess | undefined> {
     const { stateDir, log } = this.options;
     for (const child of await ProxyChild.all(stateDir)) {

@@ -1,4 +1,4 @@
-// Entry point of the proxy's process, which sandbox.ts starts.
+// Entry point of the proxy process, which sandbox.ts starts.
 
 import { returnFreeMemory } from "../../../runtime/deno/free_memory.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -22,7 +22,7 @@ const host = new ProxyHost({
   },
 });
 Deno.addSignalListener("SIGTERM", () => host.end("it was told to stop"));
-// Without an agent, nobody would start the process again.
+// Survives unhandled rejections, because nothing would restart the process while no agent is running.
 addEventListener("unhandledrejection", (event) => {
   event.preventDefault();
   host.log.error("unexpected error in the proxy", { reason: reasonOf(event.reason) });

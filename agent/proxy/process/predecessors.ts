@@ -7,7 +7,10 @@ import { MAX_RETIRED_MS } from "./protocol.ts";
 import type { ProxyProcess } from "./proxy_process.ts";
 import { parsePorts } from "./reports.ts";
 
-/** The calls that a process of another build gets besides `start` and `offerPorts`. Their arguments and results may only gain optional fields. */
+/**
+ * The calls that an agent makes to a proxy process of another build, besides `start` and `offerPorts`. For
+ * compatibility, the arguments and results of these calls may only gain optional fields.
+ */
 export type LastingCall =
   | "ping"
   | "use"
@@ -21,11 +24,12 @@ export type LastingCall =
   | "update";
 
 /**
- * The processes of other builds or options. They serve their last routes until the current one takes over, and then finish their
- * connections. One that fails is ended.
+ * The older proxy processes, which have a different build or different options. They keep serving the last
+ * routes until the current process takes over, and then finish the open connections. A predecessor that fails
+ * is stopped.
  */
 export class Predecessors {
-  /** The TCP ports that they hold until {@linkcode retire} has ended. */
+  /** The TCP ports that the predecessors keep open until {@linkcode retire} has finished. */
   ports: readonly number[] = [];
   readonly #processes = new Set<ProxyProcess>();
   readonly #ending: Promise<void>[] = [];
@@ -38,14 +42,19 @@ export class Predecessors {
     return this.#processes.size === 0;
   }
 
-  /** Throws if the process does not offer its ports. */
+  /**
+   * Registers a predecessor process. Throws if the process does not respond with the ports that it shares.
+   */
   async add(process: ProxyProcess): Promise<void> {
     this.ports = [...this.ports, ...parsePorts(await process.call("offerPorts"))];
     this.#processes.add(process);
     void process.link.closed.then((reason) => this.#end(process, reason));
   }
 
-  /** Calls all of them, and returns the unchecked results of those that have one. Never throws. */
+  /**
+   * Calls a method in all predecessors, and returns the results that are not undefined. The results are not
+   * validated. Never throws.
+   */
   async call<Name extends LastingCall>(
     name: Name,
     ...args: ArgumentsOf<HostCalls[Name]>
@@ -59,10 +68,10 @@ export class Predecessors {
     return results.filter((result) => result !== undefined);
   }
 
-  /** Makes them close their ports. Resolves once they accept no more requests. */
+  /** Tells the predecessors to close the ports. Resolves once they accept no more requests. */
   async retire(): Promise<void> {
     for (const { child } of this.#processes) child.forgetKind();
-    // They end by themselves, unless an attacker controls them.
+    // The predecessors normally exit by themselves. The deadline is for a process that an attacker controls.
     this.#deadline = setTimeout(
       () => this.#endAll("the time for its open connections has run out"),
       MAX_RETIRED_MS,
@@ -72,12 +81,18 @@ export class Predecessors {
     this.#areRetired = true;
   }
 
-  /** Passes routes on for the requests that still wait for a service. Only once they admit no others: a protection may be new to them. */
+  /**
+   * Sends route changes to the predecessors, for requests that are still waiting for a service there. This
+   * happens only once they accept no new requests, because an older build may not understand a route's
+   * protections.
+   */
   follow(changes: RouteChanges): void {
     if (this.#areRetired) void this.call("update", changes, {});
   }
 
-  /** Leaves them to the next agent, or ends them if none follows. */
+  /**
+   * Disconnects from the predecessors, and leaves them to the next agent. With `isFinal`, stops them instead.
+   */
   async close({ isFinal }: { isFinal: boolean }): Promise<void> {
     clearTimeout(this.#deadline);
     if (isFinal) this.#endAll("the agent has stopped for good");

@@ -4,19 +4,28 @@ import type { NameTable } from "../names/table.ts";
 import type { AccessLogOptions } from "../telemetry/access_log.ts";
 import type { ListenOptions, Proxy, ProxyOptions, RouteGroup, StaleRoute } from "../types.ts";
 
-/** Where the process sees its folder, which only root can change. */
+/** Path at which the sandboxed proxy process sees its directory, which only root can change. */
 export const OWN_DIRECTORY = "/agent";
-/** Socket in that folder, on which an agent listens while it waits for the process. */
+/**
+ * Socket in the proxy process's directory, on which an agent listens while waiting for the process to
+ * connect.
+ */
 export const SOCKET_FILE = "socket";
-/** File in that folder with the first content of the process's /proc/PID/stat. The process ends when the file is gone. */
+/**
+ * File in the proxy process's directory with a copy of /proc/PID/stat from the process's start. The process
+ * exits when the file is deleted.
+ */
 export const STAT_FILE = "stat";
 
-/** Time for which the proxy of a cluster's member serves without an agent, milliseconds. Its routes and protections grow old meanwhile. */
+/**
+ * How long the proxy keeps serving without an agent in a cluster of several nodes, in milliseconds. The limit
+ * exists because routes and protections become outdated meanwhile.
+ */
 export const MAX_UNATTENDED_MS = 10 * 60_000;
-/** Time for which a replaced process may finish its connections, milliseconds. */
+/** How long a replaced proxy process may keep serving open connections, in milliseconds. */
 export const MAX_RETIRED_MS = 60 * 60_000;
 
-/** The options that a process keeps for its life. */
+/** The options that are fixed for the lifetime of a proxy process. */
 export type FixedOptions =
   & Pick<
     ProxyOptions,
@@ -28,15 +37,18 @@ export type FixedOptions =
   >
   & { accessLog?: AccessLogOptions };
 
-/** The methods of {@linkcode Proxy} whose last argument is all their state. These precede the routes when the state is restored. */
+/**
+ * Setter methods of {@linkcode Proxy} that are replayed before the routes when the state is restored. For a
+ * setter, only the most recent argument matters.
+ */
 export const EARLY_SETTERS = ["setCertificates", "setClusterAddresses", "setSiteSettings"] as const;
-/** Those that follow the routes, because they open ports. */
+/** Setter methods of {@linkcode Proxy} that are replayed after the routes, because they open ports. */
 export const LATE_SETTERS = ["setChallenges", "applyRelays", "setHop"] as const;
 
 export type Setter = (typeof EARLY_SETTERS | typeof LATE_SETTERS)[number];
 export type Settings = { [Name in Setter]?: Parameters<Proxy[Name]>[0] };
 
-/** All that a proxy needs to serve. */
+/** The complete state that a proxy needs in order to serve. */
 export interface ProxyState {
   groups: Map<string, RouteGroup>;
   listening: ListenOptions;
@@ -57,14 +69,17 @@ export function emptyState(): ProxyState {
   return { groups: new Map(), listening: {}, settings, names: {}, held: new Set() };
 }
 
-/** What the process tells the agent. The agent's calls are the methods of `ProxyCalls`. */
+/**
+ * The notifications that the proxy process sends to the agent. The calls in the other direction are the
+ * methods of `ProxyCalls`.
+ */
 export interface AgentCalls {
   log(level: keyof Log, message: string, fields?: Record<string, unknown>): void;
-  /** Complete lines of the access log. */
+  /** Delivers complete lines of the access log. */
   access(lines: string): void;
   stale(route: StaleRoute): void;
-  /** A request waits for the sleeping workload with this address. */
+  /** Reports that a request is waiting for the sleeping workload with this address. */
   wanted(address: string): void;
-  /** All open host ports for HTTP. */
+  /** Reports all host ports that are open for HTTP. */
   ports(ports: readonly number[]): void;
 }

@@ -1,6 +1,6 @@
 /**
- * Checks of what the proxy's process sends. It faces the internet, so the agent takes only values of the expected types and sizes. Each
- * parser throws an Error for any other.
+ * Validates the messages that the proxy process sends. The proxy faces the internet, so the agent accepts
+ * only values of the expected types and sizes. Each parser throws an Error for any other value.
  *
  * @module
  */
@@ -9,14 +9,17 @@ import { BUCKETS, sumStats } from "../telemetry/counters.ts";
 import type { PortFailure, ProxyStats, WorkloadActivity, WorkloadRequests } from "../types.ts";
 import type { AgentCalls } from "./protocol.ts";
 
-/** Length at which texts are cut, characters. */
+/** Strings from the proxy process are truncated to this many characters. */
 const MAX_TEXT_CHARS = 2_000;
 const MAX_LOG_FIELDS = 16;
-/** Maximum number of log entries, and of stale routes, per second. Further ones are dropped. */
+/**
+ * Maximum number of log entries per second from the proxy process, and likewise of stale route reports.
+ * Further reports are dropped.
+ */
 export const MAX_REPORTS_PER_SECOND = 200;
 const LEVELS: readonly (keyof Log)[] = ["debug", "info", "warn", "error"];
 
-/** Returns a function that checks a call of the process, and passes it to `agent`. */
+/** Returns a function that validates a call from the proxy process, and passes the call to `agent`. */
 export function checkedCalls(agent: AgentCalls): (method: string, args: unknown[]) => unknown {
   const mayLog = rateLimit();
   const mayReport = rateLimit();
@@ -68,7 +71,10 @@ export function parseRequests(value: unknown): WorkloadRequests[] {
   });
 }
 
-/** Returns the fields of a log entry. They cannot replace its own, and say where it comes from. */
+/**
+ * Validates the fields of a log entry from the proxy. Fields that would overwrite the time, level or message
+ * are dropped, and `process: "proxy"` is added.
+ */
 function parseFields(value: unknown = {}): Record<string, unknown> {
   const fields = Object.entries(record(value)).slice(0, MAX_LOG_FIELDS)
     .filter(([key]) => /^(?!(time|level|msg|message)$)[a-zA-Z]{1,32}$/.test(key))
@@ -77,7 +83,10 @@ function parseFields(value: unknown = {}): Record<string, unknown> {
   return { ...Object.fromEntries(fields), process: "proxy" };
 }
 
-/** Returns a copy of a value with exactly the keys, types and array lengths of an example. Numbers are not negative, and texts printable. */
+/**
+ * Validates a value against an example, and returns a copy with exactly the example's keys, types and array
+ * lengths. Negative numbers are rejected, and control characters in strings are replaced.
+ */
 function like<T>(example: T, value: unknown): T;
 function like(example: unknown, value: unknown): unknown {
   if (typeof value !== typeof example) malformed();
@@ -104,7 +113,10 @@ function malformed(): never {
   throw new Error("the proxy has sent a malformed message");
 }
 
-/** Returns a function that is true at most {@linkcode MAX_REPORTS_PER_SECOND} times a second. */
+/**
+ * Returns a rate limiter: a function that returns true at most {@linkcode MAX_REPORTS_PER_SECOND} times per
+ * second.
+ */
 function rateLimit(): () => boolean {
   let second = 0;
   let count = 0;

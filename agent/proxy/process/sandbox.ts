@@ -6,11 +6,14 @@ import { helperEnvironment, runCommand } from "../../../runtime/lib/command.ts";
 import { PROXY_USER } from "../../../runtime/lib/processes.ts";
 import { OWN_DIRECTORY, STAT_FILE } from "./protocol.ts";
 
-/** File in a process's folder with its error output. */
+/** File in a proxy process's directory that receives the process's error output. */
 export const ERRORS_FILE = "errors";
-/** The proxy's scripts in a build, with their sources. */
+/** The proxy's bundled scripts, each mapped to the source entry point. */
 const SCRIPTS = { "proxy.js": "./main.ts", "proxy_worker.js": "../workers/worker.ts" };
-/** Those of tools/deno-flags, except the bounds of the heap and the delays of V8's optimizers: the proxy's code is hot. */
+/**
+ * Deno flags of the proxy process. They equal the flags in tools/deno-flags, except for the heap limits and
+ * the delays of V8's optimizers, because the proxy's code is performance-critical.
+ */
 export const DENO_FLAGS = [
   ...["--allow-all", "--no-config", "--no-lock", "--no-remote", "--no-npm"],
   ...["--unstable-net", "--unstable-no-legacy-abort"],
@@ -24,10 +27,14 @@ const COMMAND_TIMEOUT_MS = 120_000;
 const F_SETFD = 2, FD_CLOEXEC = 1;
 
 /**
- * Shell script that builds a root directory with only the system's programs and libraries, enters it, and runs the executable as the proxy's
- * user. $1 is the process's folder, $2 the executable, $3 the directory of the scripts or empty, and the rest are arguments. The executable is
- * mounted if that user may read it, so that it shares its memory with the agent. The script needs new namespaces for mounts and pids.
- * Core dumps get none of the memory, which has the sites' keys, and the error output ends at 1 MiB.
+ * Shell script that sandboxes the proxy. It builds a root directory with only the system's programs and
+ * libraries, enters that directory, and runs the executable as the proxy's user. $1 is the process's
+ * directory, $2 the executable, $3 the directory of the scripts or empty, and the rest are arguments. The
+ * script must run in new mount and pid namespaces.
+ *
+ * If the proxy's user may read the executable, the file is mounted rather than copied, so that the proxy
+ * shares the memory pages with the agent. Core dumps exclude all memory, because it contains the sites'
+ * private keys. The error output is limited to 1 MiB.
  */
 const ENTER = /* sh */ `set -e; umask 022
 read -r stat </proc/self/stat; echo "$stat" >"$1/${STAT_FILE}"
@@ -49,13 +56,16 @@ exec setpriv --reuid=${PROXY_USER} --regid=${PROXY_USER} --clear-groups --no-new
 
 /** The code of the proxy. */
 export interface ProxyProgram {
-  /** Directory with its scripts. */
+  /** Directory with the proxy's bundled scripts. */
   dir: string;
-  /** Differs between builds. */
+  /** Hash of the proxy's code, which differs between builds. */
   digest: string;
 }
 
-/** Returns the proxy of this build. In a checkout, bundles it into `scratchDir`, because the sandbox has no sources. Throws if that fails. */
+/**
+ * Returns the proxy program of this build. When running from a source checkout, bundles the proxy into
+ * `scratchDir` first, because the sandbox has no sources. Throws if that fails.
+ */
 export async function proxyProgram(scratchDir: string): Promise<ProxyProgram> {
   const url = moduleUrl(import.meta);
   const isSource = url.endsWith(".ts");
@@ -77,21 +87,27 @@ export function proxyArguments(dir: string): string[] {
     : ["run", ...DENO_FLAGS, "--no-code-cache", `${dir}/proxy.js`];
 }
 
-/** Reports whether this process may make namespaces, and become the proxy's user. */
+/** Reports whether this process is allowed to create namespaces and to switch to the proxy's user. */
 export async function maySandbox(): Promise<boolean> {
   const args = [...NAMESPACES, "setpriv", `--reuid=${PROXY_USER}`, "true"];
   return Deno.uid() === 0 &&
     (await runCommand({ program: "unshare", args, timeoutMs: COMMAND_TIMEOUT_MS })).code === 0;
 }
 
-/** Returns a clause with the way out if the reason for a failed start is the sandbox; otherwise an empty text. */
+/**
+ * Returns advice to append to an error message if the proxy failed to start because of the sandbox. Otherwise
+ * returns an empty string.
+ */
 export function sandboxAdvice(reason: string): string {
   return /\b(setsid|unshare|u?mount|pivot_root|setpriv)\b/.test(reason)
     ? "; its sandbox needs Linux 5.8, the packages util-linux and mount, and root outside a container or in a privileged one"
     : "";
 }
 
-/** Starts the proxy in a session of its own. It inherits no variables and no open files. Returns its parent, which ends with it. */
+/**
+ * Starts the sandboxed proxy in a new session, without inheriting environment variables or open files.
+ * Returns the wrapper process, which exits when the proxy exits.
+ */
 export function spawnSandboxed({ dir }: ProxyProgram, directory: string): Deno.ChildProcess {
   const command = [Deno.build.standalone ? "" : dir, ...proxyArguments("")];
   const unshare = ["setsid", "unshare", ...NAMESPACES];
@@ -108,14 +124,17 @@ export function spawnSandboxed({ dir }: ProxyProgram, directory: string): Deno.C
   }).spawn();
 }
 
-/** Returns a path of this process's executable, also after an upgrade has replaced the file. */
+/** Returns a path to this process's executable that works even after an upgrade has replaced the file. */
 function executable(): string {
   const link = `${Deno.realPathSync("/proc/self")}/exe`;
   const path = Deno.readLinkSync(link);
   return path.endsWith(" (deleted)") ? link : path;
 }
 
-/** Keeps this process's files from its children, also those that it has inherited itself. */
+/**
+ * Marks all open file descriptors as close-on-exec, including inherited descriptors, so that child processes
+ * do not get them.
+ */
 function closeFilesOnExec(): void {
   for (const { name } of Deno.readDirSync("/proc/self/fd")) {
     if (Number(name) > 2) libc.fcntl(Number(name), F_SETFD, FD_CLOEXEC);

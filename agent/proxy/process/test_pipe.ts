@@ -1,6 +1,6 @@
 type End = Pick<Deno.Conn, "read" | "write" | "close">;
 
-/** Returns the ends of a connection in memory. A write takes at most `maxBytes`. */
+/** Returns both ends of an in-memory connection. Each write transfers at most `maxBytes`. */
 export function pipe(maxBytes = 1 << 16): [End, End] {
   const queues: Uint8Array[][] = [[], []];
   let changed = Promise.withResolvers<void>();

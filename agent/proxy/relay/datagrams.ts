@@ -3,9 +3,15 @@ import type { Deadlines, Watched } from "../io/deadlines.ts";
 
 /** Idle timeout of a datagram relay, milliseconds. The client is then forgotten. */
 export const DATAGRAM_IDLE_MS = 60_000;
-/** Maximum size of the pending datagrams on a socket, bytes; further ones are dropped. */
+/**
+ * Maximum total size of the datagrams that wait to be sent on a socket, in bytes. Further datagrams are
+ * dropped.
+ */
 export const MAX_PENDING_BYTES = 256 * 1024;
-/** Memory of a pending datagram besides its content, bytes; an estimate. It counts towards the limit, so that empty datagrams reach it. */
+/**
+ * Estimated memory overhead of a pending datagram, in bytes. The overhead counts towards the limit, so that a
+ * flood of empty datagrams is bounded too.
+ */
 export const PENDING_OVERHEAD_BYTES = 128;
 /** Size of a buffer that fits any datagram (RFC 768), bytes. */
 export const DATAGRAM_BYTES = 64 * 1024;
@@ -15,7 +21,10 @@ export const DATAGRAM_BYTES = 64 * 1024;
  * immediately.
  */
 export interface Datagrams {
-  /** Returns the next datagram; undefined after the end. Its buffer is not reused, because a send may be pending. */
+  /**
+   * Returns the next datagram, or undefined once this side is closed. Each datagram has a fresh buffer,
+   * because a send of the previous datagram may be pending.
+   */
   receive(): Promise<Uint8Array | undefined>;
   send(datagram: Uint8Array): void;
   close(): void;
@@ -53,8 +62,8 @@ export async function exchangeDatagrams(
 }
 
 /**
- * Sends datagrams on a UDP socket. If the link is slower than the sender, keeps the order of the pending datagrams and drops further
- * ones. Deno alone would queue them without limit and send them in any order.
+ * Sends datagrams on a UDP socket. If the link is slower than the sender, keeps the pending datagrams in
+ * order and drops the excess. Deno alone would queue them without limit and send them in any order.
  */
 export class DatagramSender {
   #pendingBytes = 0;
@@ -67,7 +76,7 @@ export class DatagramSender {
     if (this.#pendingBytes + bytes > MAX_PENDING_BYTES) return;
     this.#pendingBytes += bytes;
     const done = () => void (this.#pendingBytes -= bytes);
-    // After an error, the client retries.
+    // Send errors are ignored, because UDP clients retry.
     this.#sent = this.#sent.then(() => this.socket.send(datagram, to)).then(done, done);
   }
 }
@@ -78,7 +87,7 @@ export class WorkloadDatagrams implements Datagrams {
   readonly #sender: DatagramSender;
   readonly #buffer = new Uint8Array(DATAGRAM_BYTES);
 
-  /** `source` is the IPv4 address from which it sends. Throws if this machine lacks it. */
+  /** `source` is the IPv4 address to send from. Throws if this machine does not have that address. */
   constructor(private readonly workload: { hostname: string; port: number }, source = "0.0.0.0") {
     this.#socket = Deno.listenDatagram({ transport: "udp", hostname: source, port: 0 });
     this.#sender = new DatagramSender(this.#socket);
@@ -92,7 +101,7 @@ export class WorkloadDatagrams implements Datagrams {
         if (hostname === this.workload.hostname && port === this.workload.port) return datagram.slice();
       }
     } catch {
-      return undefined; // closed
+      return undefined; // the socket was closed
     }
   }
 

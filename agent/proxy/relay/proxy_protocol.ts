@@ -2,7 +2,7 @@ import { parseAddress } from "../../../runtime/lib/ip_address.ts";
 import { addressOf } from "../io/conn.ts";
 
 const SIGNATURE = new TextEncoder().encode("\r\n\r\n\0\r\nQUIT\n");
-/** Version 2, and the command PROXY. */
+/** Header byte for version 2 of the PROXY protocol with the command PROXY. */
 const VERSION_AND_COMMAND = 0x21;
 const TCP_OVER_IPV4 = 0x11, TCP_OVER_IPV6 = 0x21;
 

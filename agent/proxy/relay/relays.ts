@@ -25,10 +25,10 @@ export interface RelaysOptions {
 /** Destination of relayed connections. */
 export type Destination = Pick<RelayedPort, "port" | "targets" | "hasProxyProtocol" | "awaited">;
 
-/** Delay between the attempts to connect to a service that is switching, milliseconds. */
+/** Delay between attempts to connect to a temporarily unavailable service, in milliseconds. */
 const RETRY_MS = 100;
 
-/** Where a client comes from and where it goes. */
+/** The source and the destination of a relayed connection. */
 export interface Ends {
   /** IP address of the client. */
   address: string;
@@ -57,8 +57,9 @@ export class Relays {
   }
 
   /**
-   * Replaces the addresses of this node's workloads. Resets the connections to workloads that were removed or have a new address.
-   * UDP clients of a workload that is no longer a target get another one with their next datagram.
+   * Replaces the addresses of this node's workloads. Resets the connections to workloads that were removed or
+   * have a new address. A UDP client whose workload is no longer a target is assigned a new target with the
+   * next datagram.
    */
   apply({ workloads, published }: RelayTable): void {
     const targets = published.flatMap((one) => one.targets);
@@ -76,19 +77,21 @@ export class Relays {
     this.#changed = Promise.withResolvers();
   }
 
-  /** Resets all connections, so that their clients reconnect through another node immediately. */
+  /** Resets all connections, so that the clients immediately reconnect through another node. */
   stop(): void {
     this.#isStopped = true;
     for (const relay of this.#open) relay.abort();
   }
 
   /**
-   * Relays a client's connection to the first target of `find()` that accepts it. If no target does, the workload may be moving or
-   * restarting. The client then waits up to `staleRouteWaitMs` for a new relay table, or up to `switchWaitMs` for a service that is switching.
+   * Relays a client's connection to the first target of `find()` that accepts it. If no target does, the
+   * workload may be moving or restarting. The client then waits up to `staleRouteWaitMs` for a new relay
+   * table, or up to `switchWaitMs` if the service is known to be temporarily unavailable.
    */
   async serve(client: Deno.TcpConn, ends: Ends): Promise<void> {
     const isAdmitted = await this.#run(client, { protocol: "tcp", holder: holderOf(ends) }, async (relay) => {
-      // Read once, because the header must follow if the source relies on it. Servers accept it only from addresses that they trust.
+      // Reads the setting only once, because the source address and the PROXY header must be consistent.
+      // Servers accept the header only from addresses that they trust.
       const { hasProxyProtocol } = ends.find();
       const source = hasProxyProtocol ? undefined : sourceFor(ends.address);
       const workload = await this.#connectSoon(
@@ -113,8 +116,8 @@ export class Relays {
   }
 
   /**
-   * Runs `work` with a new relay for a client, then closes the relay. Returns false without running `work` if it gets no place,
-   * or the proxy is shutting down.
+   * Runs `work` with a new relay for a client, then closes the relay. Returns false without running `work` if
+   * the relay cannot get a pool slot, or if the proxy is shutting down.
    */
   async #run(
     client: Closable,
@@ -244,20 +247,30 @@ type Protocol = RelayedPort["protocol"];
 type Closable = { close(): void };
 type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promise<T>;
 
-/** Returns the address under which a workload sees a relayed client; undefined for the gateway's, which is private. */
+/**
+ * Returns the source address that a workload sees for a relayed client: the SNAT address for a public client.
+ * For a private client, returns undefined, which means the gateway's private address.
+ */
 function sourceFor(client: string): string | undefined {
   return isPrivateAddress(client.split("%")[0]) ? undefined : SNAT_ADDRESS;
 }
 
-/** Reports whether a relay without a connection may still get one: its target is starting, is being replaced, or may be on a dead node. */
+/**
+ * Reports whether a relay that failed to connect should keep trying, because the target is starting, is being
+ * replaced, or may be on a dead node.
+ */
 function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
-  // A client that has never had a target has already waited in the kernel.
+  // A client that has never had a target does not wait again, because the kernel has already held back the
+  // connection.
   if (awaited === undefined || relay.target === undefined) return false;
   const hasTimedOut = relay.connecting?.signal.aborted === true;
   return targets.length === 0 || hasTimedOut || Date.now() < awaited.startsUntilMs;
 }
 
-/** Returns the holder of a new relay. The replicas of a service count under the id of the first one. */
+/**
+ * Returns the client and workload to which a new relay's pool slot is charged. All replicas of a service are
+ * charged under the id of the first replica.
+ */
 function holderOf({ address, find }: Ends): Holder {
   return { client: address, workload: find().targets[0]?.id ?? "" };
 }
@@ -266,7 +279,10 @@ function holderOf({ address, find }: Ends): Holder {
 class Relay implements Occupant {
   /** IP address of the client. */
   readonly address: string;
-  /** True for a UDP client, whose next datagram opens a new relay. */
+  /**
+   * Whether the relay can be evicted harmlessly. True for a UDP client, whose next datagram opens a new
+   * relay.
+   */
   readonly isIdle: boolean;
   /** Target of the latest connection attempt. */
   target?: RelayTarget;
@@ -292,8 +308,8 @@ class Relay implements Occupant {
   }
 
   /**
-   * Adds the relay to the counters of `workload`, and removes it from those of the previous workload. `workload` is undefined if the new
-   * workload runs on another node.
+   * Moves the relay from the previous workload's usage counters to the counters of `workload`. `workload` is
+   * undefined if the new workload runs on another node.
    */
   use(workload: LocalWorkload | undefined): void {
     const { workloads } = this.context;
@@ -356,8 +372,9 @@ class Relay implements Occupant {
  */
 const WAITING_BYTES = 512;
 /**
- * Maximum number of large buffers per worker that relays keep between reads. Above it, a relay returns its large buffer to the pool
- * after each read. It then reads the next data into its small buffer first, which costs an additional read and write.
+ * Maximum number of large buffers per worker that relays keep between reads. Above the limit, a relay returns
+ * the large buffer to the pool after each read. The relay then reads the next data into the small buffer
+ * first, which costs an additional read and write.
  */
 const MAX_LARGE_WAITING = 64;
 

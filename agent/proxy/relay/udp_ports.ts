@@ -5,16 +5,17 @@ import { type Place, Shares } from "../io/shares.ts";
 import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";
 
 /**
- * Maximum number of clients of a UDP socket. The limit is necessary because source addresses can be spoofed. At the limit, a new
- * client evicts the oldest one of the largest holder (see `Shares`).
+ * Maximum number of clients of a UDP socket. The limit is necessary because source addresses can be spoofed.
+ * At the limit, a new client evicts the oldest client of the address that has the most clients (see
+ * `Shares`).
  */
 export const MAX_UDP_CLIENTS = 1_024;
 /**
- * Maximum number of pending datagrams per client; further ones are dropped. Datagrams are queued, for example, while the relay
- * connects to the workload.
+ * Maximum number of pending datagrams per client. Further datagrams are dropped. Datagrams are queued, for
+ * example, while the relay connects to the workload.
  */
 const MAX_WAITING = 64;
-/** Maximum total size of a client's pending datagrams, bytes; further ones are dropped. */
+/** Maximum total size of a client's pending datagrams, in bytes. Further datagrams are dropped. */
 const MAX_WAITING_BYTES = DATAGRAM_BYTES;
 
 /** An IP address and a port. */
@@ -93,7 +94,7 @@ export class UdpPort {
   }
 }
 
-/** One client of a {@linkcode UdpPort}, with the queue of its pending datagrams. */
+/** One client of a {@linkcode UdpPort}, with a queue of pending datagrams. */
 class UdpClient implements ClientDatagrams {
   readonly #waiting: Uint8Array[] = [];
   #waitingBytes = 0;
@@ -148,12 +149,14 @@ class UdpClient implements ClientDatagrams {
 const WILDCARDS: Record<string, readonly string[]> = { "0.0.0.0": ["IPv4"], "::": ["IPv4", "IPv6"] };
 
 /**
- * A published UDP port. Its responses come from the address to which the client sent, because clients drop others.
+ * A published UDP port. Each response is sent from the address that the client sent to, because clients drop
+ * responses from other addresses.
  *
- * Deno cannot set the source address of a datagram (IP_PKTINFO of ip(7)). On a wildcard address, the port therefore has an
- * additional socket for each address of the node, which the kernel prefers to the wildcard socket. When the node gets a new
- * address, the first datagram to it arrives at the wildcard socket, which opens the new socket. Only the response to this datagram
- * may come from another address, unless {@linkcode bindAddresses} was called in time.
+ * Deno cannot set the source address of a datagram (IP_PKTINFO of ip(7)). On a wildcard address, the port
+ * therefore has an additional socket for each address of the node, which the kernel prefers to the wildcard
+ * socket. When the node gets a new address, the first datagram to that address arrives at the wildcard
+ * socket, which opens the new socket. Only the response to this datagram may come from another address,
+ * unless {@linkcode bindAddresses} was called in time.
  */
 export class PublishedUdp {
   /** Sockets of the node's addresses; empty unless the port listens on a wildcard address. */
@@ -176,7 +179,7 @@ export class PublishedUdp {
     await Promise.all([this.#main, ...this.#byAddress.values()].map((port) => port.close()));
   }
 
-  /** Opens sockets for new addresses of the node, and closes those of removed addresses. */
+  /** Opens sockets for new addresses of the node, and closes the sockets of removed addresses. */
   bindAddresses(): void {
     if (this.#families.length === 0) return;
     // The kernel itself selects the right source for link-local addresses, which have a scope.
@@ -206,7 +209,8 @@ export class PublishedUdp {
       const port = new UdpPort({ ...this.address, hostname, reuseAddress: true }, this.serve);
       this.#byAddress.set(hostname, port);
     } catch {
-      // The address was just removed, or is not usable yet. The wildcard socket receives its datagrams.
+      // The address was just removed, or is not usable yet. The wildcard socket receives the datagrams for
+      // this address.
     }
   }
 }

@@ -58,8 +58,9 @@ export class Balancer {
   }
 
   /**
-   * Must be called before a request or connection is sent to a chosen replica. If the replica is ejected, only this request retries
-   * it. For all others, the replica stays ejected, so that they do not wait for a timeout.
+   * Must be called before a request or connection is sent to a chosen replica. If the replica is ejected,
+   * only this request retries it. The replica stays ejected for all other requests, so that they do not wait
+   * for a timeout.
    */
   use(load: Load): void {
     if (load.failures > 0) this.failed(load);

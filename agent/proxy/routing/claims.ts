@@ -1,20 +1,29 @@
-/** What names lead to. Several parties can claim a name; a change costs only as much as that name has claims. */
+/**
+ * Maps names to routing results. Several parties can claim the same name. The cost of a change depends only
+ * on the number of claims to that name.
+ */
 export class Claims<Claim, Result> {
   readonly #claims = new Map<string, Claim[]>();
   readonly #results = new Map<string, Result>();
   readonly #unsettled = new Set<string>();
 
-  /** `decide` returns what a name leads to. It gets at least one claim, in the order of `compare`. */
+  /**
+   * `decide` computes the result for a name from the claims to the name. It gets at least one claim, sorted
+   * by `compare`.
+   */
   constructor(
     private readonly rules: { compare: (a: Claim, b: Claim) => number; decide: (claims: Claim[]) => Result },
   ) {}
 
-  /** Returns what a name in lower case led to at the last {@linkcode settle}; undefined if nobody claimed it. */
+  /**
+   * Returns the result for a lower-case name as of the last {@linkcode settle}, or undefined if nobody
+   * claimed the name.
+   */
   get(name: string): Result | undefined {
     return this.#results.get(name);
   }
 
-  /** Claims a name in any case. Returns a function that withdraws the claim. */
+  /** Adds a claim to a name, ignoring case. Returns a function that withdraws the claim. */
   add(name: string, claim: Claim): () => void {
     const key = name.toLowerCase();
     const claims = this.#claims.get(key) ?? [];
@@ -27,7 +36,7 @@ export class Claims<Claim, Result> {
     };
   }
 
-  /** Decides the names whose claims have changed. */
+  /** Recomputes the results of the names whose claims have changed. */
   settle(): void {
     for (const name of this.#unsettled) {
       const claims = this.#claims.get(name)!.sort(this.rules.compare);

@@ -71,7 +71,8 @@ export function forwardedOrigin(
     passed = chain.for.length - 1 - i;
     if (!isTrusted(address)) break;
   }
-  // A field with a single value describes the client's connection, even if there are several proxies.
+  // Picks the entry that describes the client's connection. A field with a single value applies even if the
+  // request passed several proxies.
   const of = (entries: readonly string[]) => entries[Math.max(0, entries.length - 1 - passed)] ?? "";
   const scheme = schemeOf(of(chain.proto));
   const host = hostOf(of(chain.host));
@@ -84,7 +85,10 @@ export function forwardedOrigin(
   };
 }
 
-/** Like {@linkcode forwardedOrigin}, for a client's connection. While the trusted proxies are unknown, takes only a claim of HTTPS. */
+/**
+ * Like {@linkcode forwardedOrigin}, for a request on a client connection. While the list of trusted proxies
+ * is unknown, only a reported scheme of HTTPS is believed, and all other forwarded values are ignored.
+ */
 export function reportedOrigin(
   fields: ReadonlyMap<string, string>,
   direct: Origin & { host: string },
