@@ -6,29 +6,38 @@ import { readClientHello } from "./client_hello.ts";
 import type { KeyPair } from "./listeners.ts";
 import { nodeModule } from "./modules.ts";
 
-/** Maximum size of one read from the TCP connection, bytes. An idle connection keeps a buffer of this size. */
+/**
+ * Maximum size of one read from the TCP connection, in bytes. An idle connection keeps a buffer of this size.
+ */
 const READ_BYTES = 16 * 1024;
-/** Maximum size of one write, bytes. Three TLS records fit into the 64 KiB that Rustls encrypts at once. */
+/**
+ * Maximum size of one write, in bytes. Three TLS records fit into the 64 KiB that Rustls encrypts at once.
+ */
 const WRITE_BYTES = 48 * 1024;
-/** A record with the fatal alert `unrecognized_name` (RFC 6066 §3). */
+/** A TLS record with the fatal alert `unrecognized_name` (RFC 6066 §3). */
 const UNRECOGNIZED_NAME = new Uint8Array([21, 3, 3, 0, 2, 2, 112]);
 
 const contexts = new WeakMap<KeyPair, SecureContext>();
 
 export interface TlsByNameOptions {
-  /** Returns the certificate for the client's server name (SNI), which is empty if it sends none. If it throws, the handshake fails. */
+  /**
+   * Returns the certificate for the client's server name (SNI). The name is empty if the client sent none. If
+   * this function throws, the handshake fails.
+   */
   select(serverName: string): KeyPair;
   alpnProtocols: string[];
 }
 
 /**
- * The server's end of TLS on an accepted TCP connection, with a certificate that depends on the server name. Its methods are those of
- * `Deno.TlsConn`. They reject with the error of the TCP connection, with `Deno.errors.InvalidData` for an error of TLS, and with
- * `Deno.errors.BadResource` after {@linkcode TlsByName.close}.
+ * The server side of TLS on an accepted TCP connection, with a certificate that is selected by server name
+ * (SNI). Has the same methods as `Deno.TlsConn`. They reject with the TCP connection's error, with
+ * `Deno.errors.InvalidData` for a TLS error, and with `Deno.errors.BadResource` after {@linkcode
+ * TlsByName.close}.
  *
- * `Deno.listenTls` has an internal option for this, and needs less CPU time. But in Deno 2.9.6, its handshake then fails if the
- * ClientHello arrives in parts, as the large ones of browsers do on slow links (findings/deno-sni-needs-whole-hello.sh). `node:tls` has no
- * backpressure, so this class reads from TCP only while a caller waits, and ends a write only when TCP has taken it.
+ * `Deno.listenTls` has an internal option for SNI, and needs less CPU time. But in Deno 2.9.6, the handshake
+ * then fails if the ClientHello arrives in parts, as the large ones of browsers do on slow links
+ * (findings/deno-sni-needs-whole-hello.sh). `node:tls` has no backpressure, so this class reads from TCP only
+ * while a caller waits, and completes a write only when TCP has accepted the data.
  *
  * Remove when `Deno.listenTls` has a public option that works.
  */
@@ -39,7 +48,7 @@ export class TlsByName {
   readonly #options: TlsByNameOptions;
   #handshake?: Promise<Deno.TlsHandshakeInfo>;
   #ending?: Promise<void>;
-  /** Exists once the certificate is selected. `wire` is the encrypted side of `socket`. */
+  /** The TLS session, set once the certificate is selected. `wire` is the encrypted side of `socket`. */
   #tls?: { wire: Duplex; socket: TLSSocket; buffer: Uint8Array };
   /** Decrypted bytes that nobody has read yet. */
   readonly #received: Uint8Array[] = [];
@@ -96,7 +105,8 @@ export class TlsByName {
     const secureContext = await this.#contextFor(serverName);
     if (this.#failure) throw this.#failure;
     const { wire, socket } = this.#tls = this.#start(secureContext);
-    // The socket starts in the next tick, and does not handle errors of earlier input.
+    // Wait one tick before feeding in data. The TLS socket only starts in the next tick, and would not handle
+    // errors in earlier input.
     await new Promise((resolve) => globalThis.process.nextTick(resolve));
     wire.push(records);
     await this.#receiveUntil(() => this.#isSecure);
@@ -141,13 +151,16 @@ export class TlsByName {
     on("end", () => this.#hasEnded = true);
     on("close", () => this.#hasEnded = true);
     const onError = (cause: Error) => this.#fail(new Deno.errors.InvalidData(cause.message, { cause }));
-    // A socket without a `tls.Server` reports the errors after its handshake only as "_tlsError".
+    // A TLS socket without a `tls.Server` reports errors after the handshake only as the event "_tlsError".
     socket.on("error", onError).on("_tlsError", onError);
     wire.on("error", onError);
     return { wire, socket, buffer: new Uint8Array(READ_BYTES) };
   }
 
-  /** Passes bytes from TCP to TLS until `isDone`, or until the client's end. */
+  /**
+   * Feeds bytes from the TCP connection into TLS until `isDone` returns true, or the client closes the
+   * connection.
+   */
   async #receiveUntil(isDone: () => boolean): Promise<void> {
     while (!isDone()) {
       if (this.#failure) throw this.#failure;
@@ -167,7 +180,10 @@ export class TlsByName {
     this.#notify();
   }
 
-  /** Starts an operation that sends, and waits until TCP has taken its bytes. */
+  /**
+   * Starts a TLS operation that sends data, and waits until the TCP connection has accepted the encrypted
+   * bytes.
+   */
   async #send(start: (socket: TLSSocket, done: (error?: Error | null) => void) => void): Promise<void> {
     const { wire, socket } = this.#tls!;
     let isEncrypted = false;

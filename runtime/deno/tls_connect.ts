@@ -7,8 +7,9 @@ interface Handle {
 }
 
 /**
- * Like `tls.connect`. In Deno 2.9 the native side of a socket that is closed before TCP has connected refers to it for ever, so each
- * attempt to reach a dead node would leak a socket with its listeners. This replaces that reference by one to an empty object.
+ * Like `tls.connect`, but without a memory leak of Deno 2.9. If a socket is closed before TCP has connected,
+ * its native handle keeps a reference to the socket forever. Each attempt to reach a dead node would thus
+ * leak a socket and its listeners. This function points the handle at an empty object instead.
  *
  * Remove when findings/deno-tls-socket-kept-after-refusal.sh fails.
  */

@@ -2,12 +2,16 @@ import { sleep } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
-/** Interval between attempts, and the time after which a pause is reported, milliseconds. */
+/**
+ * The delay between attempts to exec in a paused container, and the total time after which the exec fails, in
+ * milliseconds.
+ */
 const [RETRY_MS, PATIENCE_MS] = [250, 60_000];
 
 /**
- * Starts a process in a container, and waits if that is paused, as it is during a backup. containerd and runc report a pause only
- * in words, and before the process exists. Throws the last error of `exec`.
+ * Calls `exec` to start a process in a container, and retries while the container is paused, as during a
+ * backup. A pause is recognized by the error text, because containerd and runc have no code for it. Retrying
+ * is safe, because that error occurs before the process exists. Throws the last error of `exec`.
  */
 export async function afterPause<T>(exec: () => Promise<T>, signal?: AbortSignal): Promise<T> {
   return await retry(exec, {

@@ -17,7 +17,7 @@ export interface AttachSessionOptions {
   logEnd: number;
   /** Number of last log lines to replay before the live output. */
   tail: number;
-  /** Detaches the session on abort. */
+  /** Aborting this signal detaches the session. */
   signal?: AbortSignal;
   onGap: (bytes: number) => void;
 }
@@ -146,16 +146,17 @@ export class AttachedSessions {
   }
 
   /**
-   * Reports the exit code of a container's process to its sessions before a restart. A session that is still reconnecting to
-   * containerd would otherwise wait for the next process.
+   * Passes the exit code of a container's process to the attached sessions before the container restarts.
+   * Otherwise a session that is still reconnecting to containerd would wait for the next process to exit.
    */
   exited(id: string, code = LOST_EXIT_CODE): void {
     for (const session of this.#sessions.get(id) ?? []) session.exited(code);
   }
 
   /**
-   * Limits the sessions of a container to the output that is in its log now. Must be called after the deletion of its task, which
-   * flushes the output, and before the creation of the next one, which writes to the same log.
+   * Makes the sessions of a container stop at the current end of the container's log. Call this after the old
+   * task is deleted, which flushes the output, and before the next task is created, which writes to the same
+   * log.
    */
   limitOutput(id: string): void {
     for (const session of this.#sessions.get(id) ?? []) session.limitOutput();

@@ -11,7 +11,7 @@ import { TaskProcess } from "./task_process.ts";
 
 export interface ClientSessionsOptions {
   client: ContainerdClient;
-  /** See {@linkcode TaskProcess}. */
+  /** Known exit codes by container id; see {@linkcode TaskProcess}. */
   exitCodes: ReadonlyMap<string, number>;
   /** Directory of the pipes, one subdirectory per container. */
   root: string;
@@ -48,7 +48,7 @@ export class ClientSessions implements Disposable {
     await makePrivateDirectory(directory);
     const names = ["stdout", ...(tty ? [] : ["stderr"]), ...(stdin ? ["stdin"] : [])];
     for (const name of names) makeFifo(`${directory}/${name}`);
-    // Readers are opened first, because the shim waits for them.
+    // Open the reading ends first, because the shim blocks until the pipes have readers.
     const pipes = this.#open(id, tty);
     if (stdin) pipes.stdin = new FifoWriter(`${directory}/stdin`, { reader: "absent" });
     this.#pipes.set(id, pipes);
@@ -73,8 +73,8 @@ export class ClientSessions implements Disposable {
   }
 
   /**
-   * Takes over a container that an earlier agent process started. Closes the container's stdin. Its further output goes only to the
-   * log.
+   * Takes over a container that an earlier agent process started. Closes the container's stdin, and sends all
+   * further output only to the log.
    */
   async adopt(id: string, logPath: string): Promise<void> {
     const { client, root } = this.#options;
@@ -121,7 +121,10 @@ export class ClientSessions implements Disposable {
   }
 }
 
-/** Timeout for a client to attach to a new container, milliseconds. Afterwards, the output goes to the log only. */
+/**
+ * How long a client has to attach to a new container, in milliseconds. After that, the output goes only to
+ * the log.
+ */
 const ATTACH_MS = 30_000;
 
 /**
@@ -182,7 +185,7 @@ class ClientSession extends PipedProcess {
         rest = rest.subarray(await this.#file.write(rest));
       }
     } catch (error) {
-      // The disk is full: the client still receives the output.
+      // Logging fails if the disk is full. The client still receives the output.
       this.#log.debug("cannot log the output of a process", { pid: this.pid, error: reasonOf(error) });
     }
   }

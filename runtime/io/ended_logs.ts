@@ -9,28 +9,40 @@ import { formatLogOwner, type LogOwner, parseLogOwner } from "./log_owner.ts";
 import { logBudget, MAX_ENDED_LOGS, planRetention, type RetentionLimits } from "./log_retention.ts";
 import type { LogLimits } from "./log_window.ts";
 
-/** Name of a kept log: `ID@REMOVED_MS@OWNER.log`. A rename stores all of it at once, also on a full disk. */
+/**
+ * File name of a removed container's log: `ID@REMOVED_MS@OWNER.log`. The metadata is in the name, so that one
+ * rename stores it atomically, even on a full disk.
+ */
 const FILE_NAME = /^([^@]+)@(\d+)@(.*)\.log$/;
 const BLOCK_BYTES = 512;
-/** A log is trimmed by this much more than it must, because only whole blocks are freed. It is deleted if less would remain. Bytes. */
+/**
+ * Extra bytes to trim from a log, because the file system frees only whole blocks. If fewer bytes than this
+ * would remain, the log is deleted instead.
+ */
 const TRIM_MARGIN_BYTES = 32 << 10;
 
 interface KeptLog extends ContainerLog {
   removedMs: number;
-  /** Disk space of the log with its base offset and its times, bytes. */
+  /** Disk space in bytes of the log and of the side files with its base offset and timestamps. */
   bytes: number;
-  /** Opened at the first use. Readers share it, so that they notice when it is trimmed. */
+  /**
+   * The open log, set on first use. All readers share this object, so that they notice when the log is
+   * trimmed.
+   */
   file?: LogFile;
 }
 
-/** Retains the logs of removed containers, within the limits of `log_retention.ts`. Reads its directory only at the start. */
+/**
+ * Retains the logs of removed containers, within the limits of `log_retention.ts`. Scans the log directory
+ * only at startup.
+ */
 export class EndedLogs {
   readonly #dir: string;
   readonly #log: Log;
   readonly #logLimits: LogLimits;
   readonly #limits: Partial<RetentionLimits>;
   readonly #logs = new Set<KeptLog>();
-  /** Serializes the work on the files of a container id. */
+  /** Serializes file operations per container id. */
   readonly #locks = new KeyedLock();
 
   constructor(dir: string, options: { logLimits: LogLimits; log: Log; limits?: Partial<RetentionLimits> }) {
@@ -40,7 +52,10 @@ export class EndedLogs {
     this.#limits = options.limits ?? {};
   }
 
-  /** Creates the directory, finds the logs in it, and deletes what belongs to none. Throws RuntimeError. */
+  /**
+   * Creates the directory of retained logs, indexes the logs in it, and deletes stray files. Throws
+   * RuntimeError.
+   */
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);
     try {
@@ -71,7 +86,8 @@ export class EndedLogs {
     return this.#locks.run(id, async () => {
       try {
         const earlier = this.#newest((log) => log.id === id);
-        // An agent that restarts during a removal creates a new log although the real one is kept already.
+        // Keep the earlier log. An agent that restarts during a removal creates a new, empty log although the
+        // real log has already been retained.
         if ((await Deno.stat(path)).size === 0 && earlier !== undefined) return;
         const log = { id, ...owner, removedMs: Math.max(Date.now(), (earlier?.removedMs ?? 0) + 1) };
         await moveLog(path, this.#path(log));
@@ -82,7 +98,10 @@ export class EndedLogs {
     });
   }
 
-  /** Returns the log of the container that was removed at `removedMs`, or else of the last one with this id; undefined if none is kept. */
+  /**
+   * Returns the retained log of the container with this id that was removed at `removedMs`. Without
+   * `removedMs`, returns the newest log for the id. Returns undefined if there is none.
+   */
   find(id: string, removedMs?: number): Promise<LogFile | undefined> {
     return this.#locks.run(id, async () => {
       const log = this.#newest((log) => log.id === id && log.removedMs === (removedMs ?? log.removedMs));
@@ -90,13 +109,13 @@ export class EndedLogs {
     });
   }
 
-  /** Finds the newest log by the id of its container, or else by the name of its owner. */
+  /** Finds the newest retained log by container id, or else by the name of the workload or replica. */
   search(idOrName: string): FoundLog | undefined {
     const log = this.#newest(({ id }) => id === idOrName) ?? this.#newest(({ name }) => name === idOrName);
     return log && { id: log.id, endedMs: log.removedMs };
   }
 
-  /** Deletes the logs that match. */
+  /** Deletes the retained logs for which `isUnwanted` returns true. */
   async remove(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
     for (const log of [...this.#logs].filter(isUnwanted)) await this.#shrink(log, 0);
   }
@@ -159,7 +178,10 @@ async function moveLog(from: string, to: string): Promise<void> {
   await Deno.rename(from, to);
 }
 
-/** Returns the disk space of the files that exist, bytes. Logs are sparse, so their length says nothing. */
+/**
+ * Returns the disk space in bytes that the given files occupy, ignoring missing files. Counts blocks, because
+ * logs are sparse files whose length is misleading.
+ */
 function diskBytes(...paths: string[]): number {
   let bytes = 0;
   for (const path of paths) {

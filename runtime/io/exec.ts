@@ -14,7 +14,7 @@ import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 import { type ContainerUser, execProcessSpec, type ProcessSpec } from "./process_spec.ts";
 import { TaskProcess } from "./task_process.ts";
 
-/** Timeout for deleting a process that did not start, milliseconds. */
+/** Timeout for deleting an exec process that failed to start, in milliseconds. */
 const UNDO_TIMEOUT_MS = 10_000;
 
 const SIGKILL = 9;
@@ -22,22 +22,34 @@ const SIGKILL = 9;
 /** Prefix of the exec ids of health checks. */
 export const CHECK_PREFIX = "check-";
 
-/** Prefix of the exec ids of other processes that end with their group, also if the next agent ends them. */
+/**
+ * Prefix of the exec ids of processes, other than health checks, whose whole process group must be killed
+ * with them. The prefix lets a restarted agent know that too.
+ */
 export const GROUP_PREFIX = "group-";
 
-/** Name of the file beside the FIFOs of a health check's shell that has its {@linkcode shellKey}. Written once the shell runs. */
+/**
+ * Name of the file that stores the {@linkcode shellKey} of a health check's shell, in the directory of the
+ * shell's FIFOs. The file is written once the shell runs.
+ */
 const SHELL_FILE = "shell";
 
-/** Runs exec processes where containerd cannot start them: in a virtual machine. */
+/** Runs exec processes inside a virtual machine, where containerd cannot start them directly. */
 export interface ExecRelay {
-  /** Returns the spec of the process that containerd starts instead of `process`, and that has its streams, signals and exit code. */
+  /**
+   * Returns the spec of a relay process that containerd starts instead of `process`. The relay forwards the
+   * streams, signals and exit code of the real process.
+   */
   prepare(
     execId: string,
     options: { process: ProcessSpec } & Pick<ExecOptions, "endsGroup" | "healthCheck">,
   ): ProcessSpec;
-  /** Waits until the actual process runs, or throws why it does not. `pid` is that of containerd's process. */
+  /**
+   * Waits until the real process runs in the virtual machine, or throws the reason why it does not. `pid` is
+   * the pid of the relay process.
+   */
   untilRunning(execId: string, options: { pid: number; signal?: AbortSignal }): Promise<void>;
-  /** Undoes {@linkcode prepare}, also if that has failed. */
+  /** Undoes {@linkcode prepare}. Must also be called if `prepare` has failed. */
   release(execId: string): Promise<void>;
 }
 
@@ -79,7 +91,8 @@ export async function startExec(
   await using undo = new AsyncDisposableStack();
   undo.defer(() => cleanUp(context));
   const spec = relay?.prepare(execId, { ...options, process: wanted }) ?? wanted;
-  // Without a directory, the next agent does not take it for a leftover.
+  // A detached process gets no directory, so that the next agent does not mistake it for a leftover and kill
+  // it.
   if (!options.isDetached) await makePrivateDirectory(directory);
   const fifo = (name: string) => {
     if (options.isDetached) return "";
@@ -92,7 +105,7 @@ export async function startExec(
     stdout: fifo("stdout"),
     stderr: tty ? "" : fifo("stderr"),
   };
-  // Readers are opened first, because the shim waits for them.
+  // Open the reading ends first, because the shim blocks until the FIFOs have readers.
   const stdout = paths.stdout ? undo.use(new FifoReader(paths.stdout)) : undefined;
   const stderr = paths.stderr ? undo.use(new FifoReader(paths.stderr)) : undefined;
   const stdin = paths.stdin ? undo.use(new FifoWriter(paths.stdin, { reader: "absent" })) : undefined;
@@ -106,7 +119,7 @@ export async function startExec(
         containerId: id,
         execId,
         ...paths,
-        // With empty paths, the writes of the process would fail.
+        // Use /dev/null, because with empty paths the process's writes would fail.
         ...options.isDetached && { stdout: "/dev/null", stderr: "/dev/null" },
         terminal: tty,
         spec: anyJson(RUNTIME_PROCESS_TYPE_URL, spec),
@@ -120,18 +133,19 @@ export async function startExec(
   }
   if (tty && options.window) await process.resize(options.window);
   if (options.healthCheck === "shell") {
-    // Without the file, the next agent replaces the shell.
+    // A failure is harmless: without this file, the next agent replaces the shell instead of reusing it.
     await Deno.writeTextFile(`${directory}/${SHELL_FILE}`, shellKey(options)).catch(() => {});
   }
   undo.move();
-  // The group of a relay has only its own helpers.
+  // The process group of a relay can always be killed, because it contains only the relay's own helpers.
   const endsGroup = relay !== undefined || options.endsGroup === true;
   return openSession({ process, pid, tty, stdin, stdout, stderr, endsGroup }, context);
 }
 
 /**
- * Connects to the shell of a health check that an earlier agent has started. The shim keeps its FIFOs open, so it has noticed nothing.
- * Returns undefined if it no longer runs. Throws RuntimeError.
+ * Reconnects to a health check's shell that an earlier agent started. The shim has kept the FIFOs open, so
+ * the shell is unaffected by the agent's restart. Returns undefined if the shell no longer runs. Throws
+ * RuntimeError.
  */
 export async function resumeShell(id: string, context: ExecContext): Promise<ExecSession | undefined> {
   const { client, execId, directory } = context;
@@ -149,12 +163,18 @@ export async function resumeShell(id: string, context: ExecContext): Promise<Exe
   );
 }
 
-/** Returns a hash of a shell's arguments. Another version of the agent may run another script. */
+/**
+ * Returns a hash of a health check shell's arguments. It tells whether an existing shell can be reused,
+ * because another version of the agent may run a different script.
+ */
 export function shellKey({ args }: Pick<ExecOptions, "args">): string {
   return createHash("sha256").update(JSON.stringify(args)).digest("hex");
 }
 
-/** Returns the {@linkcode shellKey} of the process with this directory; undefined unless it is a shell whose start was completed. */
+/**
+ * Returns the {@linkcode shellKey} that is stored in an exec process's directory. Returns undefined unless
+ * the process is a health check shell that has started completely.
+ */
 export function shellKeyIn(directory: string): string | undefined {
   try {
     return Deno.readTextFileSync(`${directory}/${SHELL_FILE}`);
@@ -182,7 +202,10 @@ async function cleanUp({ directory, execId, relay, log }: ExecContext): Promise<
   await relay?.release(execId);
 }
 
-/** Kills the process group of an exec process that runs. Container runtimes start each exec process in a new group. */
+/**
+ * Kills the process group of a running exec process. Container runtimes start each exec process in a new
+ * group.
+ */
 export async function killGroup(
   { containerId, execId }: TaskProcess,
   { pid, log }: { pid: number; log: Log },
@@ -220,7 +243,7 @@ async function processOf(client: ContainerdClient, id: string, signal?: AbortSig
   }
 }
 
-/** Removes the directory of an exec process. Only logs a failure. */
+/** Removes the directory of an exec process. A failure is logged, not thrown. */
 export async function removeDirectory(path: string, log: Log): Promise<void> {
   try {
     await Deno.remove(path, { recursive: true });
@@ -233,13 +256,16 @@ export async function removeDirectory(path: string, log: Log): Promise<void> {
 /** Maximum time to wait for a killed process to exit, in milliseconds. */
 const KILL_TIMEOUT_MS = 10_000;
 
-/** Timeout for deleting an ended process, milliseconds. */
+/** Timeout for deleting a process that has exited, in milliseconds. */
 const DELETE_TIMEOUT_MS = 5_000;
 
-/** Time after the exit of an exec process for which the output of its children is still read, milliseconds. */
+/**
+ * How long to keep reading the output of an exec process's children after the process has exited, in
+ * milliseconds.
+ */
 const EXEC_DRAIN_MS = 3_000;
 
-/** Resources that an exec session owns, and releases at its end. */
+/** The resources that an exec session owns, and releases when it finishes. */
 export interface ExecSessionOptions extends PipedProcessOptions {
   /** Cancels waiting for `exited`. */
   stopWaiting: () => void;

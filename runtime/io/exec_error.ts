@@ -21,7 +21,8 @@ export function execStartError(error: unknown, command: string, containerId: str
   if (!(error instanceof RuntimeError) || error.code === "unavailable" || error.code === "canceled") {
     return error;
   }
-  // runc's message quotes the command before the reason. Text in the command must not be mistaken for the reason.
+  // Match only the text after the quoted command in runc's message, so that words in the command are not
+  // mistaken for the reason.
   const ofCommand = /exec: "(?:[^"\\]|\\.)*": (.*)/s.exec(error.message)?.[1];
   const reason = ofCommand === undefined
     ? [NO_DIRECTORY, ...REASONS].find(({ pattern }) => pattern.test(error.message))
@@ -32,7 +33,10 @@ export function execStartError(error: unknown, command: string, containerId: str
   });
 }
 
-/** Reports whether runc or crun has failed to start a container because of its command. */
+/**
+ * Reports whether runc or crun failed to start a container because the container's command is missing or not
+ * executable.
+ */
 export function isOfCommand(error: unknown): boolean {
   return error instanceof RuntimeError &&
     /exec: "|executable file `|open executable|the path `.*` (exists but it is not executable|is not a regular file)/

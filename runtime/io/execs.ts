@@ -29,14 +29,17 @@ export interface ExecsOptions extends Pick<ExecContext, "client" | "log" | "reso
   maxExecs?: number;
 }
 
-/** The exec processes of a node. Each container has room for the process of one health check; all others share a limit. */
+/**
+ * Manages the exec processes of a node. Each container can always run one health check process. All other
+ * processes share a node-wide limit.
+ */
 export class Execs implements AsyncDisposable {
   readonly #options: ExecsOptions;
   readonly #leftovers: LeftoverExecs;
   readonly #starts = new KeyedLock();
-  /** Processes that start or run, by exec id. */
+  /** The processes that are starting or running, by exec id. */
   readonly #open = new Map<string, { id: string; options: ExecOptions; session?: ExecSession }>();
-  /** The latest process of each container's health check, until it ends. */
+  /** The latest health check process of each container, until that process exits. */
   readonly #checks = new Map<string, ExecSession>();
 
   constructor(options: ExecsOptions) {
@@ -52,17 +55,17 @@ export class Execs implements AsyncDisposable {
     );
   }
 
-  /** Reports whether a process starts or runs in a container. */
+  /** Reports whether an exec process is starting or running in a container. */
   has(id: string): boolean {
     return this.#open.values().some((each) => each.id === id);
   }
 
-  /** Begins to end the processes of an earlier agent; see {@linkcode LeftoverExecs}. */
+  /** Starts killing the exec processes that an earlier agent left behind; see {@linkcode LeftoverExecs}. */
   endLeftovers(): void {
     this.#leftovers.start();
   }
 
-  /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
+  /** Starts an exec process; see `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
   async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ExecSession> {
     const { root, maxExecs = MAX_EXECS } = this.#options;
     const { healthCheck, signal } = options;
@@ -90,7 +93,8 @@ export class Execs implements AsyncDisposable {
     };
     this.#open.set(execId, { id, options });
     try {
-      // A command that is repeated after a restart of the agent must not run beside its first attempt.
+      // Wait until the earlier agent's processes are gone, so that a command that is retried after an agent
+      // restart does not run alongside the first attempt.
       await untilAborted(this.#leftovers.ended(id), signal);
       const resumed = healthCheck === "shell" ? await this.#resumeShell(id, options, context) : undefined;
       const session = resumed ?? await startExec(id, options, context);
@@ -103,12 +107,18 @@ export class Execs implements AsyncDisposable {
     }
   }
 
-  /** Runs `work` while no process is starting in a container. Throws `canceled` if `signal` aborts before its turn. */
+  /**
+   * Runs `work` while no exec process is starting in the container. Throws `canceled` if `signal` aborts
+   * while waiting for the lock.
+   */
   betweenStarts(id: string, work: () => Promise<void>, signal: AbortSignal): Promise<void> {
     return this.#starts.run(id, work, { signal });
   }
 
-  /** Kills the processes, except for detached ones and the shells of health checks, which the next agent resumes. */
+  /**
+   * Kills all exec processes, except for detached ones and the shells of health checks, which the next agent
+   * resumes.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#leftovers[Symbol.asyncDispose]();
     await Promise.all(
@@ -120,7 +130,10 @@ export class Execs implements AsyncDisposable {
     );
   }
 
-  /** Returns the shell that an earlier agent has left, if it still runs with these arguments. Ends any other. */
+  /**
+   * Returns the health check shell that an earlier agent left in the container, if it still runs with the
+   * same arguments. Otherwise kills that shell.
+   */
   async #resumeShell(
     id: string,
     options: ExecOptions,

@@ -85,7 +85,10 @@ export class FifoWriter implements Disposable {
     });
   }
 
-  /** Replaces `socket.end`, because Deno never frees a socket that is destroyed during its shutdown. */
+  /**
+   * Destroys the socket once it is closed and all data is written. This replaces `socket.end`, because Deno
+   * never frees a socket that is destroyed during its shutdown.
+   */
   #closeIfEnded(): void {
     if (this.#closed && this.#pendingBytes === 0) this.#socket.destroy();
   }

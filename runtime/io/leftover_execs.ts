@@ -8,10 +8,10 @@ import { CHECK_PREFIX, GROUP_PREFIX, killGroup, removeDirectory, shellKeyIn } fr
 import { namesIn } from "./io_error.ts";
 import { TaskProcess } from "./task_process.ts";
 
-/** Number of containers whose leftover processes are ended at the same time in the background. */
+/** Number of containers whose leftover exec processes are killed concurrently in the background. */
 const CONCURRENT_CLEAN_UPS = 4;
 
-/** Timeout for the end of a killed process, and for its deletion, in milliseconds. */
+/** Timeout for a killed process to exit, and for deleting it, in milliseconds. */
 const TIMEOUT_MS = 5_000;
 
 const SIGKILL = 9;
@@ -23,16 +23,19 @@ export interface LeftoverExecsOptions {
   log: Log;
 }
 
-/** What an earlier agent has left in one container. */
+/** The exec processes that an earlier agent left behind in one container. */
 interface Leftovers {
-  /** Exec ids of the processes to end. */
+  /** Exec ids of the processes to kill. */
   execIds: string[];
   ending?: Promise<void>;
-  /** The shell of the health checks, which keeps running. */
+  /** The shell that runs the container's health checks. It is left running for reuse. */
   shell?: { execId: string; key: string };
 }
 
-/** The exec processes of an earlier agent. Ends them in the background, except for one shell for health checks per container. */
+/**
+ * Cleans up the exec processes that an earlier agent left behind. Kills them in the background, except for
+ * one health check shell per container.
+ */
 export class LeftoverExecs implements AsyncDisposable {
   readonly #options: LeftoverExecsOptions;
   readonly #containers = new Map<string, Leftovers>();
@@ -43,7 +46,10 @@ export class LeftoverExecs implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Finds the processes, and begins to end them. Must be called before this agent starts any. */
+  /**
+   * Finds the leftover processes, and starts killing them in the background. Must be called before this agent
+   * starts any exec process.
+   */
   start(): void {
     const { root } = this.#options;
     const places = new Semaphore(CONCURRENT_CLEAN_UPS);
@@ -61,14 +67,20 @@ export class LeftoverExecs implements AsyncDisposable {
     );
   }
 
-  /** Ends the processes in one container without waiting for its turn. Resolves once they have ended; failures are logged. */
+  /**
+   * Kills the leftover processes of one container now, ahead of the background queue. Resolves once they have
+   * exited. Failures are logged.
+   */
   async ended(id: string): Promise<void> {
     const found = this.#containers.get(id);
     if (found === undefined) return;
     await (found.ending ??= Promise.all(found.execIds.map((execId) => this.end(id, execId))).then(() => {}));
   }
 
-  /** Returns the shell that was left in a container, at most once. The caller must resume or end it. */
+  /**
+   * Returns the health check shell that was left in a container, at most once. The caller must resume or kill
+   * the shell.
+   */
   takeShell(id: string): Leftovers["shell"] {
     const found = this.#containers.get(id);
     const shell = found?.shell;
@@ -76,7 +88,10 @@ export class LeftoverExecs implements AsyncDisposable {
     return shell;
   }
 
-  /** Kills and deletes a process. If that fails, logs it, and keeps the directory for the next agent. */
+  /**
+   * Kills and deletes a leftover process. If that fails, logs the error, and keeps the process's directory so
+   * that the next agent tries again.
+   */
   async end(id: string, execId: string): Promise<void> {
     const { client, root, log } = this.#options;
     const { signal } = this.#closing;
@@ -91,7 +106,7 @@ export class LeftoverExecs implements AsyncDisposable {
     }
   }
 
-  /** Stops the work. The next agent continues it. */
+  /** Stops the cleanup. The next agent continues it. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#background;
@@ -104,7 +119,7 @@ async function endProcess(
 ): Promise<void> {
   const state = await process.state(signal);
   if (state === undefined) return;
-  // A process that was never started reports no exit.
+  // Do not wait for a process that was never started, because it would never report an exit.
   if (state.status !== Status.CREATED && state.status !== Status.STOPPED) {
     const endsGroup = [CHECK_PREFIX, GROUP_PREFIX].some((prefix) => process.execId.startsWith(prefix));
     if (endsGroup) await killGroup(process, { pid: state.pid, log });
@@ -113,7 +128,7 @@ async function endProcess(
     await process.wait(scope.signal);
   }
   await process.delete(TIMEOUT_MS).catch((error) => {
-    // After a timeout the process has ended, but a child keeps its output open.
+    // A timeout is harmless: the process has exited, but one of its children keeps the output open.
     if (!(error instanceof RuntimeError && error.code === "timeout")) throw error;
   });
 }

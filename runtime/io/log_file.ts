@@ -47,7 +47,10 @@ export class LogFile {
     return this.#base;
   }
 
-  /** See {@linkcode createdMsOf}; zero before {@linkcode open}. */
+  /**
+   * When the log was created, in milliseconds since the epoch; see {@linkcode createdMsOf}. Zero before
+   * {@linkcode open}.
+   */
   get createdMs(): number {
     return this.#createdMs;
   }
@@ -72,7 +75,8 @@ export class LogFile {
     }
     // Adds a time mark for lines that were written while the agent was not running.
     await this.mark();
-    // Completes a trim that was interrupted after its first step.
+    // Completes a trim that was interrupted after the base offset was stored, but before the hole was
+    // punched.
     if (this.#base > 0) await this.#storage.punch(0, this.#base);
     this.#freed = this.#base;
   }
@@ -96,7 +100,7 @@ export class LogFile {
   /** Like {@linkcode newest}, but also stores the result as a time mark if the log has grown. */
   async mark(): Promise<LogMark> {
     const newest = this.newest();
-    await this.#times.add(newest, this.#base).catch(() => {}); // with a full disk, times become less exact
+    await this.#times.add(newest, this.#base).catch(() => {}); // on a full disk, the timestamps of lines just become less exact
     return newest;
   }
 
@@ -111,7 +115,7 @@ export class LogFile {
   async trim(): Promise<number> {
     const { offset: size } = await this.mark();
     if (size < this.#base) {
-      // Another program has truncated the file, so offsets restart.
+      // Another program has truncated the file, so the base offset goes back to zero.
       await this.#storage.writeBase(0);
       this.#base = this.#freed = 0;
       return 0;
@@ -196,9 +200,13 @@ export class LogFile {
   }
 }
 
-/** Returns the time before which a log has no lines, in milliseconds since the epoch; zero if the file system does not tell. */
+/**
+ * Returns the creation time of a log file, which no line precedes, in milliseconds since the epoch. Returns
+ * zero if the file system does not record it.
+ */
 export function createdMsOf({ birthtime, mtime }: Deno.FileInfo): number {
-  // A file that was copied with its times is born after its last write.
+  // Take the earlier time, because a file that was copied with its timestamps has a birth time after its last
+  // write.
   return Math.min(birthtime?.getTime() ?? 0, mtime?.getTime() ?? 0);
 }
 
@@ -218,7 +226,7 @@ export function timesPathOf(logPath: string): string {
  */
 const HOLE_ALIGNMENT_BYTES = 64 << 10;
 
-/** Timeout for punching a hole, milliseconds. */
+/** Timeout for punching a hole in a log file, in milliseconds. */
 const PUNCH_TIMEOUT_MS = 30_000;
 
 /** File operations for trimming a log. Tests replace them to inject failures. */
@@ -304,14 +312,14 @@ export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log 
     await punchHole(probe, 0, 4096);
     return true;
   } catch (error) {
-    if (isDiskFull(error)) return true; // most file systems do, and trimming frees space
+    if (isDiskFull(error)) return true; // assume support: most file systems have it, and trimming frees space
     log.error("log size limits are not enforced: the file system cannot punch holes in files", {
       logDir,
       error: String(error),
     });
     return false;
   } finally {
-    await Deno.remove(probe).catch(() => {}); // it could not be created
+    await Deno.remove(probe).catch(() => {}); // the test file may never have been created
   }
 }
 
@@ -345,7 +353,8 @@ export class LogTimes {
   async add(mark: LogMark, base: number): Promise<void> {
     const { last, count } = this.#state ??= await this.#open();
     if (mark.offset === last.offset) return;
-    // Another program has truncated the log.
+    // An offset before the last mark means that another program has truncated the log, so the old marks are
+    // invalid.
     if (mark.offset < last.offset) await this.clear();
     if (count >= MAX_LOG_MARKS) await this.#thin(base);
     await Deno.writeFile(this.path, encode([mark]), { append: true, mode: 0o600 });
@@ -369,7 +378,7 @@ export class LogTimes {
     const view = new DataView(bytes.buffer, bytes.byteOffset);
     for (let at = 0; at + MARK_BYTES <= bytes.length; at += MARK_BYTES) {
       const mark = { offset: view.getFloat64(at), atMs: view.getFloat64(at + 8) };
-      // A power failure may leave zeros, or a part of a mark.
+      // Skip invalid marks. A power failure may leave zeros or a partial mark in the file.
       if (mark.offset > (marks.at(-1)?.offset ?? 0) && mark.atMs > 0) marks.push(mark);
     }
     return { marks, isIntact: marks.length * MARK_BYTES === bytes.length };

@@ -4,8 +4,9 @@ import { makePrivateDirectory, namesIn } from "./io_error.ts";
 import { formatLogOwner } from "./log_owner.ts";
 
 /**
- * A directory with a symbolic link `NAME@ID.log` to the log of each container, from which log collectors learn whose lines they read.
- * A replica's name is written `APP+SERVICE.N`; a workload without a name has its id instead. See docs/guides/logs.md.
+ * Maintains a directory with a symbolic link `NAME@ID.log` to each container's log. The link names tell log
+ * collectors which workload a log belongs to. NAME is `APP+SERVICE.N` for a replica, and the id for a
+ * workload without a name. See docs/guides/logs.md.
  */
 export class LogLinks {
   readonly #dir: string;
@@ -18,7 +19,10 @@ export class LogLinks {
     this.#log = log;
   }
 
-  /** Creates the directory. Links of an earlier agent stay, so that collectors go on reading. Throws RuntimeError. */
+  /**
+   * Creates the directory. Keeps the links that an earlier agent made, so that log collectors can continue
+   * reading. Throws RuntimeError.
+   */
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);
     for (const link of namesIn(this.#dir)) this.#links.set(link.replace(/^.*@|\.log$/g, ""), link);
@@ -29,7 +33,10 @@ export class LogLinks {
     return [...this.#links.keys()];
   }
 
-  /** Creates or renames the link to a container's log. Only logs a failure, because a container must also start on a full disk. */
+  /**
+   * Creates or renames the link to a container's log. A failure is logged, not thrown, because a container
+   * must start even on a full disk.
+   */
   async set(id: string, { name, path }: { name: string; path: string }): Promise<void> {
     const link = `${formatLogOwner({ name: name || id, applicationId: "" })}@${id}.log`;
     if (this.#links.get(id) === link) return;

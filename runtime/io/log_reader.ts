@@ -3,10 +3,12 @@ import { AbortScope } from "../lib/async.ts";
 import { errorFromIo } from "./io_error.ts";
 import type { LogFile, LogMark } from "./log_file.ts";
 
-/** Size of a reader's buffer, bytes; longer lines are returned in parts of this size. */
+/** Size of a log reader's buffer, in bytes. Longer lines are returned in parts of this size. */
 export const READ_BUFFER_BYTES = 128 << 10;
 
-/** Idle timeout for draining a log whose writer has ended, in milliseconds. */
+/**
+ * After a log's writer has exited, how long the log must stop growing before reading ends, in milliseconds.
+ */
 const QUIET_MS = 150;
 
 const NEWLINE = 10;
@@ -25,9 +27,12 @@ export interface ReadLogOptions {
   follow?: boolean;
   /** Whether to return an incomplete line immediately instead of waiting for the rest of it. */
   partialLines?: boolean;
-  /** Ends reading on abort, without an error. */
+  /** Aborting this signal ends the reading without an error. */
   signal?: AbortSignal;
-  /** Signals that the writer has ended. With `follow`, reading then ends once the log stops growing. */
+  /**
+   * Aborted when the process that writes the log has exited. With `follow`, reading then ends once the log
+   * stops growing.
+   */
   writerEnded?: AbortSignal;
   /** Returns the offset at which reading ends, or Infinity as long as that is unknown. */
   limit?: () => number;
@@ -57,7 +62,8 @@ async function* readLogParts(log: LogFile, options: ReadLogOptions = {}): AsyncG
     const room = follow ? buffer.length : Math.min(buffer.length, filled + end - position);
     const read = room > filled ? await file.read(buffer.subarray(filled, room)) : null;
     if (position < log.base) {
-      // Trimming may already have replaced the data just read with zeros.
+      // The log was trimmed past the read position, so the data just read may be zeros. Skip to the new
+      // start.
       options.onGap?.(log.base - position);
       filled = 0;
       position = await file.seek(log.base, Deno.SeekMode.Start);
@@ -145,8 +151,8 @@ function completeUpTo(buffer: Uint8Array, filled: number, fresh: number, partial
 }
 
 /**
- * Returns the offset at which the last lines before `end` start. `lines` is their number; all kept lines by default. Searches
- * backwards block by block.
+ * Returns the offset at which the last `lines` lines before `end` start. Without `lines`, returns the start
+ * of all kept lines. Searches backwards block by block.
  */
 async function startOf(log: LogFile, file: Deno.FsFile, end: number, lines?: number): Promise<number> {
   if (lines === undefined) return Math.min(log.base, end);
@@ -179,7 +185,7 @@ async function readFully(file: Deno.FsFile, into: Uint8Array): Promise<boolean> 
   return true;
 }
 
-/** Maximum delay of a timer, milliseconds. */
+/** The longest delay that a timer supports, in milliseconds. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 export interface DatedLogOptions extends LogOptions {
@@ -193,7 +199,8 @@ export interface DatedLogOptions extends LogOptions {
  */
 export async function* readDatedLog(log: LogFile, options: DatedLogOptions): AsyncGenerator<LogPart> {
   const { after = 0, sinceMs, untilMs, hasTimes, signal, ...same } = options;
-  // An offset beyond the end belongs to an earlier log of the same workload.
+  // Start from the beginning if `after` is beyond the end, because such an offset belongs to an earlier log
+  // of the same workload.
   const from = after > 0 && after <= log.size() ? after : 0;
   if (sinceMs === undefined && untilMs === undefined && !hasTimes) {
     return yield* readLogParts(log, { ...same, signal, from });
@@ -244,7 +251,8 @@ class LineClock {
   }
 
   add(mark: LogMark): void {
-    // Drops earlier marks, because a reader can follow a log for days.
+    // Drop the marks that are already used, so that memory stays bounded when a reader follows a log for
+    // days.
     this.#marks.splice(0, this.#next);
     this.#next = 0;
     this.#marks.push(mark);
@@ -256,7 +264,7 @@ class LineClock {
     for (let from = 0; from < data.length;) {
       const newline = data.indexOf(NEWLINE, from);
       const lineEnd = newline < 0 ? data.length : newline + 1;
-      // A line belongs to the first mark at or after its end.
+      // A line gets its time from the first mark at or after the end of the line.
       while (this.#next < this.#marks.length - 1 && this.#marks[this.#next].offset < start + lineEnd) {
         this.#next++;
       }

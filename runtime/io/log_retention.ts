@@ -1,21 +1,28 @@
 /**
- * Decides which logs of removed containers a node keeps. Performs no I/O. The applications share the limits by max-min fairness: one
- * that needs less than an equal share keeps everything, and the others divide the rest equally. The services of an application share
- * its part in the same way. All workloads without an application count as one service of one further application.
+ * Decides which logs of removed containers a node keeps. Performs no I/O. Applications share the limits by
+ * max-min fairness: an application that needs less than an equal share keeps everything, and the others
+ * divide the rest equally. The services of an application divide its share in the same way. All standalone
+ * workloads together count as one more application with one service.
  */
 
 import { fairShares } from "../lib/fair_share.ts";
 import { applicationOf } from "./log_owner.ts";
 
-/** Retention period of a removed replica's log, milliseconds. */
+/** How long the log of a removed replica is kept, in milliseconds. */
 export const REPLICA_LOG_MS = 7 * 24 * 3_600_000;
-/** Retention period of another workload's log, milliseconds. Equal to the lifetime of a workload's tombstone. */
+/**
+ * How long the log of a removed standalone workload is kept, in milliseconds. Equal to the lifetime of a
+ * workload's tombstone.
+ */
 export const ENDED_LOG_MS = 24 * 3_600_000;
-/** Maximum disk space of all kept logs, bytes. */
+/** Maximum disk space for all retained logs together, in bytes. */
 export const MAX_ENDED_LOG_BYTES = 256 << 20;
 /** Maximum number of kept logs. */
 export const MAX_ENDED_LOGS = 4_096;
-/** Disk space that kept logs may take however full the disk is, bytes. They may explain why it is. */
+/**
+ * Disk space in bytes that retained logs may use even on a full disk, because these logs may explain why the
+ * disk is full.
+ */
 const MIN_ENDED_LOG_BYTES = 16 << 20;
 /** Fraction of the otherwise free disk space that kept logs may take. */
 const FREE_SHARE = 1 / 4;
@@ -26,13 +33,13 @@ export interface RetentionLimits {
   maxLogs: number;
 }
 
-/** What the retention knows of a log. */
+/** The facts about a removed container's log on which the retention policy decides. */
 export interface RetainedLog {
-  /** See `LogOwner.name`. */
+  /** Name of the replica or workload that wrote the log; see `LogOwner.name`. */
   name: string;
   /** Time of the container's removal, milliseconds since the epoch. */
   removedMs: number;
-  /** Disk space, bytes. */
+  /** Disk space that the log occupies, in bytes. */
   bytes: number;
 }
 
@@ -41,7 +48,10 @@ export function logBudget(freeBytes: number): number {
   return Math.min(MAX_ENDED_LOG_BYTES, Math.max(MIN_ENDED_LOG_BYTES, Math.floor(freeBytes * FREE_SHARE)));
 }
 
-/** Returns the logs that must shrink, each with the bytes that it may keep; zero if it must go. A service loses its oldest lines first. */
+/**
+ * Returns the logs that must shrink, each with the number of bytes that it may keep; zero means that the log
+ * is deleted. Within a service, the oldest lines are dropped first.
+ */
 export function planRetention<Log extends RetainedLog>(
   logs: readonly Log[],
   { nowMs, maxBytes, maxLogs }: RetentionLimits & { nowMs: number },
@@ -57,7 +67,10 @@ export function planRetention<Log extends RetainedLog>(
   return plan;
 }
 
-/** Yields the logs that do not fit into their service's share of `limit`, each with what is left of that share. */
+/**
+ * Yields each log that does not fit into its service's share of `limit`, together with the amount of that
+ * share that remains for the log.
+ */
 function* excess<Log extends RetainedLog>(
   logs: readonly Log[],
   limit: number,
