@@ -63,7 +63,7 @@ const CONNECTION_FLAGS = [
   "config",
 ];
 
-/** Command lines without the program's name, by command. */
+/** Example command lines for `--help`, by command name. They omit the leading `hypercore`. */
 const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   up: ["up", "up --pull always web", "up --from-docker --copies 2 --backup every=1h"],
   deploy: ["deploy", "deploy -f compose.prod.yaml -p shop --dry-run"],
@@ -84,20 +84,23 @@ const EXAMPLES: Readonly<Record<string, readonly string[]>> = {
   "port-forward": ["port-forward db 5432", "port-forward shop/admin 8080:80"],
 };
 
-/** What the `--help` of a top-level command says after its description. */
+/** Extra text that `--help` prints after the description of a top-level command. */
 const NOTES: Readonly<Record<string, string>> = {
   backup: 'If the application is named like one of the commands below, use "backup create NAME".',
   agent:
     "Each option can also be set as HYPERCORE_<FLAG>, such as HYPERCORE_DATA_DIR, or in the file given by --config.",
 };
 
-/** Layout of `--help`: the overview of the program, a command's own flags before those of the connection, and examples. */
+/**
+ * Layout of `--help`: an overview for the program itself, and for each command its own flags, then the
+ * connection flags, then examples.
+ */
 export const HELP: HelpConfiguration = {
   minWidthToWrap: 30,
   formatHelp(command, helper) {
     if (command.parent === null) return OVERVIEW;
     const sections = Help.prototype.formatHelp.call(helper, command, helper).trimEnd().split("\n\n");
-    // Commander lists the subcommands last, where the flags would hide them.
+    // Move the flags to the end. By default Commander lists subcommands last, where they are easy to miss.
     const rank = (section: string) => Number(/^(Options|Connection):/.test(section));
     return `${sections.sort((a, b) => rank(a) - rank(b)).join("\n\n")}\n`;
   },

@@ -1,7 +1,6 @@
 /**
- * `hypercore context`, which stores the addresses and credentials of clusters in a file of the user.
- * These commands call no agent.
- * All others apply the selected context in cli/options/settings.ts.
+ * `hypercore context`, which stores the addresses and credentials of clusters in a per-user file. These
+ * commands call no agent. All other commands apply the selected context in cli/options/settings.ts.
  */
 
 import type { Command } from "@commander-js/extra-typings";

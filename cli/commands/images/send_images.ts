@@ -11,7 +11,7 @@ import type { Io } from "../../io.ts";
 import { formatBytes, printable } from "../../output/mod.ts";
 import { ProgressView } from "../../output/progress.ts";
 
-/** Maximum size of an archive chunk in an upload, bytes. */
+/** Maximum size of an archive chunk in an upload, in bytes. */
 export const LOAD_CHUNK_BYTES = 1 << 20;
 /** Minimum interval between progress updates, in milliseconds. */
 const REDRAW_MS = 100;
@@ -23,7 +23,7 @@ export interface SendOptions {
   /** Prefix of error messages. */
   action: string;
   name?: string;
-  /** Size of the archive, bytes, if known. */
+  /** Size of the archive in bytes, if known. */
   size?: number;
 }
 
@@ -90,8 +90,8 @@ async function* watched<T extends { data?: Uint8Array }>(
 }
 
 /**
- * Minimum size of blobs that can be omitted, bytes. Smaller blobs are always sent, because that is cheaper than asking whether the
- * receiver has them.
+ * Minimum size of a blob that may be omitted from an upload, in bytes. Smaller blobs are always sent, because
+ * that is cheaper than asking whether the receiver has them.
  */
 const MIN_BLOB_BYTES = 64 << 10;
 
@@ -153,7 +153,8 @@ export async function* savedImage(ref: string, signal: AbortSignal): AsyncGenera
   const reasons = [`docker: ${byDocker}`];
   const dir = await Deno.makeTempDir({ prefix: "hypercore-image-" });
   try {
-    // Unlike OCI archives, this format keeps the health check of an image and, unlike Docker's archives, the digests of its layers.
+    // Use the docker-dir format. It keeps the image's health check, which OCI archives drop, and the layer
+    // digests, which Docker archives change.
     const save = ["image", "save", "--quiet", "--compress", "--format=docker-dir"];
     const exports = {
       podman: [...save, `--output=${dir}/podman`, ref],

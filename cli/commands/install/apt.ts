@@ -3,26 +3,35 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import type { Io } from "../../io.ts";
 
-/** Timeout of a call of apt or dpkg, milliseconds. */
+/** Timeout of an apt or dpkg command, in milliseconds. */
 const APT_TIMEOUT_MS = 3_600_000;
-/** Time for which apt waits for another one, such as the automatic upgrade after a machine's first boot, seconds. */
+/**
+ * How long apt waits for the dpkg lock, in seconds. Another apt may hold it, such as the automatic upgrade
+ * after a machine's first boot.
+ */
 const LOCK_TIMEOUT_SECONDS = 600;
 const LOCK_OPTION = `--option=DPkg::Lock::Timeout=${LOCK_TIMEOUT_SECONDS}`;
 const INSTALL_FLAGS = ["--yes", "--no-install-recommends", "--no-remove"];
 
-/** Options of the functions that change packages. They print their command, and with `dryRun` do nothing else. */
+/**
+ * Options of the functions that change packages. These functions print their command, and with `dryRun` do
+ * nothing else.
+ */
 export interface AptOptions {
   run: RunCommand;
   io: Io;
   dryRun?: boolean;
 }
 
-/** Renews the lists of packages. A failure is only a warning: one broken source causes it, although the others may suffice. */
+/**
+ * Runs `apt-get update`. A failure is only a warning, because a single broken source makes it fail even if
+ * the others are enough.
+ */
 export async function aptUpdate(options: AptOptions): Promise<void> {
   await aptGet(["update"], options).catch((error) => options.io.err(`warning: ${reasonOf(error)}\n`));
 }
 
-/** Installs packages, and never removes others for that. Throws an Error with apt's reason. */
+/** Installs packages, but never removes others to do so. Throws an Error with apt's message. */
 export async function aptInstall(names: readonly string[], options: AptOptions): Promise<void> {
   if (names.length > 0) {
     await aptGet(["install", ...INSTALL_FLAGS, ...names], options);
@@ -30,8 +39,9 @@ export async function aptInstall(names: readonly string[], options: AptOptions):
 }
 
 /**
- * Installs a package file, also in place of the same or a later version, and prints nothing. With `simulates`, only finds out whether
- * that is possible. `env` has variables for the package's scripts. Throws an Error with apt's reason.
+ * Installs a package file silently, even over the same or a newer version. With `simulates`, only checks
+ * whether that is possible. `env` holds variables for the package's scripts. Throws an Error with apt's
+ * message.
  */
 export async function aptInstallFile(
   path: string,
@@ -57,7 +67,7 @@ export async function aptOutput(
   { cwd, env: more }: { cwd?: string; env?: Record<string, string> } = {},
 ): Promise<string> {
   const [program, ...args] = command;
-  // apt needs the user's variables, and reads those of a proxy only in lower case.
+  // apt needs the user's environment, and reads the proxy variables only in lower case.
   const env = {
     ...Deno.env.toObject(),
     ...outboundEnvironment(),

@@ -16,12 +16,12 @@ import { dataDirProblem } from "./layout.ts";
 import { type Machine, reader } from "./machine.ts";
 import type { Step } from "./plan.ts";
 
-/** What a directory may contain before its first agent has run. */
+/** Entries that a data directory may already contain before an agent first runs in it. */
 const HARMLESS = ["lost+found", ALLOWLIST_FILE, "covers"];
 
 /**
- * Returns the real path of the directory that the user has given, with its disk. `present` is that of the settings.
- * Throws {@linkcode CommandError} if it cannot be used.
+ * Resolves the data directory that the user gave, and finds the mount point of its disk. `present` is the
+ * data directory in the current settings. Throws {@linkcode CommandError} if the directory cannot be used.
  */
 export function chooseDataDisk(
   given: string,
@@ -36,7 +36,10 @@ export function chooseDataDisk(
   return { dataDir, dataMount: isWithin(root + BOOT_DATA_DIR, path) ? undefined : path.slice(root.length) };
 }
 
-/** Returns the steps that prepare a data directory. Throws {@linkcode CommandError} if a new node would inherit the covers of a former one. */
+/**
+ * Returns the steps that prepare a data directory. Throws {@linkcode CommandError} if a new node would
+ * inherit the managed directories of a former node.
+ */
 export async function planDataDirectory(
   { dataDir, dataMount }: DataDisk,
   { root }: Machine,

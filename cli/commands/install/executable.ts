@@ -10,24 +10,28 @@ import type { Io } from "../../io.ts";
 import type { VersionInfo } from "../../version.ts";
 
 /**
- * Timeout of `version --json`, in milliseconds. As long as systemd waits for the agent, because a self-extracting executable unpacks
- * itself at its first start. On a weak machine with workloads, that has taken more than a minute.
+ * Timeout of `version --json`, in milliseconds. It matches systemd's start timeout for the agent, because a
+ * self-extracting executable unpacks itself on first start. On a slow, busy machine that has taken more than
+ * a minute.
  */
 const START_TIMEOUT_MS = 300_000;
 
-/** The file of a release with the checksums of the others. */
+/** The release file that lists the checksums of the other release files. */
 export const SUMS_FILE = "SHA256SUMS";
 
 /**
- * Returns version and commit of an executable. Throws {@linkcode CommandError} if it is not Hypercore or does not run on this
- * machine. It runs the executable. `shown` is its path in error messages.
+ * Runs an executable to get its version and commit. Throws {@linkcode CommandError} if it is not Hypercore or
+ * does not run on this machine. `shown` is the path to show in error messages.
  */
 export async function versionOf(path: string, shown = path): Promise<string> {
   const { version, commit } = await askVersion(path, shown);
   return `${version} (${commit})`;
 }
 
-/** Throws {@linkcode CommandError} as {@linkcode versionOf} does, or if the executable cannot read a data directory. */
+/**
+ * Checks that an executable supports the format of a data directory. Throws {@linkcode CommandError} if not,
+ * or if {@linkcode versionOf} would throw.
+ */
 export async function checkReadsData(
   path: string,
   { dataDir, shown = path }: { dataDir: string; shown?: string },
@@ -77,7 +81,10 @@ export function isPackageFile(path: string): boolean {
   return path.endsWith(".deb");
 }
 
-/** Reads an executable without running it. Throws {@linkcode CommandError}, also for a package. */
+/**
+ * Reads an executable without running it. Throws {@linkcode CommandError} if the file is unreadable or is a
+ * Debian package.
+ */
 export async function readCandidate(path: string): Promise<Candidate> {
   if (!isPackageFile(path)) return await readContent(path);
   throw new CommandError(
@@ -99,8 +106,8 @@ export async function readContent(path: string, expected?: string): Promise<Cand
 }
 
 /**
- * Reads an executable or a package whose SHA-256 is `expected` or, without that, is in the file SHA256SUMS beside it, under any name. Throws
- * {@linkcode CommandError} for any other.
+ * Reads an executable or a package, and verifies its SHA-256. The checksum must equal `expected` or, if that
+ * is not given, appear anywhere in the SHA256SUMS file beside it. Throws {@linkcode CommandError} otherwise.
  */
 export async function readVerified(path: string, expected?: string): Promise<Candidate> {
   const candidate = await readContent(path, expected);
@@ -118,7 +125,10 @@ export async function readVerified(path: string, expected?: string): Promise<Can
   throw new CommandError(`Cannot use "${path}": its SHA-256 is not in ${list}; get both files again`);
 }
 
-/** Writes a file to a new private folder in `parent`, which exists until it is disposed of. Throws {@linkcode CommandError}. */
+/**
+ * Writes a file to a new private directory in `parent`. Disposing the result removes the directory. Throws
+ * {@linkcode CommandError}.
+ */
 export async function stage(
   { bytes }: Candidate,
   parent: string,

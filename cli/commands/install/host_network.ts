@@ -8,20 +8,24 @@ import type { InstalledFile } from "./layout.ts";
 const INTERFACES = `${INTERFACE_PREFIX}*`;
 const HEADING = "# The Hypercore agent configures the interfaces of its workloads itself.";
 
-/** Files that declare the agent's interfaces unmanaged. Each is installed if the machine has the directory `of`. */
+/**
+ * Configuration files that tell network managers to ignore the agent's interfaces. Each is installed only if
+ * the directory in its field `of` exists.
+ */
 const NETWORK_MANAGERS = [
   {
     of: "/etc/NetworkManager",
     service: "NetworkManager.service",
     path: "/etc/NetworkManager/conf.d/hypercore.conf",
-    // Another file can replace `unmanaged-devices`, but a reload of version 1.52 does not apply `managed` to existing interfaces.
+    // Use both settings: another file can override `unmanaged-devices`, and reloading NetworkManager 1.52
+    // does not apply `managed` to existing interfaces.
     text: `${HEADING}\n[keyfile]\nunmanaged-devices+=interface-name:${INTERFACES}\n\n` +
       `[device-hypercore]\nmatch-device=interface-name:${INTERFACES}\nmanaged=0\n`,
   },
   {
     of: "/etc/systemd/network",
     service: "systemd-networkd.service",
-    // The first file that matches an interface applies.
+    // The name sorts first, because systemd-networkd uses the first file that matches an interface.
     path: "/etc/systemd/network/00-hypercore.network",
     text: `${HEADING}\n[Match]\nName=${INTERFACES}\n\n[Link]\nUnmanaged=yes\n`,
   },
@@ -38,8 +42,8 @@ export async function networkManagerFiles(machine: Machine): Promise<InstalledFi
 }
 
 /**
- * Returns what the user must do for the machine's firewall and DHCP client, whose settings an installation does not change. Empty if
- * there is nothing to do.
+ * Returns instructions for adjusting the machine's firewall and DHCP client, which the installation does not
+ * change itself. Returns an empty string if nothing is needed.
  */
 export async function networkAdvice(
   machine: Machine,
@@ -55,7 +59,10 @@ export async function networkAdvice(
   return lines.map((line) => `${line}\n`).join("");
 }
 
-/** Returns lines that name each chain which would drop the traffic of workloads or other nodes, with the commands that open it. */
+/**
+ * Returns lines that name each firewall chain that would drop traffic of workloads or other nodes, with the
+ * commands that allow it.
+ */
 async function firewallAdvice({ firewall }: Machine, { clusterPort }: AgentSettings): Promise<string[]> {
   if (firewall === undefined) return [];
   const ports = clusterPorts({ gossip: clusterPort });
@@ -66,7 +73,7 @@ async function firewallAdvice({ firewall }: Machine, { clusterPort }: AgentSetti
   } catch (error) {
     return [`cannot tell whether a firewall blocks the cluster's traffic: ${reasonOf(error)}`];
   }
-  // The agent adds rules for its workloads to these chains of iptables itself.
+  // Whether the agent opens this iptables chain for its workloads by itself.
   const isOpened = ({ tool, table, hook, opening }: Block) =>
     tool !== "nft" && table === "filter" && hook !== "output" && opening.endsWith("-workloads");
   const isForNodes = ({ need, port }: Block) => port > 0 && ports.some((each) => each.need === need);

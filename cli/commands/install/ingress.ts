@@ -9,22 +9,27 @@ import { DEFAULT_API } from "../../options/mod.ts";
 import { envName, installedSettings } from "../../options/settings.ts";
 
 /**
- * Throws {@linkcode CommandError} if the agent would refuse a floating address or the entry command. Changes nothing. `isNode` says
- * that the machine has a cluster already, and `isJoining` that it is about to join one.
+ * Throws {@linkcode CommandError} if the agent would reject a floating address or the entry command. Changes
+ * nothing. `isNode` means that the machine is already in a cluster, and `isJoining` that it is about to join
+ * one.
  */
 export async function checkGivenIngress(
   entry: IngressConfig,
   { dataDir, isNode, isJoining, io }: { dataDir: string; isNode: boolean; isJoining: boolean; io: Io },
 ): Promise<void> {
   const known = isNode ? await addressesOfMembers(dataDir, io) : isJoining ? undefined : [];
-  // If the members are unknown, the agent tells them from strangers when it has joined.
+  // If the cluster's floating addresses are unknown, accept an address that is in use. After joining, the
+  // agent checks whether a member holds it.
   const mayBeHeld = (address: string) => known?.includes(address) ?? true;
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld }).catch((cause) => {
     throw new CommandError(reasonOf(cause), exitCode.failed, { cause });
   });
 }
 
-/** Returns the floating addresses of the cluster of this machine's agent; undefined if that does not answer. */
+/**
+ * Returns the floating addresses of the cluster that this machine's agent belongs to, or undefined if the
+ * agent does not respond.
+ */
 async function addressesOfMembers(dataDir: string, io: Io): Promise<string[] | undefined> {
   const grpcBindAddr = installedSettings(io)[envName("grpc-bind-addr")] || DEFAULT_API;
   try {

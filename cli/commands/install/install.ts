@@ -84,17 +84,17 @@ export async function install(
 ): Promise<number> {
   checkRoot(machine, given);
   const options = hasPackage(machine, given) ? await forPackage(given, { io, machine }) : given;
-  // A package must not contain the proxy of the machine that builds it.
+  // With `--root`, as when building a package, do not copy the build machine's proxy settings.
   const proxy = given.root ? undefined : checkedProxy(io.environment());
   const read = reader(machine);
   const settings = read(SETTINGS_PATH);
   const present = await readAgentSettings(read);
-  await dataDirOf(machine); // throws while its disk is missing
+  await dataDirOf(machine); // throws if the data directory's disk is not mounted
   const chosen = options.dataDir === undefined
     ? {}
     : chooseDataDisk(options.dataDir, { machine, present: present.dataDir });
   const agent = { ...present, ...chosen };
-  // systemd prepares the usual one.
+  // systemd prepares the default data directory itself.
   const isUsual = agent.dataDir === DEFAULT_DATA_DIR && agent.dataMount === undefined;
   const dataSteps = isUsual ? [] : await planDataDirectory(agent, machine);
   const { join, advertiseAddr: address } = options;
@@ -130,7 +130,8 @@ export async function install(
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: agent });
   const files = [...installedFiles(options, flags), ...await networkManagerFiles(machine)];
-  // With it comes the data directory, so that `node allow` works before the first start.
+  // Writing the allowlist also creates the data directory, so that `node allow` works before the agent's
+  // first start.
   files.push({ path: `${agent.dataDir}/${ALLOWLIST_FILE}`, text: "", isSettings: true });
   const steps = planInstall(files, options, {
     read,
@@ -153,7 +154,7 @@ export async function install(
     await io.out(`the agent will use the proxy ${proxyName(proxy)}\n`);
   }
   await run(steps, { options, io, machine }).catch(async (error) => {
-    // The firewall may be why a join has failed.
+    // Print the firewall advice on failure too, because the firewall may be why the join failed.
     if (advice !== "") await io.out(advice);
     throw error;
   });
@@ -173,7 +174,10 @@ export async function install(
   return exitCode.ok;
 }
 
-/** Runs `hypercore uninstall`: removes the installed files, and what the agent has changed in the kernel. Keeps settings and data. */
+/**
+ * Runs `hypercore uninstall`. Removes the installed files, and reverts the agent's changes to the kernel's
+ * state. Keeps settings and data.
+ */
 export async function uninstall(
   options: InstallOptions & ClientOptions & { force?: true },
   io: Io,
@@ -201,13 +205,14 @@ export async function uninstall(
     }
   }
   if (machine.root === "" && Deno.uid() === 0) await checkDockerBlocks(options, io);
-  // The path of the file for a data disk does not depend on its mount point.
+  // Any mount point will do: the path of the data disk's drop-in file does not depend on it.
   const files = installedFiles(options, { dataMount: "/mnt" });
   const steps = planUninstall([...files, ...await networkManagerFiles(machine)], options, {
     exists: (path) => existsSync(machine.root + path),
     service,
   });
-  // The traces are removed once the agent has stopped, and before the executable, so that a failed command can be repeated.
+  // Clean up the kernel's state after the agent has stopped, but before the executable is removed, so that a
+  // failed command can be repeated.
   const last = steps.findIndex((step) => step.kind === "remove" && step.path === executablePath(options));
   const split = last === -1 ? steps.findLastIndex(({ kind }) => kind === "systemctl") + 1 : last;
   const mayInspect = machine.root === "" && Deno.uid() === 0;
@@ -225,7 +230,10 @@ export async function uninstall(
   return exitCode.ok;
 }
 
-/** Reports whether the Debian package is installed, and the command is not one of its scripts, which name its directories. */
+/**
+ * Whether Hypercore is installed as a Debian package. False when called from the package's own scripts, which
+ * pass a different prefix.
+ */
 export function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
   return prefix === DEFAULT_LAYOUT.prefix &&
     ["/var/lib/dpkg/info/hypercore.list", executablePath(PACKAGE_LAYOUT)].every((path) =>
@@ -233,7 +241,10 @@ export function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
     );
 }
 
-/** Returns options that complete the installation of the package, instead of hiding it behind a second one. */
+/**
+ * Returns options that make `install` complete the Debian package's installation, instead of shadowing it
+ * with a second one.
+ */
 async function forPackage<T extends Layout>(
   options: T,
   { io, machine }: { io: Io; machine: Machine },
@@ -244,8 +255,9 @@ async function forPackage<T extends Layout>(
 }
 
 /**
- * Returns the text that existing settings need for the flags; undefined if none need a change. Throws {@linkcode CommandError} for a
- * new cluster to join if the machine has the keys of one, with which its agent would ignore the token.
+ * Returns the settings file updated with the given flags, or undefined if nothing changes. Throws {@linkcode
+ * CommandError} if `--join` is new but the machine already has a cluster's keys, because the agent would then
+ * ignore the join token.
  */
 function changedSettings(
   { join, advertiseAddr, floatingAddress, entryCommand, ...disk }: GivenSettings,
@@ -268,7 +280,7 @@ function changedSettings(
   );
 }
 
-/** Prepares the machine for virtual machines, and makes a running agent announce that. */
+/** Prepares the machine for microVMs, and reloads a running agent so that it announces the support. */
 async function addVms(
   { options, io, machine }: { options: InstallOptions; io: Io; machine: Machine },
 ): Promise<void> {
@@ -304,7 +316,10 @@ async function tryContainer({ grpcBindAddr, token, dataDir }: AgentSettings, io:
   return runtimeFailure;
 }
 
-/** Prints why this machine cannot store mirrors, and whether its restic is too old. `installPackages` has named a missing one. */
+/**
+ * Prints why this machine cannot store mirrors, and whether its restic is too old. A missing restic has
+ * already been reported by `installPackages`.
+ */
 async function printLacks(io: Io): Promise<void> {
   const lack = await missingForCopies();
   if (lack !== undefined) await io.out(`this node cannot store mirrored volumes: ${lack}\n`);

@@ -9,13 +9,21 @@ export const SERVICE = "hypercore.service";
 /** Name of the systemd service that stops the workloads at a shutdown if the agent has not done so. */
 export const SHUTDOWN_SERVICE = "hypercore-shutdown.service";
 
-/** Name of the systemd service that keeps jobs from seeing an empty covered folder. */
+/**
+ * Name of the systemd service that keeps other programs from seeing a managed directory as empty before its
+ * volume is mounted.
+ */
 export const DIRECTORIES_SERVICE = "hypercore-folders.service";
 
-/** Time in which all workloads must stop at a shutdown, seconds. systemd forces a shutdown that takes longer. */
+/**
+ * Time allowed for all workloads to stop at shutdown, in seconds. After that, systemd forces the shutdown.
+ */
 export const SHUTDOWN_TIMEOUT_SECONDS = 1_800;
 
-/** Variable by which `hypercore upgrade` tells the package's scripts that it restarts the agent itself. */
+/**
+ * Environment variable with which `hypercore upgrade` tells the package's scripts not to restart the agent,
+ * because it does so itself.
+ */
 export const NO_RESTART_VARIABLE = "HYPERCORE_NO_RESTART";
 
 /** Directories of the installation. */
@@ -37,40 +45,47 @@ export interface InstalledFile {
   text: string;
   /** Whether the file contains the user's settings. Such a file is never replaced or removed. */
   isSettings?: true;
-  /** Running service of another program that must be reloaded after a change of the file. */
+  /** Name of another program's running service that must be reloaded after this file changes. */
   reloads?: string;
 }
 
-/** The values of the agent's flags that `install` takes. */
+/** The agent settings that can be given as flags of `install`. */
 export interface GivenSettings {
   dataDir?: string;
   dataMount?: string;
   join?: string;
   advertiseAddr?: string;
-  /** Separated by commas. */
+  /** The floating addresses, separated by commas. */
   floatingAddress?: string;
   entryCommand?: string;
 }
 
-/** Maximum length of the data directory's path. That of a socket in it may have only 107 bytes. */
+/**
+ * Maximum length of the data directory's path. The path of a Unix socket inside it must fit into 107 bytes.
+ */
 const MAX_DATA_DIR_LENGTH = 80;
 
-/** Returns why a path cannot go into the settings, a unit and a command of `node add` as the data directory; undefined if it can. */
+/**
+ * Returns why a path cannot be the data directory, or undefined if it can. The path must be safe to write
+ * unquoted into the settings, a systemd unit and a shell command of `node add`.
+ */
 export function dataDirProblem(path: string): string | undefined {
   if (/^\/[\w./+@-]+$/.test(path) && path.length <= MAX_DATA_DIR_LENGTH) return undefined;
   return `"${path}" must be an absolute path of at most ${MAX_DATA_DIR_LENGTH} letters, digits and signs of "_./+@-"`;
 }
 
 /**
- * Returns the file that orders the services after the mount of the data directory's disk, which a shutdown then unmounts after the workloads
- * have stopped. With `RequiresMountsFor`, systemd would not start the agent when a disk comes too late.
+ * Returns a systemd drop-in that orders the services after the mount of the data directory's disk, so that a
+ * shutdown unmounts the disk only after the workloads have stopped. It avoids `RequiresMountsFor`, with which
+ * systemd would never start the agent if the disk appears late.
  */
 function dataDiskFile(dataMount: string): InstalledFile {
-  // As systemd-escape --path does.
+  // Derive the mount unit's name as `systemd-escape --path` does.
   const name = dataMount.slice(1).replace(/^\.|[^\w./]/g, (sign) => `\\x${sign.charCodeAt(0).toString(16)}`)
     .replaceAll("/", "-");
   return {
-    // The agent starts after this service, and stops before it. The file is not the package's, so it belongs in /etc.
+    // Extend the shutdown service, which starts before the agent and stops after it. The file belongs in
+    // /etc, because it is not part of the package.
     path: `${DEFAULT_LAYOUT.unitDir}/${SHUTDOWN_SERVICE}.d/data-disk.conf`,
     text: `[Unit]\nAfter=${name}.mount\n`,
   };
@@ -86,7 +101,7 @@ export function executablePath({ prefix }: Layout): string {
  */
 export function installedFiles(layout: Layout, given: GivenSettings = {}): InstalledFile[] {
   const share = `${layout.prefix}/share`;
-  // Debian's zsh has the usual folder only below /usr/local.
+  // Debian's zsh searches site-functions only under /usr/local.
   const zshDirectory = layout.prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
   return [
     { path: SETTINGS_PATH, text: settings(given), isSettings: true },
@@ -97,7 +112,7 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
       path: `${share}/zsh/${zshDirectory}/_hypercore`,
-      // zsh runs this file at the first TAB, which its last line answers.
+      // zsh runs this file at the first TAB press, so the last line performs that first completion.
       text: "#compdef hypercore\nsource <(hypercore completion zsh)\n_bash_complete -F _hypercore\n",
     },
     {
@@ -107,7 +122,10 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
   ];
 }
 
-/** Returns the files of {@linkcode DIRECTORIES_SERVICE}. It needs no enabling: the start of any service starts it, also without the agent. */
+/**
+ * Returns the unit files of {@linkcode DIRECTORIES_SERVICE}. The service need not be enabled: sysinit.target
+ * wants it, so it runs even if the agent does not.
+ */
 function directoriesUnitFiles(layout: Layout): InstalledFile[] {
   return [
     { path: `${layout.unitDir}/${DIRECTORIES_SERVICE}`, text: directoriesUnit(executablePath(layout)) },
@@ -150,7 +168,7 @@ HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
 `;
 }
 
-/** Returns the text of the settings with another value for a flag of the agent. */
+/** Returns the settings file's text with one agent flag set to a new value. */
 export function withSetting(settings: string, { flag, value }: { flag: string; value: string }): string {
   const line = `${envName(flag)}=${value}`;
   const present = new RegExp(`^${envName(flag)}=.*`, "gm");

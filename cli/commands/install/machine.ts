@@ -36,9 +36,14 @@ export interface Machine {
    * failure.
    */
   systemctl(args: readonly string[]): Promise<string>;
-  /** Reads the rules of its firewall, and the addresses of its interfaces; absent if this process cannot. */
+  /**
+   * Reads the machine's firewall rules and interface addresses. Absent if this process lacks the privileges.
+   */
   firewall?: () => Promise<Firewall & Pick<Site, "interfaces">>;
-  /** Lets its agent start a trial container. Returns why that fails, or an empty text. Absent if this process cannot. */
+  /**
+   * Has the machine's agent start a test container. Returns the reason for a failure, or an empty string on
+   * success. Absent if this process lacks the privileges.
+   */
   tryContainer?: (settings: AgentSettings, io: Io) => Promise<string>;
 }
 
@@ -50,7 +55,7 @@ export async function systemctl(args: readonly string[]): Promise<string> {
   const output = await new Deno.Command("systemctl", { args: [...args], stdin: "null" }).output();
   const text = (bytes: Uint8Array) => new TextDecoder().decode(bytes).trim();
   if (output.success) return text(output.stdout);
-  // `enable` and `disable` first report their links.
+  // Skip the lines in which `enable` and `disable` report their symbolic links.
   const reason = text(output.stderr).split("\n").find((line) => !/^(Created symlink|Removed) /.test(line)) ??
     "it has failed";
   throw new CommandError(
@@ -98,7 +103,7 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
         await Deno.chown(at(step.path), Deno.uid(), Deno.gid());
         return await Deno.chmod(at(step.path), 0o700);
       case "link":
-        if (existsSync(at(step.path))) return; // a disk that has outlived its system disk has the link
+        if (existsSync(at(step.path))) return; // a data disk kept from an earlier installation already has the link
         await Deno.symlink(at(step.target), at(step.path));
         return await syncDirectory(dirname(at(step.path)));
       case "executable":
@@ -112,7 +117,7 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
           const status = isStart ? await agentStatus(machine) : "";
           throw status === "" ? cause : new CommandError(`the agent does not start: ${status}`, 1, { cause });
         });
-        // systemctl does not sync the links by which it enables services.
+        // systemctl does not fsync the symbolic links with which it enables services.
         if (existsSync(at(ENABLED_DIR))) await syncDirectory(at(ENABLED_DIR));
         return;
     }
@@ -155,8 +160,9 @@ export function previousOf(executable: string): string {
 }
 
 /**
- * Restarts the agent after its executable was replaced; containers keep running. If it does not become ready, calls `restore` and restarts
- * it again, unless it has raised the format of the data, and then throws {@linkcode CommandError}.
+ * Restarts the agent after its executable was replaced; containers keep running. If the agent does not become
+ * ready, calls `restore`, restarts it again, and throws {@linkcode CommandError}. Skips the restore if the
+ * new agent has already upgraded the data format.
  */
 export async function restartOrRestore(machine: Machine, restore: () => Promise<void>): Promise<void> {
   const dataDir = await dataDirOf(machine);
@@ -220,12 +226,15 @@ const PACKAGES: Readonly<Record<string, readonly string[]>> = {
   "perl-base": program("perl"),
 };
 
-/** Returns the paths at which a program can be. */
+/** Returns the paths at which a program may be installed. */
 export function program(name: string): string[] {
   return PROGRAM_DIRS.map((dir) => `${dir}/${name}`);
 }
 
-/** Returns the names of the missing Debian packages without which the agent cannot run. A lone node needs no WireGuard. */
+/**
+ * Returns the names of the missing Debian packages that the agent requires. A single node does not need
+ * WireGuard.
+ */
 export function missingPackages(
   exists: (path: string) => boolean,
   { needsWireGuard = false } = {},
@@ -234,7 +243,7 @@ export function missingPackages(
   return Object.entries(needed).flatMap(([name, paths]) => paths.some(exists) ? [] : name);
 }
 
-/** Settings of the installed agent that say what it uses of the machine. */
+/** The installed agent's settings that determine which of the machine's resources it uses. */
 export interface AgentSettings extends DataDisk {
   stateDir: string;
   containerdNamespace: string;
@@ -254,8 +263,9 @@ export interface AgentSettings extends DataDisk {
 }
 
 /**
- * Reads the settings as the service gets them: from {@linkcode SETTINGS_PATH}, else from the TOML file named there, else the
- * defaults. `read` returns undefined for a missing file. Throws {@linkcode CommandError} if they are malformed.
+ * Reads the agent's settings in the same order as the service does: from {@linkcode SETTINGS_PATH}, then the
+ * TOML file named there, then the defaults. `read` returns undefined for a missing file. Throws {@linkcode
+ * CommandError} if the settings are malformed.
  */
 export async function readAgentSettings(read: (path: string) => string | undefined): Promise<AgentSettings> {
   try {
@@ -285,7 +295,10 @@ export async function readAgentSettings(read: (path: string) => string | undefin
   }
 }
 
-/** Returns the path of the installed agent's data directory. Throws {@linkcode CommandError} for malformed settings, and without its disk. */
+/**
+ * Returns the path of the installed agent's data directory. Throws {@linkcode CommandError} if the settings
+ * are malformed or the directory's disk is not mounted.
+ */
 export async function dataDirOf(machine: Machine): Promise<string> {
   const { root } = machine;
   const { dataDir, dataMount } = await readAgentSettings(reader(machine));
@@ -297,7 +310,10 @@ export async function dataDirOf(machine: Machine): Promise<string> {
   );
 }
 
-/** Returns a function that reads a file of the machine: undefined if it is missing. It throws {@linkcode CommandError}. */
+/**
+ * Returns a function that reads a file on the machine. That function returns undefined for a missing file,
+ * and throws {@linkcode CommandError} for other errors.
+ */
 export function reader({ root }: Machine): (path: string) => string | undefined {
   return (path) => {
     try {
@@ -310,9 +326,10 @@ export function reader({ root }: Machine): (path: string) => string | undefined 
 }
 
 /**
- * Removes what the stopped agent has left in the kernel and in `/run`, and prints each removal. While an agent or containers still
- * run, removes at most floating addresses, and says so. With `dryRun` only prints; `stopsAgent` then says whether the real run would stop the agent
- * first. Returns whether anything was found. Throws {@linkcode CommandError}.
+ * Removes what the stopped agent has left in the kernel and in `/run`, and prints each removal. If an agent
+ * or containers are still running, removes at most the floating addresses, and says so. With `dryRun`, only
+ * prints; `stopsAgent` then says whether the real run would stop the agent first. Returns whether anything
+ * was found. Throws {@linkcode CommandError}.
  */
 export async function removeTraces(
   settings: AgentSettings,

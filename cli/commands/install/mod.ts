@@ -14,7 +14,7 @@ import { floatingAddressOption, ingressCommandOption } from "../agent/ingress_op
 import { advertiseOption } from "../agent/options.ts";
 import { DEFAULT_LAYOUT } from "./layout.ts";
 
-/** Parses an address to join, or `@FILE` with one. */
+/** Parses the value of `--join`: an address, or `@FILE` for a file that contains one. */
 function joinAddress(given: string, io: Io): string {
   const text = given.startsWith("@") ? io.readTextFile(given.slice(1)) : given;
   parseJoin(text);

@@ -9,13 +9,13 @@ export interface PackageOptions extends AptOptions {
   /** Content of `/etc/debian_version`, if any. */
   debianVersion?: string;
   needsWireGuard: boolean;
-  /** Whether the user has agreed already. */
+  /** Whether `--yes` was given, so that packages are installed without asking. */
   yes?: boolean;
 }
 
 /**
- * Installs the missing packages if the user agrees. Otherwise it names the recommended ones, and throws {@linkcode CommandError} if a
- * required one is missing. Returns whether it has installed any, or would have in a dry run.
+ * Installs the missing packages if the user agrees. Otherwise only lists them, and throws {@linkcode
+ * CommandError} if a required one is missing. Returns whether any were installed, or would be in a dry run.
  */
 export async function installPackages(options: PackageOptions): Promise<boolean> {
   const { exists, io } = options;
@@ -45,11 +45,12 @@ async function agrees({ yes, dryRun, io }: PackageOptions): Promise<boolean> {
     (io.stdinIsTerminal && await isConfirmed("Install these packages with apt-get?", io));
 }
 
-/** Returns the missing packages without which the agent runs, but lacks a feature. */
+/** Returns the missing packages that are only needed for optional features. */
 function missingRecommended(
   { exists, debianVersion = "" }: PackageOptions,
 ): { name: string; purpose: string }[] {
-  // Debian 13 has moved the daemon. Derivatives have no number there, so they get both packages.
+  // Debian 13 moved qemu-storage-daemon to qemu-utils. Derivatives have no version number in
+  // /etc/debian_version, so they get both packages.
   const qemu = parseInt(debianVersion) >= 13 ? ["qemu-utils"] : ["qemu-system-common", "qemu-utils"];
   return [
     {

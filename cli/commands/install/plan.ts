@@ -18,7 +18,7 @@ export type Step =
   /** Writes a text file. With `isPrivate`, only its owner can read it. */
   | { kind: "write"; path: string; text: string; isPrivate: boolean }
   | { kind: "remove"; path: string }
-  /** Creates a directory if it is missing, and closes it to all users but root. */
+  /** Creates a directory if it is missing, and makes it accessible only to root. */
   | { kind: "directory"; path: string }
   | { kind: "link"; path: string; target: string }
   /**
@@ -39,7 +39,7 @@ export interface Found {
   service: ServiceState;
   /** Text that replaces the existing settings, if they must change. */
   newSettings?: string;
-  /** Proxy that the settings get unless they have one. */
+  /** HTTP proxy to add to the settings, unless they already configure one. */
   proxy?: ProxySettings;
 }
 
@@ -105,7 +105,7 @@ export function planUninstall(
   const remove = (path: string): Step => ({ kind: "remove", path });
   steps.push(...present.map(({ path }) => remove(path)), ...reloadsAfter(present));
   if (service !== undefined && hasUnit) steps.push({ kind: "systemctl", args: ["daemon-reload"] });
-  // The cache is last, because this program may run from it.
+  // Remove the cache last, because this program may be running from it.
   steps.push(...[executablePath(layout), CACHE_DIR].filter(exists).map(remove));
   return steps;
 }

@@ -18,7 +18,10 @@ export function checkedProxy(env: Record<string, string | undefined>): ProxySett
   }
 }
 
-/** Reports whether the text of the agent's settings decides about a proxy. An empty variable means none. */
+/**
+ * Whether the agent's settings file configures an HTTP proxy. An empty variable counts, because it explicitly
+ * means no proxy.
+ */
 export function hasProxy(settings: string): boolean {
   return Object.keys(parseEnv(settings)).some((name) =>
     PROXY_VARIABLES.includes(name) && !/^no_/i.test(name)
@@ -26,14 +29,15 @@ export function hasProxy(settings: string): boolean {
 }
 
 /**
- * Returns the text of the agent's settings with a proxy, unless it has one. Its URL can contain a password, so it must not be in the unit,
- * whose variables `systemctl show` prints to every user.
+ * Adds an HTTP proxy to the text of the agent's settings file, unless one is already configured. The proxy's
+ * URL can contain a password, so it must not go into the systemd unit, whose variables `systemctl show`
+ * prints to every user.
  */
 export function withProxy(settings: string, proxy: ProxySettings | undefined): string {
   if (proxy === undefined || hasProxy(settings)) return settings;
   const comment =
     "# Proxy for registries, certificate authorities, webhooks and offsite backups. Workloads do not get it.";
-  // The administrator's own NO_PROXY stays.
+  // Keep the hosts that the administrator has already listed in NO_PROXY.
   const direct = directHosts(parseEnv(settings));
   const merged = { ...proxy, direct: [...new Set([...direct, ...proxy.direct])] };
   return `${settings.trimEnd()}\n\n${comment}\n${assignments(merged)}`;

@@ -19,12 +19,15 @@ import { type AgentSettings, PROGRAM_DIRS } from "./machine.ts";
 
 /** Debian's package that depends on the current kernel for virtual machines. */
 const CLOUD_KERNEL = `linux-image-cloud-${Deno.build.arch === "aarch64" ? "arm64" : "amd64"}`;
-/** Prefix of the folders with unpacked kernel packages. {@linkcode kernelDir} is a link to the current one. */
+/**
+ * Name prefix of the directories with unpacked kernel packages. {@linkcode kernelDir} is a link to the
+ * current one.
+ */
 const UNPACKED = "package-";
 
 /** The machine that is prepared for virtual machines. */
 export interface VmMachine extends Pick<AgentSettings, "dataDir" | "vmKernel"> {
-  /** Directory that stands for `/`; empty for this machine. */
+  /** Directory that is treated as `/`. Empty for this machine. */
   root: string;
   hasApt: boolean;
   host: Pick<VmHost, "missingPackages"> & { prepareGuest(): Promise<{ release: string }> };
@@ -47,8 +50,8 @@ interface Options {
 }
 
 /**
- * Installs the packages that virtual machines need, stores the current kernel for them, and builds their initramfs. Below another
- * root, only names the packages. Throws {@linkcode CommandError}.
+ * Installs the packages that microVMs need, stores the current guest kernel, and builds the initramfs. With
+ * `--root`, only lists the packages. Throws {@linkcode CommandError}.
  */
 export async function installVm(machine: VmMachine, options: Options): Promise<void> {
   const { io, dryRun } = options;
@@ -89,12 +92,15 @@ async function installPackages(machine: VmMachine, { io, dryRun }: Options): Pro
   const apt = { run: machine.run, io, dryRun };
   await aptUpdate(apt);
   await aptInstall(missing, apt);
-  // Only now is it known whether QEMU includes virtiofsd.
+  // Check again, because only the installed QEMU shows whether it includes virtiofsd.
   const more = machine.host.missingPackages().filter((name) => !missing.includes(name));
   await aptInstall(more, apt);
 }
 
-/** Stores Debian's current cloud kernel. It is only unpacked, because its installation would change what the node boots. */
+/**
+ * Stores Debian's current cloud kernel for microVMs. The package is only unpacked, because installing it
+ * would change the kernel that the node boots.
+ */
 async function updateKernel(machine: VmMachine, { io, dryRun }: Options): Promise<void> {
   const link = kernelDir(machine.dataDir);
   const wanted = machine.hasApt ? await kernelPackage(machine) : undefined;
@@ -131,6 +137,6 @@ async function updateKernel(machine: VmMachine, { io, dryRun }: Options): Promis
 /** Returns `NAME=VERSION` of the package with the current cloud kernel; undefined if apt knows none. */
 async function kernelPackage(machine: VmMachine): Promise<string | undefined> {
   const shown = await aptOutput(machine, ["apt-cache", "show", "--no-all-versions", CLOUD_KERNEL])
-    .catch(() => ""); // fails for an unknown package
+    .catch(() => ""); // apt-cache fails for an unknown package
   return /^Depends:.*?\b(linux-image-\S+) \(= (\S+)\)/m.exec(shown)?.slice(1).join("=");
 }

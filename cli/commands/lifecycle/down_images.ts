@@ -15,8 +15,9 @@ import { down } from "./stop.ts";
 import type { TargetOptions } from "./targets.ts";
 
 /**
- * Runs `hypercore down --rmi`, after which `up` builds or pulls the images again. `local` means those of services without `image`.
- * Images that are in use stay. Other nodes than the called one delete theirs like all unused images.
+ * Runs `hypercore down --rmi`, after which `up` builds or pulls the images again. `local` selects the images
+ * of services without an `image` key. Images that are in use are kept. Only the connected node deletes its
+ * images at once; other nodes remove theirs with their other unused images.
  */
 export async function downWithImages(
   given: readonly string[],

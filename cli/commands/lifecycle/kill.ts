@@ -8,7 +8,10 @@ import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
 
-/** Runs `hypercore kill`. After SIGKILL its targets stay stopped. Other signals are only sent, and the restart policy applies. */
+/**
+ * Runs `hypercore kill`. With SIGKILL, the targets stay stopped. Other signals are only delivered, and the
+ * restart policy applies.
+ */
 export async function kill(
   names: readonly string[],
   options: TargetOptions & { signal: string },
@@ -28,7 +31,7 @@ export async function kill(
     done: "Sent the signal to",
     onServices: (selection, call) => targets.api.client(AppService).stop({ ...selection, graceMs: 0 }, call),
     async onWorkload(id) {
-      // A job never starts again.
+      // A job needs only the signal, because it is never restarted.
       if (isFinal && !(await workloads.inspect({ id })).workload?.sourceRequest?.job) {
         await workloads.suspend({ id, graceMs: 0 });
       } else await sendSignal(targets.api, { id, signal });
@@ -43,7 +46,7 @@ async function asReplicas(targets: Targets): Promise<Targets> {
       const name of services.length === 0 ? [application] : services.map((each) => `${application}/${each}`)
     ) {
       const { workloads } = await expandNames(targets.api, [name]);
-      // The agent explains a name without replicas.
+      // Pass on a name without replicas, so that the agent reports the error.
       ids.push(...workloads.length === 0 ? [name] : workloads.map(({ id }) => id));
     }
   }

@@ -1,7 +1,7 @@
 /**
- * The commands that stop, start and remove applications, services and workloads alike.
- * targets.ts finds out which of these each argument is, and performs the command on all of them.
- * `stop` of a single workload removes it, as in the Go original; of anything else it keeps everything.
+ * The commands that stop, start and remove applications, services and workloads. targets.ts determines which
+ * of these each argument names, and runs the command on all of them. `stop` removes a standalone workload, as
+ * the upstream Go program does, but only stops applications and services.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
@@ -20,7 +20,7 @@ import {
 import { onlyFlag } from "../../options/settings.ts";
 import { parseWorkloadId } from "../../parse/values.ts";
 
-/** Adds `stop` to `parent`: the top level or, as in the Go original, `cluster`. */
+/** Adds `stop` to `parent`, which is the top level or, as in the upstream Go program, `cluster`. */
 export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
   targetCommand(parent, "stop").description(
     "stop services; a standalone workload (from spawn) is stopped and also removed",
@@ -30,7 +30,7 @@ export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
     .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
 }
 
-/** Adds the other commands of this folder. */
+/** Adds the lifecycle commands other than `stop`. */
 export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
   targetCommand(program, "start").description("start stopped services or workloads")
     .addOption(impliedOption("--wait"))

@@ -1,22 +1,37 @@
-/** Which services of an application a command means if it names none. As in Compose, orphans and inactive profiles are left alone. */
+/**
+ * Decides which services of an application a command applies to if it names none. As in Compose, orphans and
+ * inactive profiles are left alone.
+ */
 
 import type { AppState, ServiceState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Lookup, outlineOfFiles } from "../project.ts";
 
-/** The deployed services of an application, as its Compose files see them. */
+/** The deployed services of an application, divided by whether the Compose files select them. */
 export interface ProjectPart {
-  /** Those with replicas that the command is about, and those with replicas that it leaves alone. */
+  /**
+   * The services with replicas that the command applies to. `others` are the services with replicas that it
+   * leaves alone.
+   */
   own: ServiceState[];
   others: ServiceState[];
-  /** Whether the application has all active services of the files, and no replicas or volumes besides theirs. */
+  /**
+   * Whether the application matches the Compose files exactly: it has all their active services, and no other
+   * replicas or volumes.
+   */
   isExact: boolean;
 }
 
-/** Divides the services of an application. With `-p` and without `-f`, no files count, and all services are meant. */
+/**
+ * Divides an application's services by whether the Compose files select them. With `-p` and no `-f`, the
+ * files are ignored and all services are selected.
+ */
 export async function projectPart(
   { services }: Pick<AppState, "services">,
   { options, io, orphans }: Lookup & {
-    /** For `down`: whether its flag removes the orphans, or that is up to COMPOSE_REMOVE_ORPHANS. */
+    /**
+     * Only for `down`. `remove` if `--remove-orphans` was given, and `as configured` to follow
+     * COMPOSE_REMOVE_ORPHANS.
+     */
     orphans?: "remove" | "as configured";
   },
 ): Promise<ProjectPart> {
