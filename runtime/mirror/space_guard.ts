@@ -5,12 +5,14 @@ import { Daemon } from "./daemon.ts";
 import type { Image } from "./image.ts";
 
 /**
- * Its arguments are the image, the export's pid, and the share of the disk that must stay free, in millionths.
+ * Bash script that stops an export when its image grows on a nearly full disk. The arguments are the image,
+ * the export's pid, and the fraction of the disk that must stay free, in millionths.
  *
  * - A line in the export's pipe `errors` stops that daemon, exactly as its own ENOSPC would.
- * - A copy that takes no further space is left alone, however full the disk is.
- * - The pause is what a writer of 1 GB/s needs to reach the floor, from 0.1 to 5 s; below the floor it is 0.2 s.
- * - A measurement takes two processes, so it is made only every 5 s while the export writes less than 1 MiB.
+ * - A copy that does not grow is left alone, however full the disk is.
+ * - The polling interval is the time that a writer of 1 GB/s needs to reach the limit, from 0.1 to 5 s.
+ *   Beyond the limit it is 0.2 s.
+ * - A measurement starts two processes, so it is made only every 5 s while the export writes less than 1 MiB.
  */
 const SCRIPT = /* bash */ `
 exec 2>/dev/null 3<>../errors 4<>errors
@@ -30,13 +32,16 @@ while [ -e ready ] && kill -0 "$2"; do
   read -r -t $((tenths / 10)).$((tenths % 10)) -u 4
 done`;
 
-/** Keeps a mirror from filling its node's disk. Its process needs no agent. See docs/explanations/mirrors.md. */
+/**
+ * Keeps a mirror from filling its node's disk, with a process that needs no agent. See
+ * docs/explanations/mirrors.md.
+ */
 export class SpaceGuard {
   readonly #daemon: Daemon;
   readonly #image: Image;
-  /** Share of the disk that must stay free. */
+  /** Fraction of the disk that must stay free. */
   readonly #floor: number;
-  /** Sectors that the image took when this agent began to watch it. */
+  /** Number of sectors that the image occupied when this agent began to watch it. */
   #firstSectors = Infinity;
 
   constructor(context: CopyContext, image: Image) {
@@ -54,7 +59,10 @@ export class SpaceGuard {
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-space-guard", ...args]);
   }
 
-  /** Reports whether the image has grown, and the disk is too full. A short catch-up can end before the process sees that. */
+  /**
+   * Returns whether the image has grown and the disk is too full. This check is needed because a short resync
+   * can finish before the watching process notices.
+   */
   async isExceeded(): Promise<boolean> {
     if ((await Deno.stat(this.#image.path)).blocks! <= this.#firstSectors) return false;
     const { free, total } = await diskLevelOf(this.#image.path);

@@ -15,26 +15,38 @@ import {
   type Stamp,
 } from "./stamp.ts";
 
-/** The beginning of a dirty bitmap: a copy of this size that has reached this stamp differs from the holder's only in dirty blocks. */
+/**
+ * The starting point of a dirty bitmap. A copy that has this size and has reached this stamp differs from the
+ * primary's copy only in the dirty blocks.
+ */
 interface Baseline {
-  /** Name of the bitmap, which is replaced before its baseline. */
+  /**
+   * Name of the dirty bitmap. A new bitmap is stored before its baseline, so a mismatch means that the
+   * baseline is outdated.
+   */
   bitmap: string | undefined;
   stamp: Stamp;
   sizeBytes: number;
-  /** Further blocks in which it differs, because its catch-up has not reached them. */
+  /** Additional blocks in which the peer's copy differs, because its resync has not reached them yet. */
   pending?: [first: number, count: number][];
 }
 
 /**
- * Writes stamps to the copies of a mounted volume, and tracks the stamp at which each dirty bitmap starts. An image without a stamp
- * gets none while it is mounted, and each catch-up then compares all blocks.
+ * Writes stamps to the copies of a mounted volume, and tracks the stamp at which each dirty bitmap starts. An
+ * image without a stamp gets none while it is mounted, and each resync then compares all blocks.
  */
 export class Stamper {
   readonly #image: Image;
   readonly #front: FrontEnd;
-  /** Each stamp reaches all served copies before the next one is written, so their counters differ by at most one. */
+  /**
+   * Serializes stamp writes. Each stamp reaches all served copies before the next one is written, so the
+   * copies' counters differ by at most one.
+   */
   readonly #turn = new Semaphore(1);
-  /** The latest stamp and the size of its device, unless its write or a later {@linkcode advance} has failed. */
+  /**
+   * The latest stamp that was written, and the device's size at that time. Undefined if that write or a later
+   * {@linkcode advance} has failed.
+   */
   #written: { stamp: Stamp; sizeBytes: number } | undefined;
 
   constructor(image: Image, front: FrontEnd) {
@@ -42,7 +54,7 @@ export class Stamper {
     this.#front = front;
   }
 
-  /** Throws {@linkcode PeerError} if a peer has another stamp than the unmounted image. */
+  /** Throws {@linkcode PeerError} if a peer's stamp differs from the stamp of the unmounted local image. */
   async requireEqual({ peer }: PeerLink, limits: CallLimits): Promise<void> {
     const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), limits);
     if (stamp === undefined || isSameStamp(stamp, await this.#image.stamp())) return;
@@ -50,8 +62,9 @@ export class Stamper {
   }
 
   /**
-   * Starts the stamps and bitmaps of a mount, before anything else is written. It increases the counter twice, so that a copy with any
-   * confirmed write of this mount is more than one ahead of the previous mount.
+   * Starts the stamps and dirty bitmaps of a new mount, before anything else is written. Increases the
+   * counter twice, so that a copy with any acknowledged write of this mount is more than one ahead of the
+   * previous mount.
    */
   async begin(
     mount: MountIdentity | undefined,
@@ -65,12 +78,18 @@ export class Stamper {
     for (const id of peerIds) await this.#setBaseline(id, stamp);
   }
 
-  /** Flushes the served copies, and gives them the next stamp, which it returns. Waits like any write of the workload. */
+  /**
+   * Flushes the served copies, writes the next stamp to them, and returns that stamp. Can block like any
+   * write of the workload.
+   */
   advance(signal: AbortSignal): Promise<Stamp | undefined> {
     return this.#turn.run(() => this.#advance(signal), signal);
   }
 
-  /** Like {@linkcode advance}, but without the flush: for a volume that has had no request and no change of its back end since then. */
+  /**
+   * Like {@linkcode advance}, but without the flush. Use it only if the volume has had no request and no
+   * change of its back end since the last stamp.
+   */
   async advanceIdle(signal: AbortSignal): Promise<void> {
     await this.#turn.run(() => {
       if (this.#written === undefined) return this.#advance(signal);
@@ -79,7 +98,10 @@ export class Stamper {
     }, signal);
   }
 
-  /** Advances the stamp, and restarts the bitmap of a peer that `isStillServed` afterwards. */
+  /**
+   * Advances the stamp, and restarts a peer's dirty bitmap if `isStillServed` reports afterwards that the
+   * peer is still served.
+   */
   async checkpoint(
     peerId: string,
     { isStillServed, signal }: { isStillServed: () => Promise<boolean>; signal: AbortSignal },
@@ -95,14 +117,15 @@ export class Stamper {
   }
 
   /**
-   * Returns the blocks in which a peer may differ beside those in its bitmap. Unless its copy has reached the baseline, that takes a
-   * new bitmap and a call of `compare`. Does not change that copy.
+   * Returns the blocks in which a peer may differ, in addition to the blocks in its dirty bitmap. If the
+   * peer's copy has not reached the bitmap's baseline, starts a new bitmap and calls `compare`. Does not
+   * modify the peer's copy.
    */
   async beginResync(
     peer: Peer,
     { compare, signal }: { compare: () => Promise<BlockRange[]>; signal: AbortSignal },
   ): Promise<BlockRange[]> {
-    // Fails during a growth, when the back end may be smaller than the image.
+    // This fails while the volume grows, when the back end may be smaller than the image.
     await this.#front.requireSize(await this.#image.sizeBytes(), signal);
     const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), { signal });
     const { stamp: first, pending = [] } = await this.#baseline(peer.id) ?? {};
@@ -111,7 +134,10 @@ export class Stamper {
     return await compare();
   }
 
-  /** Marks a peer's copy as incomplete, and ties its bitmap and the `pending` blocks to this mark. An interrupted catch-up continues from there. */
+  /**
+   * Marks a peer's copy as incomplete, and records that mark as the baseline of the peer's dirty bitmap, with
+   * the `pending` blocks. An interrupted resync continues from this baseline.
+   */
   async markIncomplete(
     peerId: string,
     { pending, setStamp }: Pick<Channel, "setStamp"> & { pending: readonly BlockRange[] },
@@ -122,7 +148,10 @@ export class Stamper {
     await this.#setBaseline(peerId, mark, pending);
   }
 
-  /** Restarts the bitmap of a peer that gets each write through `channel`, and lacks only the `pending` blocks. */
+  /**
+   * Records the progress of a resync, by restarting the peer's dirty bitmap. The peer must receive each write
+   * through `channel`, and lack only the `pending` blocks.
+   */
   async recordResync(
     peerId: string,
     { pending, channel, signal }: { pending: readonly BlockRange[]; channel: Channel; signal: AbortSignal },
@@ -135,7 +164,8 @@ export class Stamper {
 
   async #advance(signal: AbortSignal): Promise<Stamp | undefined> {
     this.#written = undefined;
-    // Read before the flush, which also completes a stamp that an earlier agent has begun to write.
+    // Read the stamp before the flush. The flush also completes any stamp write that an earlier agent has
+    // started.
     const last = await this.#image.stamp();
     const sizeBytes = await this.#image.sizeBytes();
     await this.#front.flush(signal);
@@ -152,7 +182,10 @@ export class Stamper {
     return stamp;
   }
 
-  /** Returns where a peer's bitmap begins; undefined if that is unknown, or the image had another size. */
+  /**
+   * Returns the baseline of a peer's dirty bitmap. Returns undefined if the baseline is unknown, or if the
+   * image's size has changed since.
+   */
   async #baseline(peerId: string): Promise<Baseline | undefined> {
     const text = await readIfExists(this.#record(peerId));
     if (text === undefined) return undefined;

@@ -1,19 +1,31 @@
-/** What decides whether an ext4 file system is checked or grown; see the kernel's Documentation/filesystems/ext4/super.rst. */
+/**
+ * The superblock fields that decide whether an ext4 file system must be checked or grown; see the kernel's
+ * Documentation/filesystems/ext4/super.rst.
+ */
 export interface Superblock {
   /** Whether the kernel has recorded an error, or `resize2fs` was interrupted, since the last check. */
   hasErrors: boolean;
-  /** Number of the errors that the kernel has recorded since then. */
+  /** Number of errors that the kernel has recorded since the last check. */
   errorCount: number;
-  /** Size of the largest device that the file system fills, bytes. It leaves out a last block group that is too small for its metadata. */
+  /**
+   * Size in bytes of the largest device that this file system already fills. It can exceed the file system's
+   * size, because ext4 omits a last block group that is too small for its metadata.
+   */
   filledBytes: number;
 }
 
 const [START, LENGTH] = [1_024, 1_024];
 const STATE_ERRORS = 2;
-/** Blocks that `resize2fs` wants in a last group besides the tables: two bitmaps, a superblock, and 50 for data. */
+/**
+ * Number of blocks that `resize2fs` requires in a last block group besides the tables: two bitmaps, a
+ * superblock, and 50 for data.
+ */
 const SPARE_BLOCKS = 53;
 
-/** Reads the superblock of a device. That of a mounted file system is current only on its loop device, where the kernel keeps it cached. */
+/**
+ * Reads the superblock of a device. For a mounted file system, pass the loop device, because only there the
+ * kernel's cached superblock is current.
+ */
 export async function readSuperblock(device: string): Promise<Superblock> {
   const bytes = new Uint8Array(START + LENGTH);
   using file = await Deno.open(device);

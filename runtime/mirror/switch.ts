@@ -6,7 +6,7 @@ import type { Image } from "./image.ts";
 import { type CallLimits, callPeer, openLink, type PeerLink } from "./peer_link.ts";
 import type { Resyncs } from "./resync/resyncs.ts";
 
-/** The parts of a mounted volume, and the limits of each step of a peer. */
+/** The parts of a mounted volume, and the timeout and signal for each call to a peer. */
 interface Parts extends Required<CallLimits> {
   image: Image;
   front: FrontEnd;
@@ -15,8 +15,8 @@ interface Parts extends Required<CallLimits> {
 }
 
 /**
- * Replaces the back end of a mounted volume by one with these peers. Returns the links of those that were not served before, which
- * are equal now except for their stamp. Throws {@linkcode PeerError}.
+ * Replaces the back end of a mounted volume with one that serves these peers. Returns the links to the newly
+ * added peers, whose copies are now identical except for the stamp. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<PeerLink[]> {
   const { image, front, backs, resyncs, signal, timeoutMs } = parts;
@@ -24,7 +24,8 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   const layout = await image.layout();
   const served = (await backs.current())?.peers ?? [];
   const wantsOneTrip = await front.isOneTrip();
-  // A joining peer must still have the export of its catch-up. If it has restarted, a snapshot may have rolled its disk back.
+  // Require that a joining peer still has the export of its resync. If the peer has restarted, its disk may
+  // have been restored from a snapshot.
   const open = (some: readonly Peer[]) =>
     allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true, wantsOneTrip }, limits)));
   const { staying = [], added = [] } = Object.groupBy(
@@ -38,12 +39,14 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   });
   let joining: PeerLink[];
   try {
-    // Writes wait from the call of `open` on, so first see that the agent answers.
+    // Writes are blocked from the call of `open` on, so first check that the agents of the joining peers
+    // respond.
     await allDone(added.map((peer) => callPeer(peer, (signal) => peer.inspect(signal), limits)));
     await resyncs.suspend(added);
     for (const relay of relays) relay.stopProbing();
     joining = await open(added);
-    // If a relay has outlived the former back end, its peer has each answered write. The front end repeats the others.
+    // If a relay has outlived the previous back end, its peer has every write that was answered. The front
+    // end resends the unanswered writes.
     const whilePaused = () => allDone(relays.map((relay) => relay.requireAlive()));
     await backs.replace([...await open(staying), ...joining], { ...limits, whilePaused });
   } finally {

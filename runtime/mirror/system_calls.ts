@@ -19,7 +19,10 @@ export class SystemCalls {
     this.#check("mkfifo", libc.mkfifo(cString(path), 0o600));
   }
 
-  /** Makes the kernel stop a process as soon as a pipe, whose reading end is `fd`, is written to; see F_SETSIG in fcntl(2). */
+  /**
+   * Makes the kernel send SIGSTOP to a process as soon as anything is written to the pipe whose reading end
+   * is `fd`; see F_SETSIG in fcntl(2).
+   */
   stopOnInput(fd: number, pid: number): void {
     const settings = [[F_SETOWN, pid], [F_SETSIG, SIGSTOP], [F_SETFL, O_ASYNC | constants.O_NONBLOCK]];
     for (const [command, value] of settings) {
@@ -28,8 +31,8 @@ export class SystemCalls {
   }
 
   /**
-   * Runs `spawn` so that its child is an IO flusher, whose allocations never wait for the writes that it serves; see prctl(2). Without
-   * CAP_SYS_RESOURCE, the child is an ordinary process.
+   * Runs `spawn` so that the child process is an IO flusher, whose memory allocations never wait for the
+   * writes that it serves; see prctl(2). Without CAP_SYS_RESOURCE, the child is an ordinary process.
    */
   asIoFlusher<T>(spawn: () => T): T {
     const { prctl } = libc;
@@ -42,8 +45,9 @@ export class SystemCalls {
   }
 
   /**
-   * Returns a descriptor that has an event for each change in the file system at a mount point, except for writes to files that are still
-   * open; see fanotify(7). Its events keep no file in use. Undefined if the kernel refuses, as beyond `fs.fanotify.max_user_groups`.
+   * Returns a fanotify(7) descriptor that has an event for each change in the file system at a mount point,
+   * except for writes to files that are still open. The events keep no file open. Returns undefined if the
+   * kernel refuses, for example beyond `fs.fanotify.max_user_groups`.
    */
   watchFileSystem(root: string): { fd: number } & Disposable | undefined {
     const { close, fanotify_init, fanotify_mark } = libc;
@@ -61,7 +65,10 @@ export class SystemCalls {
     return found < 0 && lastErrno() === ENXIO ? Infinity : this.#check("lseek", found);
   }
 
-  /** Tries to set or clear the attribute of `chattr +S`. Returns whether the file has it afterwards. */
+  /**
+   * Tries to set or clear a file's synchronous attribute (`chattr +S`). Returns whether the file has the
+   * attribute afterwards.
+   */
   async setSynchronous(fd: number, isWanted: boolean): Promise<boolean> {
     const { ioctl } = libcAsync;
     const flags = new Uint32Array(2);
@@ -73,19 +80,28 @@ export class SystemCalls {
     return await ioctl(fd, FS_IOC_GETFLAGS, flags) === 0 && isSet();
   }
 
-  /** Makes all further reads and writes of a file system fail. With `isFlushed` it is first frozen, which writes everything. Returns whether it did. */
+  /**
+   * Shuts a file system down, so that all further reads and writes fail. With `isFlushed`, the file system is
+   * first frozen, which writes everything. Returns whether the shutdown succeeded.
+   */
   async shutDown(fd: number, { isFlushed }: { isFlushed: boolean }): Promise<boolean> {
     const flags = Uint32Array.of(isFlushed ? SHUTDOWN_FLUSHED : SHUTDOWN_UNFLUSHED);
     return await libcAsync.ioctl(fd, FS_IOC_SHUTDOWN, flags) === 0;
   }
 
-  /** Frees a part of a file, which then reads as zeros. Returns false if the file system cannot. */
+  /**
+   * Frees a part of a file, which then reads as zeros. Returns false if the file system does not support
+   * holes.
+   */
   async punchHole(fd: number, { offset, bytes }: { offset: number; bytes: number }): Promise<boolean> {
     return await libcAsync.fallocate(fd, PUNCH_HOLE_KEEP_SIZE, BigInt(offset), BigInt(bytes)) ===
       0;
   }
 
-  /** Makes reads bypass the page cache, if the file system has direct I/O. Their buffers must be aligned. */
+  /**
+   * Makes reads from `fd` bypass the page cache, if the file system supports direct I/O. The read buffers
+   * must then be aligned.
+   */
   preferDirectIo(fd: number): void {
     libc.fcntl(fd, F_SETFL, O_DIRECT);
   }
@@ -98,7 +114,7 @@ export class SystemCalls {
     return await libcAsync.pread(fd, data, BigInt(data.length), BigInt(offset)) >= data.length;
   }
 
-  /** Writes to a file in another thread, which Deno's `node:fs` does not. */
+  /** Writes to a file on another thread. Deno's `node:fs` would write on the main thread. */
   async write(fd: number, data: Uint8Array<ArrayBuffer>): Promise<void> {
     const written = await libcAsync.write(fd, data, BigInt(data.length));
     if (written < data.length) {

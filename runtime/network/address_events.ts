@@ -21,8 +21,8 @@ export class AddressEvents implements Disposable {
   });
 
   /**
-   * Reports whether there was a change since the last call. Also returns true if events were lost. Ignores link-local addresses and
-   * the addresses in `ignored`.
+   * Returns whether an address or default route has changed since the last call. Also returns true if events
+   * were lost. Ignores link-local addresses and the addresses in `ignored`.
    */
   changed(ignored: readonly string[] = []): boolean {
     return this.#socket.received((message) => matters(message, ignored));

@@ -11,8 +11,9 @@ const CNI_VERSION = "1.0.0";
 const CNI_PLUGIN_TIMEOUT_MS = 60_000;
 
 /**
- * Grace period for a CNI plugin to finish after its call was canceled, in milliseconds. After that, the plugin is killed. An
- * immediate kill would leave child processes running, which could create network objects after the operation DEL has cleaned up.
+ * Grace period for a CNI plugin to finish after its call was canceled, in milliseconds. After that, the
+ * plugin is killed. An immediate kill would leave child processes running, which could create network objects
+ * after the operation DEL has cleaned up.
  */
 const CNI_CANCELED_MS = 5_000;
 
@@ -193,11 +194,11 @@ class LateSignal implements Disposable {
 export const NETWORK_NAME = "hypercore";
 
 /**
- * Returns the only CNI plugin of a container's network. It leases an address, and stores its leases in `ipamDir`. The agent creates the
- * veth pair itself, because the plugin ptp cannot name it.
+ * Returns the only CNI plugin of a container's network. The plugin leases an address, and stores the leases
+ * in `ipamDir`. The agent creates the veth pair itself, because the plugin ptp cannot choose its name.
  *
- * There are no plugins for masquerading and forwarding. Firewall rules for the whole subnet do both: they are faster, stay correct
- * if a network namespace disappears, and can be restored all at once.
+ * There are no plugins for masquerading and forwarding. Firewall rules for the whole subnet do both: they are
+ * faster, stay correct if a network namespace disappears, and can be restored all at once.
  */
 export function ipamPlugin(
   { subnet, ipamDir, ranges = addressRanges(subnet.cidr) }: {

@@ -8,29 +8,47 @@ import type { Isolation } from "./isolation.ts";
 import { cidrsOf, type Subnet } from "./subnet.ts";
 import { setOf, type Table } from "./tables.ts";
 
-/** Interval between two readings of the table's level, milliseconds. */
+/** How often the fill level of the conntrack table is read, in milliseconds. */
 const POLL_MS = 250;
-/** Interval between two counts by container while the level is steady, milliseconds. */
+/**
+ * How often the conntrack entries are counted per container while the table's fill level is steady, in
+ * milliseconds.
+ */
 const COUNT_MS = 5_000;
-/** Fraction of the table that each container may always hold. */
+/** Fraction of the conntrack table that each container may always use. */
 const GUARANTEED = 0.01;
-/** Change of the level after which the entries are counted at once, as a fraction of the table. */
+/**
+ * Change of the fill level that triggers an immediate count per container, as a fraction of the conntrack
+ * table.
+ */
 const STEP = 0.05;
-/** Level at which the container that has caused it loses its connections, as a fraction of the table. */
+/**
+ * Fill level of the conntrack table, as a fraction, at which the container that has filled it loses its
+ * connections.
+ */
 const NEARLY_FULL = 0.95;
 
-/** Used and possible entries of the kernel's connection table (conntrack). */
+/** Current and maximum number of entries in the kernel's connection table (conntrack). */
 export interface TableLevel {
   count: number;
   max: number;
 }
 
 export interface ConnectionGuardSettings {
-  /** Fraction that a container may hold of the entries that all others leave free; 1 for no check. */
+  /**
+   * Limit for one container, as a fraction of the conntrack entries that all other users leave free. 1
+   * disables the limit.
+   */
   share: number;
-  /** Called when a container's new connections begin to be dropped. `reason` is a sentence for its owner. */
+  /**
+   * Called when a container's new connections begin to be dropped. `reason` is a message for the workload's
+   * owner.
+   */
   onRefused: (address: string, reason: string) => void;
-  /** Reads the level; that of this process's network namespace by default. */
+  /**
+   * Reads the fill level of the conntrack table. By default, reads the table of this process's network
+   * namespace.
+   */
   level?: () => TableLevel;
 }
 
@@ -43,21 +61,22 @@ interface ConnectionGuardOptions extends ConnectionGuardSettings {
 }
 
 /**
- * Keeps containers from filling the connection table, until disposal: drops the new connections of those that hold more than their share.
- * It costs packets nothing while the table has room. See docs/explanations/network.md.
+ * Keeps containers from filling the conntrack table, until disposal, by dropping the new connections of
+ * containers that exceed their share. Adds no cost per packet while the table has free entries. See
+ * docs/explanations/network.md.
  */
 export class ConnectionGuard implements AsyncDisposable {
   readonly #options: ConnectionGuardOptions;
   readonly #ticks: Disposable;
   #checking?: Promise<void>;
   #last = { atMs: -Infinity, count: 0 };
-  /** Reasons for the refused connections of containers, by address. */
+  /** The reason why a container's new connections are being refused, by the container's address. */
   #refused = new Map<string, string>();
 
   constructor(options: ConnectionGuardOptions) {
     this.#options = options;
     this.#ticks = everyTick(POLL_MS, () => {
-      // Only containers are held to a share.
+      // Only containers are limited, so there is nothing to do without any.
       if (options.isolation.isEmpty && this.#refused.size === 0) return;
       this.#checking ??= this.#check()
         .catch((error) =>
@@ -92,7 +111,10 @@ export class ConnectionGuard implements AsyncDisposable {
     this.#refused = refused;
   }
 
-  /** Blocks exactly the containers above their share. Returns the reason for each, by address. */
+  /**
+   * Blocks new connections of exactly the containers that exceed their share. Returns the reason for each, by
+   * address.
+   */
   async #enforceShares({ count, max }: TableLevel): Promise<Map<string, string>> {
     const { share, subnet, isolation, table, run } = this.#options;
     const isCrowded = share < 1 && count > share * max;

@@ -7,7 +7,7 @@ import type { VethLink } from "./cni.ts";
 const CLOSED_S = 3;
 /** Conntrack timeout of the containers' queries to the node's name server, in seconds. Resolvers give up sooner. */
 const QUERY_S = 10;
-/** Time for which the nft set `refused` lists a container that has met its own limit, in seconds. */
+/** How long the nft set `refused` lists a container that has reached its own connection limit, in seconds. */
 const REFUSED_S = 60;
 
 /** A container with its limit of open connections. */
@@ -54,7 +54,10 @@ export function connectionElements({ hostInterface, connectionsLimit }: LimitedC
   return connectionsLimit === undefined ? [] : [`"${hostInterface}" ct count over ${connectionsLimit}`];
 }
 
-/** Returns the interfaces of the containers that have recently met their limit, from a listing of the table. */
+/**
+ * Returns the interfaces of the containers that have recently reached their connection limit, from a listing
+ * of the nft table.
+ */
 export function parseRefused(listing: string): string[] {
   return /\bset refused \{[^}]*/.exec(listing)?.[0].match(/(?<=")[\w.-]+(?=")/g) ?? [];
 }

@@ -50,8 +50,13 @@ done
 [ "/proc/$1/cwd" -ef ../daemon ] && kill -9 "$1"`;
 
 /**
- * The disk of a snapshot, as a FUSE file. It has a daemon of its own, so that its reads bypass the data path, and so that one signal ends
- * it and frees its space, without an agent and whatever the front end waits for.
+ * The disk of a snapshot, exposed as a FUSE file. It has a separate daemon, so that snapshot reads bypass the
+ * volume's data path. One signal then ends the snapshot and frees its space, without an agent and even if the
+ * front end is blocked.
+ *
+ * A block must not be saved, and then overwritten, while it is being read from the live image. The
+ * `copy-on-read` filter prevents that, because QEMU makes writes wait for that filter's reads. The filter
+ * copies nothing, because the quorum below it reports all blocks as allocated.
  *
  * ```text
  * FUSE file → overlay for the replayed journal → copy-on-read ─┬→ quorum → overlay with the old blocks → the live image

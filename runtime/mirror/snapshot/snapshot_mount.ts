@@ -11,23 +11,24 @@ import { FILES, requireFiles } from "../file_system.ts";
 import { detach, limitRequests } from "../path/fuse_file.ts";
 import { deleteUnusedLoops, type LoopMode, mountOnLoop } from "../path/loop_device.ts";
 
-/** The mounted file system of a snapshot. The kernel replays its journal, as after a power cut. */
+/** The mounted file system of a snapshot. The kernel replays the journal, as after a power cut. */
 export class SnapshotMount {
   /** The mount point. */
   readonly root: string;
   readonly #context: CopyContext;
-  /** The file in which ext4 counts its errors, and its content after the mount. */
+  /** The sysfs file in which ext4 counts its errors, and the file's content right after the mount. */
   #errors: { path: string; count: string } | undefined;
 
-  /** `name` is that of the snapshot's directory. */
+  /** `name` is the name of the snapshot's directory. */
   constructor(context: CopyContext, name: string) {
     this.#context = context;
     this.root = `${context.dir}/${name}/root`;
   }
 
   /**
-   * Mounts a FUSE file read-only. Files that have changed since `unflushedSinceMs` (since the epoch) get a new ctime in the snapshot:
-   * they may lack data, so the next backup must not take the live ones for the same. Call {@linkcode remove} after a failure.
+   * Mounts the file system in a FUSE file read-only. Files that have changed since `unflushedSinceMs`
+   * (milliseconds since the epoch) get a new ctime in the snapshot. They may lack data, so the next backup
+   * must not consider the live files unchanged. Call {@linkcode remove} after a failure.
    */
   async mount(
     file: string,
@@ -35,7 +36,8 @@ export class SnapshotMount {
   ): Promise<void> {
     const mode = await this.#loopMode(file, signal);
     await Deno.mkdir(this.root);
-    // restic stores the device's number with each file, and would store all directories again if it changed.
+    // Use a stable loop device. restic stores the device number with each file, and would store all
+    // directories again if the number changed.
     await mountOnLoop(file, { at: this.root, mode, hasStableNumber: true });
     const { device } = readMounts().find(({ path }) => path === this.root)!;
     const path = `/sys/fs/ext4/${basename(await Deno.readLink(`/sys/dev/block/${device}`))}/errors_count`;
@@ -46,7 +48,10 @@ export class SnapshotMount {
     await run(["mount", "-o", "remount,ro", "--", this.root], { signal });
   }
 
-  /** Throws if a read may have failed. Readers do not always notice: ext4 skips the blocks of a directory that it cannot use. */
+  /**
+   * Throws if ext4 has counted an error, so that a read may have failed. Readers do not always notice,
+   * because ext4 skips directory blocks that it cannot use.
+   */
   check(): void {
     if (this.#errors === undefined) return;
     if (readCounters(this.#errors.path) !== this.#errors.count) {
@@ -54,14 +59,14 @@ export class SnapshotMount {
     }
   }
 
-  /** Unmounts it without waiting for its users. */
+  /** Unmounts the snapshot lazily, without waiting for programs that still use it. */
   async remove(): Promise<void> {
     if (readMounts().some(({ path }) => path === this.root)) await detach(this.root);
     await Deno.remove(this.root).catch(ignoreMissing);
     await deleteUnusedLoops(this.#context.calls);
   }
 
-  /** Returns a mode of the loop device that is safe with any QEMU. */
+  /** Returns a loop device mode that is safe with any version of QEMU. */
   #loopMode(file: string, signal: AbortSignal): Promise<LoopMode> {
     return limitRequests(file, { count: 1, signal }).then(() => "serial", (error) => {
       signal.throwIfAborted();
@@ -71,7 +76,7 @@ export class SnapshotMount {
   }
 
   #markChanged(sinceMs: number, signal: AbortSignal): Promise<void> {
-    // A second earlier, because the kernel's clock for files lags.
+    // Start one second earlier, because file timestamps lag behind the system clock.
     const files = `${this.root}/${FILES}`;
     const since = `@${Math.floor(sinceMs / 1_000) - 1}`;
     const { program, args } = sandboxed(

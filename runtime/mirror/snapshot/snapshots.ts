@@ -6,15 +6,18 @@ import { type Snapshot, SNAPSHOT_REASONS } from "../contract.ts";
 import { type Slot, SLOTS } from "./slot.ts";
 import { QemuSnapshot, type VolumeParts } from "./snapshot.ts";
 
-/** The snapshots of a copy. A slot that has a directory but no snapshot is a leftover, of an earlier agent or of a failed removal. */
+/**
+ * The snapshots of a volume copy. A slot that has a directory but no snapshot object is a leftover, from an
+ * earlier agent or from a failed removal.
+ */
 export class Snapshots {
   readonly #context: CopyContext;
   readonly #parts: VolumeParts;
   readonly #bySlot = new Map<Slot, QemuSnapshot>();
-  /** Why there can be no snapshots now. */
+  /** The reasons why snapshots are currently forbidden. */
   readonly #bans = new Set<{ reason: string }>();
   #inUse = new AbortController();
-  /** Whether there can be leftovers: at the agent's start, and after each removal. */
+  /** Whether leftover snapshots may exist, as they may at the agent's start and after each removal. */
   #needsSweep = true;
 
   constructor(context: CopyContext, parts: VolumeParts) {
@@ -22,7 +25,7 @@ export class Snapshots {
     this.#parts = parts;
   }
 
-  /** A signal that is aborted if there is a snapshot, or as soon as there is one. */
+  /** A signal that is aborted if a snapshot exists, or as soon as one is created. */
   get inUse(): AbortSignal {
     return this.#inUse.signal;
   }
@@ -39,14 +42,14 @@ export class Snapshots {
     return snapshot;
   }
 
-  /** Begins to remove leftovers, if there can be any. */
+  /** Starts removing leftover snapshots in the background, if there may be any. */
   sweep(): void {
     if (!this.#needsSweep) return;
     this.#needsSweep = false;
     void this.#removeLeftovers();
   }
 
-  /** Removes leftovers, and waits for the removal of all snapshots that have ended. Never throws. */
+  /** Removes leftover snapshots, and waits for the removal of all snapshots that have ended. Never throws. */
   async #removeLeftovers(): Promise<void> {
     await Promise.all(SLOTS.map((slot) => {
       const known = this.#bySlot.get(slot);
@@ -56,7 +59,10 @@ export class Snapshots {
     }));
   }
 
-  /** Ends all snapshots without waiting for their removal, and refuses new ones until the disposal. */
+  /**
+   * Ends all snapshots without waiting for their removal, and refuses new snapshots until the result is
+   * disposed.
+   */
   ban(reason: string): Disposable {
     const ban = { reason };
     this.#bans.add(ban);
@@ -64,7 +70,10 @@ export class Snapshots {
     return { [Symbol.dispose]: () => void this.#bans.delete(ban) };
   }
 
-  /** Removes all snapshots during a {@linkcode ban}. Returns whether nothing is left of them. Never throws. */
+  /**
+   * Removes all snapshots. Call this during a {@linkcode ban}. Returns whether all are completely gone. Never
+   * throws.
+   */
   async remove(): Promise<boolean> {
     await Promise.all(this.#bySlot.values().map(({ removed }) => removed));
     await this.#removeLeftovers();

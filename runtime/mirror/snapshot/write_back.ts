@@ -1,34 +1,43 @@
 import { AbortScope, sleep } from "../../lib/async.ts";
 
-/** Duration of a flush that is short enough for a pause, and the interval of further ones until then; milliseconds. */
+/**
+ * A flush that takes at most this long is short enough to run while the workloads are paused, in
+ * milliseconds. This is also the interval between further flushes until the pause.
+ */
 const SHORT_MS = 200;
-/** Share of the previous flush's duration from which on more rounds are of no use. */
+/** If a flush takes at least this fraction of the previous flush's duration, further rounds are useless. */
 const USELESS_SHARE = 0.75;
-/** The flush in the pause is given up when it has exceeded both this time in milliseconds, and this amount in bytes. */
+/**
+ * The final flush, during which the workloads are paused, is abandoned once it has exceeded both this time in
+ * milliseconds and this amount in bytes.
+ */
 const [PAUSED_MS, PAUSED_BYTES] = [500, 1 << 20];
 const POLL_MS = 20;
 
-/** A mounted file system. Its calls reject as soon as their signal aborts. */
+/** A mounted file system that can be flushed. The calls reject as soon as their signal aborts. */
 export interface Flushable {
-  /** Writes all that is in the page cache. */
+  /** Writes all dirty pages of the page cache. */
   flush(signal: AbortSignal): Promise<void>;
-  /** Commits the journal only. */
+  /** Commits only the journal, without flushing file data. */
   commit(signal: AbortSignal): Promise<void>;
   writtenBytes(): number;
 }
 
-/** Empties the page cache for a snapshot in rounds, as a live migration copies memory, so that the pause does not grow with it. */
+/**
+ * Flushes the page cache in rounds before a snapshot, as a live migration copies memory. The workloads' pause
+ * then does not grow with the size of the cache.
+ */
 export class WriteBack {
   readonly #volume: Flushable;
   readonly #finishing = new AbortController();
-  /** Start of the latest complete flush, milliseconds since the epoch. */
+  /** Start time of the latest completed flush, in milliseconds since the epoch. */
   #flushedAtMs = 0;
 
   constructor(volume: Flushable) {
     this.#volume = volume;
   }
 
-  /** Flushes until a round is short, or no longer gains on the writers. */
+  /** Flushes repeatedly until a round is short, or until the rounds no longer get shorter. */
   async converge(signal: AbortSignal): Promise<void> {
     for (let formerMs = Infinity;;) {
       const tookMs = await this.#round(signal);
@@ -37,7 +46,7 @@ export class WriteBack {
     }
   }
 
-  /** Keeps flushing until {@linkcode finish} begins. */
+  /** Keeps flushing periodically until {@linkcode finish} is called. */
   async keepUp(signal: AbortSignal): Promise<void> {
     using scope = new AbortScope([signal, this.#finishing.signal]);
     try {
@@ -50,7 +59,11 @@ export class WriteBack {
     }
   }
 
-  /** Flushes the rest, while the writers are paused. If that is too much, returns since when unsynced writes can be missing, milliseconds since the epoch. */
+  /**
+   * Flushes the remaining data while the writers are paused. Returns undefined on success. If there is too
+   * much data, gives up and returns the time from which unsynced writes may be missing, in milliseconds since
+   * the epoch.
+   */
   async finish(signal: AbortSignal): Promise<number | undefined> {
     this.#finishing.abort();
     const decided = new AbortController();
@@ -60,12 +73,13 @@ export class WriteBack {
       this.#volume.flush(scope.signal).then(() => true),
     ]).finally(() => decided.abort());
     if (isFlushed) return undefined;
-    // fdatasync(2) does not write the times of a file, by which a backup finds its changes.
+    // Commit the journal, because fdatasync(2) does not write a file's times, by which a backup detects
+    // changes.
     await this.#volume.commit(signal);
     return this.#flushedAtMs;
   }
 
-  /** Returns its duration, milliseconds. */
+  /** Flushes once, and returns the duration in milliseconds. */
   async #round(signal: AbortSignal): Promise<number> {
     const atMs = Date.now();
     const beganMs = performance.now();

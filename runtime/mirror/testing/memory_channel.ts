@@ -6,14 +6,20 @@ import type { Channel, Slice } from "../resync/transfer.ts";
 import type { Stamp } from "../stamp.ts";
 import type { MemoryImage } from "./memory_image.ts";
 
-/** Interval at which an unreachable or frozen copy is tried, milliseconds. */
+/** Interval between retries for an unreachable or frozen copy, in milliseconds. */
 export const RETRY_MS = 50;
 
-/** The way from a holder to the exports of its peers. */
+/** The simulated connection from a primary to the exports of its peers. */
 export interface Exports {
-  /** Returns the image behind the export with a key; undefined if that is closed or unreachable. */
+  /**
+   * Returns the image behind the export that has this key, or undefined if the export is closed or
+   * unreachable.
+   */
   connect(key: string): MemoryImage | undefined;
-  /** Timeout of a peer's step in a mount or a switch, milliseconds. Without it, calls have a minute, and an unreachable export fails at once. */
+  /**
+   * Timeout of a call to a peer during a mount or a change of the back end, in milliseconds. If absent, calls
+   * have a minute, and an unreachable export fails at once.
+   */
   stepMs?: number;
   /** Awaited before each step of a transfer, so that a test can let time pass or cause a fault there. */
   beforeStep?(): Promise<void>;
@@ -25,10 +31,10 @@ interface Options extends Exports {
   signal: AbortSignal;
 }
 
-/** Stands in for a relay and its jobs. */
+/** An in-memory replacement for a relay and its copy jobs. */
 export class MemoryChannel implements Channel, AsyncDisposable {
   readonly roundTripMs = 0;
-  /** Set by the holder at the end of a catch-up. */
+  /** Set by the primary when the resync has finished. */
   hasResynced = false;
   readonly #link: PeerLink;
   readonly #options: Options;
@@ -44,7 +50,10 @@ export class MemoryChannel implements Channel, AsyncDisposable {
     return !this.#hasEnded && !this.#options.signal.aborted;
   }
 
-  /** Returns the peer's image; undefined if a request must wait. A peer that stays silent ends the channel. */
+  /**
+   * Returns the peer's image, or undefined if a request must wait. If the peer stays unresponsive, the
+   * channel ends.
+   */
   reach(): MemoryImage | undefined {
     const { connect, stepMs = 0 } = this.#options;
     const image = connect(this.#link.key);
@@ -53,7 +62,8 @@ export class MemoryChannel implements Channel, AsyncDisposable {
       return image;
     }
     this.#silentSinceMs ??= performance.now();
-    // Where no time is simulated, a replacement of the export must not count as silence.
+    // In tests that do not simulate time, wait indefinitely after the resync, so that replacing the export
+    // does not count as a timeout.
     const patienceMs = this.hasResynced ? stepMs || Infinity : stepMs / 2;
     if (performance.now() - this.#silentSinceMs >= patienceMs) this.end();
   }

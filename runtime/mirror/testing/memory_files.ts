@@ -1,6 +1,7 @@
 /**
- * What stands in for ext4 in a {@linkcode MemoryImage}: from block 0 on, the length of a JSON list of paths and contents, and that list.
- * It has only folders, regular files and symbolic links, without owners or times.
+ * A minimal replacement for ext4 in a {@linkcode MemoryImage}. Block 0 starts with the length of a JSON list
+ * of paths and contents, followed by that list. The format supports only directories, regular files and
+ * symbolic links, without owners or times.
  *
  * @module
  */
@@ -21,7 +22,10 @@ import type { MemoryImage } from "./memory_image.ts";
 
 const LENGTH_BYTES = 4;
 
-/** A relative path, and the file's content in base64 or the target of a link; null for a folder. */
+/**
+ * A relative path, and the file's content in base64 or the target of a link. The content is null for a
+ * directory.
+ */
 type Entry = [path: string, content: string | null, isLink?: true];
 
 /** Returns the blocks of an image that has the files of a directory. */
@@ -39,7 +43,7 @@ export function packDirectory(dir: string): { blocks: number[]; data: Uint8Array
   return { blocks, data };
 }
 
-/** Replaces a directory, which need not exist, by one with the files of an image. */
+/** Replaces a directory, which need not exist, with one that has the files of an image. */
 export async function unpackImage(image: MemoryImage, dir: string): Promise<void> {
   const length = (await image.read([0])).readUInt32LE();
   const list = (await image.read(blocksFor(length))).toString("utf8", LENGTH_BYTES, LENGTH_BYTES + length);

@@ -7,9 +7,9 @@ const HOLE = new Uint8Array(BLOCK_BYTES);
 
 /** A sparse image in memory. Like a real one, it ends with its stamp. */
 export class MemoryImage implements BlockImage {
-  /** Whether mirrored writes wait, as on a disk that hangs. Reads succeed. */
+  /** Whether mirrored writes block, as on a hanging disk. Reads still succeed. */
   isFrozen = false;
-  /** Stands for the mark of an error in the superblock, which the next mount clears. */
+  /** Simulates the error flag in the superblock, which the next mount clears. */
   hasErrors = false;
   #sizeBytes: number;
   /** Contents by block number. A block is replaced, never modified. */
@@ -24,7 +24,7 @@ export class MemoryImage implements BlockImage {
     return { sizeBytes: this.#sizeBytes, hasTrailer: this.#stamp !== undefined };
   }
 
-  /** Room for the files. */
+  /** Capacity that is available for files, in bytes. */
   get capacityBytes(): number {
     return this.#sizeBytes - (this.#stamp === undefined ? 0 : TRAILER_BYTES);
   }
@@ -77,7 +77,7 @@ export class MemoryImage implements BlockImage {
     return Promise.resolve();
   }
 
-  /** Takes over a block of another image. */
+  /** Copies a block from another image. */
   copyBlock(source: MemoryImage, block: number): void {
     void this.write([block], source.#blocks.get(block) ?? HOLE);
   }

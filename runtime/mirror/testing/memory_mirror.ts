@@ -20,14 +20,14 @@ interface Copy {
   readonly holder: { isActive: boolean };
 }
 
-/** A dirty bitmap, as the image at its start. */
+/** A simulated dirty bitmap, represented by a clone of the image from the time when the bitmap started. */
 interface Bitmap extends TrackRequest {
   start: MemoryImage;
 }
 
-/** The export of a copy in memory. Nothing listens: a holder finds it by its key. */
+/** The export of an in-memory copy. It opens no socket; a primary finds the export by its key. */
 export class MemoryMirror implements Mirror {
-  /** Absent while the export is closed. */
+  /** Key of the open export. Absent while the export is closed. */
   key: string | undefined;
   recent: RecentWrites | undefined;
   #bitmaps: { started?: Bitmap; settled?: Bitmap } = {};
@@ -36,7 +36,7 @@ export class MemoryMirror implements Mirror {
   /** The stamp that the copy had when its export was last closed. */
   #firstStamp: Stamp | undefined;
 
-  /** `hasHeartbeat` reports whether a holder's writes reach the export with a key. */
+  /** `hasHeartbeat` reports whether a primary's writes reach the export that has the given key. */
   constructor(copy: Copy, hasHeartbeat: (key: string) => boolean) {
     this.#hasHeartbeat = hasHeartbeat;
     this.#copy = copy;

@@ -36,22 +36,25 @@ interface Copy {
 }
 
 interface Mount {
-  /** The exports that must confirm each write. */
+  /** The exports that must acknowledge each write. */
   links: PeerLink[];
   /** Whether `links` is being replaced. */
   isChanging: boolean;
-  /** The channels to the peers that get the writes but do not count, by their ids. A new back end has a new map. */
+  /**
+   * The channels to resyncing peers, by peer id. These peers receive the writes but do not count as in sync.
+   * Each new back end gets a new map.
+   */
   learners: Map<string, MemoryChannel>;
   filledBytes: number;
   dataMode?: DataMode;
   limitBytes?: number;
   isReadOnly?: boolean;
-  /** The directory of `bind`. */
+  /** The directory that was passed to `bind`. */
   dir?: string;
   ended: AbortController;
 }
 
-/** The mount of a copy in memory; see `MemoryBlockStore`. */
+/** The primary's side of an in-memory copy; see `MemoryBlockStore`. */
 export class MemoryPrimary implements Primary {
   readonly #copy: Copy;
   readonly #connect: Exports["connect"];
@@ -116,7 +119,7 @@ export class MemoryPrimary implements Primary {
       await this.#requireReachable(mount.links, signal);
       mount.isChanging = false;
       this.#markErrors(false);
-      // Two steps, like `Stamper.begin`.
+      // Advance the stamp twice, like `Stamper.begin`.
       await this.#advanceStamp(identity);
       await this.#advanceStamp();
     } catch (error) {
@@ -125,12 +128,12 @@ export class MemoryPrimary implements Primary {
     }
   }
 
-  /** Makes the mount look like one that 0.4.0 has made. */
+  /** Makes the mount look as if release 0.4.0 had made it. */
   forgetDataMode(): void {
     this.#requireMount().dataMode = undefined;
   }
 
-  /** Lets the mount report an error of its file system. */
+  /** Simulates an error in the mounted file system. */
   raiseError(): void {
     this.#requireMount().isReadOnly = true;
     this.#markErrors(true);
@@ -181,7 +184,8 @@ export class MemoryPrimary implements Primary {
     mount.isChanging = true;
     try {
       const links: PeerLink[] = [];
-      // Those that join come first, because writes wait once a served peer has replaced its export.
+      // Open the exports of joining peers first, because writes are blocked once a served peer has replaced
+      // its export.
       for (const isServed of [false, true]) {
         const some = peers.filter((peer) => this.#serves(peer) === isServed);
         links.unshift(...await this.#open(some, { isContinued: true, signal, timeoutMs: this.#stepMs }));
@@ -214,7 +218,7 @@ export class MemoryPrimary implements Primary {
     });
   }
 
-  /** Always false, because it does not see the requests. */
+  /** Always returns false, because this fake does not see the volume's requests. */
   isIdle(): boolean {
     return false;
   }
@@ -345,7 +349,7 @@ export class MemoryPrimary implements Primary {
 
   async unmount(): Promise<boolean> {
     if (this.#mount === undefined) return false;
-    // Where a real unmount would wait for some seconds first.
+    // Fail at once. A real unmount would first wait for a few seconds.
     if (this.#stalled(this.#mount.links).length > 0) throw refusal("its flush makes no progress", "timeout");
     await this.flush();
     await this.#advanceStamp();
@@ -383,7 +387,10 @@ export class MemoryPrimary implements Primary {
     await this.#write((image) => image.setStamp(next), { isStamp: true });
   }
 
-  /** Repeats a write until all served copies have it. Those that are reachable get it at once, although it is not confirmed. */
+  /**
+   * Retries a write until all served copies have it. Reachable copies get the write at once, before it is
+   * acknowledged.
+   */
   async #write(apply: (image: MemoryImage) => Promise<void>, { isStamp = false } = {}): Promise<void> {
     const mount = this.#requireMount();
     await this.#writes.run(async () => {

@@ -5,7 +5,10 @@ import type { Snapshot } from "../contract.ts";
 import { unpackImage } from "./memory_files.ts";
 import type { MemoryImage } from "./memory_image.ts";
 
-/** A snapshot of a copy in memory. Its files are in a temporary directory, from which they vanish when it breaks. */
+/**
+ * A snapshot of an in-memory copy. The files are unpacked into a temporary directory, which is deleted when
+ * the snapshot breaks.
+ */
 export class MemorySnapshot implements Snapshot {
   readonly #ended = new AbortController();
   readonly #capture: (signal: AbortSignal) => Promise<MemoryImage>;

@@ -9,29 +9,30 @@ import { MemoryImage } from "./memory_image.ts";
 import { MemoryMirror } from "./memory_mirror.ts";
 
 /**
- * A {@linkcode BlockStore} for tests, which needs neither root nor any program. It passes the same suite as the real one
- * (`store_contract.ts`), and catches up in the same steps, but always by checksums.
+ * A {@linkcode BlockStore} for tests, which needs neither root nor any program. It passes the same test suite
+ * as the real store (`store_contract.ts`), and resyncs in the same steps, but always by checksums.
  *
- * The blocks are in memory; a copy's file has only the key of its image, so it can be renamed. `bind` unpacks the files into an ordinary directory, and what a
- * test writes there reaches the copies only with `flush`, which thus stands for the workload's `fsync`.
+ * The blocks are in memory. A copy's file contains only the key of its image, so the file can be renamed.
+ * `bind` unpacks the files into an ordinary directory. What a test writes there reaches the copies only with
+ * `flush`, which thus simulates the workload's `fsync`.
  */
 export class MemoryBlockStore implements BlockStore {
-  /** What {@linkcode lacks} answers. */
+  /** The result that {@linkcode lacks} returns. */
   lacking: string | undefined;
-  /** Whether the mirrored writes from and to this machine wait. Calls between agents take another way. */
+  /** Whether mirrored writes from and to this machine are blocked. Calls between agents are not affected. */
   isCutOff = false;
   /** Reports whether the connection to another store's export with this key carries data now. */
   reaches = (_other: MemoryBlockStore, _key: string) => true;
   /** See {@linkcode Exports.stepMs}. Applies to the copies that are first used afterwards. */
   stepMs: number | undefined;
-  /** The images on the disk, by the id of the copy that has created each. */
+  /** The images on the simulated disk, each by the id of the copy that created it. */
   protected images = new Map<string, MemoryImage>();
   /** See {@linkcode Exports.beforeStep}. */
   beforeStep = () => Promise.resolve();
   readonly #network: Set<MemoryBlockStore>;
   readonly #copies = new Map<string, MemoryCopy>();
 
-  /** Joins `network`, whose stores reach each other's exports. */
+  /** Adds this store to `network`, a set of stores that can reach each other's exports. */
   constructor(network = new Set<MemoryBlockStore>()) {
     this.#network = network.add(this);
   }
@@ -82,7 +83,7 @@ export class MemoryBlockStore implements BlockStore {
   }
 }
 
-/** A copy of a {@linkcode MemoryBlockStore}. */
+/** A volume copy in a {@linkcode MemoryBlockStore}. */
 export class MemoryCopy implements BlockCopy {
   path = "";
   readonly holder: MemoryPrimary;
@@ -119,7 +120,7 @@ export class MemoryCopy implements BlockCopy {
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
     }
-    // A file that was set aside may still have the former image.
+    // Keep the previous image under another key, because a file that was set aside may still refer to it.
     if (this.#images.has(this.#key)) this.#images.set(`${this.#key}-${this.#images.size}`, this.image);
     this.image = new MemoryImage(sizeBytes);
     await writeAtomically(this.path, this.#key);

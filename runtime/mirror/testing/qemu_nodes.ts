@@ -13,8 +13,8 @@ import { type BlockStoreOptions, QemuBlockStore } from "../mod.ts";
 import { StoreNode } from "./store_node.ts";
 
 /**
- * Nodes with one copy each. The first is connected to all others. `paths` selects the QEMU of each node; by default it is the machine's.
- * Needs root.
+ * Creates test nodes with one volume copy each. The first node is connected to all others. `paths` selects
+ * the QEMU of each node, by default the machine's. Needs root.
  */
 export async function copyNodes(
   count: number,
@@ -38,7 +38,7 @@ export async function copyNodes(
   return Object.assign(nodes, { [Symbol.asyncDispose]: () => kept.disposeAsync() });
 }
 
-/** Has the kernel act as after an error in the file system of the only mounted copy below a directory. */
+/** Triggers an ext4 error in the only mounted copy below a directory. */
 export async function raiseError(dir: string): Promise<void> {
   await Deno.writeTextFile(`/sys/fs/ext4/${loopDevices(dir)[0]}/trigger_fs_error`, "test");
 }
@@ -63,7 +63,7 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
     this.store = this.#newStore();
   }
 
-  /** The front end's file. */
+  /** Path of the front end's FUSE file. */
   get device(): string {
     return `${this.site.dir}/mirrors/${this.id}/device`;
   }
@@ -74,7 +74,7 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
     return JSON.parse(stdout)[0].stats64.rx.bytes;
   }
 
-  /** Forgets all that is in the agent's memory. */
+  /** Simulates a restart of the agent, which loses all state in its memory. */
   restartAgent(options?: Partial<BlockStoreOptions>): void {
     this.store[Symbol.dispose]();
     this.store = this.#newStore(options);

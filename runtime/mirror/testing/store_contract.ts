@@ -16,7 +16,10 @@ import { FULL_SPEED, type StoreNode } from "./store_node.ts";
 const sizeBytes = MIN_COPY_BYTES;
 const { signal } = FULL_SPEED;
 
-/** Tests what the agent expects of any `BlockStore`, on two nodes that have no image yet. Each step continues the one before. */
+/**
+ * Tests what the agent expects of any `BlockStore`, on two nodes that have no image yet. Each step builds on
+ * the previous one.
+ */
 export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreNode[]): Promise<void> {
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   const { holder } = a.copy;

@@ -3,15 +3,21 @@ import type { BlockCopy, BlockStore, DataMode, PassOptions, Peer } from "../cont
 /** Options of a pass without limits. */
 export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
 
-/** A test node with one copy in any {@linkcode BlockStore}. As a {@linkcode Peer}, it is called directly. */
+/**
+ * A test node with one volume copy in any {@linkcode BlockStore}. It also acts as a {@linkcode Peer}, without
+ * a network in between.
+ */
 export abstract class StoreNode implements Peer {
   abstract store: BlockStore;
   readonly image: string;
-  /** Where {@linkcode mount} shows the volume's files. */
+  /** Directory at which {@linkcode mount} makes the volume's files available. */
   readonly data: string;
-  /** What it has been asked for as a peer. */
+  /** Counts the requests that this node has received as a peer. */
   asked = { checksums: 0 };
-  /** Address from which its exports accept connections; by default the other end of its first cable. */
+  /**
+   * Address from which this node's exports accept connections. Defaults to the other end of the node's first
+   * link.
+   */
   primaryHost: string;
   readonly #address: string;
 
@@ -25,7 +31,9 @@ export abstract class StoreNode implements Peer {
     this.data = `${dir}/data`;
   }
 
-  /** Saves the image. Returns a function that ends the copy's mount and export, and brings that image back. */
+  /**
+   * Saves the image. Returns a function that stops the copy's mount and export, and restores the saved image.
+   */
   abstract snapshot(): Promise<() => Promise<void>>;
 
   /** Asserts that the unmounted images of two nodes are equal, and have a sound file system. */

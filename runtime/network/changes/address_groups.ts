@@ -1,37 +1,46 @@
 import type { NamedSet } from "./table_script.ts";
 
-/** Source addresses to which some destination addresses mean something. */
+/**
+ * A group of addresses. A packet belongs to the group if it goes from one of the `sources` to one of the
+ * `destinations`.
+ */
 export interface AddressGroup {
   sources: readonly string[];
   destinations: readonly string[];
 }
 
-/** The nft sets that hold groups, and the conditions that find a packet's group. */
+/** The nft sets that hold address groups, and the match conditions that find a packet's group. */
 export interface GroupLookup {
   sets: NamedSet[];
   /**
-   * One level for each group that a destination can be in. `match` is true for a packet whose source is in the group that its destination
-   * has at this level. `groups` has the index of that group, by destination. The levels of a destination are in the order of the groups.
+   * A destination can be in several groups, and has one level for each, in the order of the groups. `groups`
+   * maps each destination to the index of its group at this level. The condition `match` is true for a packet
+   * whose source is in that group.
    */
   levels: { match: string; groups: ReadonlyMap<string, number> }[];
 }
 
 /**
- * Matches packets whose source and destination are in the same group, with rules that do not depend on the number of groups.
+ * Matches packets whose source and destination are in the same group, with nft rules that do not depend on
+ * the number of groups.
  *
- * A set of all pairs would grow with the square of a group's size. So a map gives the number of the destination's group, and a set has the
- * sources of each number. nft cannot use the result of one lookup in the key of another, so the packet's priority carries the number
- * between them. Unlike the marks, it does not affect routing, and the kernel sets it anew for each packet that it forwards.
+ * A set of all address pairs would grow with the square of a group's size. So a map gives the number of the
+ * destination's group, and a set has the sources of each number. nft cannot use the result of one lookup in
+ * the key of another, so the packet's priority carries the number between the two lookups. Unlike a mark, the
+ * priority does not affect routing, and the kernel resets it for each forwarded packet.
  */
 export class AddressGroups {
-  /** Numbers of the last call's groups, by level and destination. */
+  /** The group numbers that the last call of `lookup` assigned, by level and destination. */
   #numbers: ReadonlyMap<string, string>[] = [];
   #lastNumber = 0;
 
-  /** `name` begins the names of the sets. */
+  /** `name` is the prefix of the nft sets' names. */
   constructor(readonly name: string) {}
 
-  /** Returns the lookup for these groups. A group keeps its number from call to call, so that only changed addresses change elements. */
+  /**
+   * Returns the nft lookup for these groups. A group keeps its number from call to call, so that only the set
+   * elements of changed addresses change.
+   */
   lookup(groups: readonly AddressGroup[]): GroupLookup {
     const levels: Map<string, number>[] = [];
     const numbers: string[] = [];
@@ -74,7 +83,7 @@ export class AddressGroups {
     };
   }
 
-  /** Returns an unused number, in the notation of a traffic class. */
+  /** Returns an unused group number, in the `major:minor` notation of a traffic class. */
   #newNumber(): string {
     const number = ++this.#lastNumber;
     return `${(number >>> 16).toString(16)}:${(number & 0xffff).toString(16)}`;

@@ -6,8 +6,9 @@ import { conntrack } from "../forwarding.ts";
 const TIMEOUT_MS = 30_000;
 
 /**
- * Deletes the conntrack entries of containers. Each call of `conntrack` makes the kernel walk its whole hash table, however empty. So
- * containers that end together share one listing, and nothing is deleted for those that it does not name.
+ * Deletes the conntrack entries of containers. Each call of `conntrack` makes the kernel walk its whole hash
+ * table, even if the table is nearly empty. So containers that stop at the same time share one listing, and
+ * no deletion runs for a container that has no entries.
  */
 export class FlowRemoval {
   readonly #run: RunCommand;
@@ -18,7 +19,10 @@ export class FlowRemoval {
     this.#run = run;
   }
 
-  /** Deletes the entries of the connections from and to an IP address in canonical form, which must not get any new ones. */
+  /**
+   * Deletes the conntrack entries of the connections from and to an IP address. The address must be in
+   * canonical form, and must not get any new connections.
+   */
   async remove(address: string): Promise<void> {
     const listed = await (address.includes(":") ? this.#ipv6 : this.#ipv4).run();
     const filters = [`--orig-src ${address}`, `--reply-src ${address}`].filter((each) =>
@@ -27,10 +31,14 @@ export class FlowRemoval {
     await allDone(filters.map((filter) => conntrack(this.#run, ["-D", ...filter.split(" ")])));
   }
 
-  /** Returns the filters that match any entry; undefined if unknown. The default limit of the output ends the listing of a large table. */
+  /**
+   * Lists the conntrack table, and returns the filter options that match at least one entry. Returns
+   * undefined if the listing is incomplete, for example because a large table exceeds the default output
+   * limit.
+   */
   async #list(family: string): Promise<Set<string> | undefined> {
     const request = { program: "conntrack", args: ["-L", "-f", family], timeoutMs: TIMEOUT_MS };
-    const result = await this.#run(request).catch(() => undefined); // the deletion meets the same error
+    const result = await this.#run(request).catch(() => undefined); // the deletion reports the same error
     // conntrack ends with this summary, so a listing without it is incomplete.
     const count = /(\d+) flow entries have been shown/.exec(result?.stderr ?? "")?.[1];
     const flows = Array.from(result?.stdout.matchAll(/ src=(\S+) .*? src=(\S+) .*\n/g) ?? []);

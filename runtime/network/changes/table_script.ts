@@ -1,4 +1,7 @@
-/** The nft commands that turn one content of a table into another, and the comparison of a content with the kernel's. */
+/**
+ * Generates the nft commands that change a table from one content to another, and compares a desired content
+ * with the kernel's table.
+ */
 
 import { createHash } from "node:crypto";
 
@@ -9,20 +12,34 @@ export interface Chain {
   hook?: string;
   /** Rules in nft's syntax, without comments. */
   rules: readonly string[];
-  /** Sets that the rules use. Other chains of the table may use them too, without listing them. */
+  /**
+   * The nft sets that the rules use. Other chains of the table may use these sets too, without listing them.
+   */
   sets?: readonly NamedSet[];
 }
 
-/** A named nft set or map. What changes with workloads belongs in one, because its elements can be changed one by one. */
+/**
+ * A named nft set or map. Data that changes with workloads belongs in a set, because set elements can be
+ * changed individually.
+ */
 export interface NamedSet {
   name: string;
-  /** Argument of `typeof`, such as `ip saddr . tcp dport`, or `ip daddr : ip daddr` for a map. A name always has the same type. */
+  /**
+   * Argument of `typeof`, such as `ip saddr . tcp dport`, or `ip daddr : ip daddr` for a map. A set with a
+   * given name must always have the same type.
+   */
   type: string;
-  /** Elements exactly as `nft --numeric-protocol` lists them, without ranges. Those of a map are `KEY : VALUE`, with one value per key. */
+  /**
+   * Elements exactly as `nft --numeric-protocol` lists them, without ranges. The elements of a map are `KEY :
+   * VALUE`, with one value per key.
+   */
   elements: readonly string[];
 }
 
-/** What a table holds, by name. Each rule has a digest of its chain as its comment, which reveals foreign and outdated rules. */
+/**
+ * The chains and sets of an nft table, by name. Each rule carries a digest of its chain as a comment, which
+ * reveals outdated rules and rules added by other programs.
+ */
 export interface TableContent {
   chains: ReadonlyMap<string, { hook?: string; rules: readonly string[]; digest: string }>;
   sets: ReadonlyMap<string, { type: string; elements: ReadonlySet<string> }>;
@@ -41,8 +58,8 @@ export function contentOf(chains: readonly Chain[]): TableContent {
 }
 
 /**
- * Returns the commands that replace a table, whatever it holds; without chains, they remove it. `table` is `FAMILY NAME`, and
- * `declarations` are those of further sets.
+ * Returns the nft commands that replace a table regardless of its current content, or remove the table if
+ * there are no chains. `table` is `FAMILY NAME`. `declarations` declare additional sets.
  */
 export function replacement(
   table: string,
@@ -53,15 +70,18 @@ export function replacement(
   return [...removal, `table ${table} {`, ...declarations, "}", ...difference(table, { after: content })];
 }
 
-/** Reports whether {@linkcode difference} can lead from one content to the other: the table stays, and no chain gets another hook. */
+/**
+ * Returns whether {@linkcode difference} can turn one table content into the other. This requires that the
+ * table is neither created nor removed, and that no chain changes its hook.
+ */
 export function canChange(before: TableContent, after: TableContent): boolean {
   return (before.chains.size === 0) === (after.chains.size === 0) &&
     after.chains.entries().every(([name, { hook }]) => (before.chains.get(name) ?? { hook }).hook === hook);
 }
 
 /**
- * Returns the commands that change only the elements, sets and chains that differ. A chain that stays keeps its hook, so that no packet
- * passes while its rules are exchanged.
+ * Returns the nft commands that change only the elements, sets and chains that differ. An existing chain
+ * keeps its hook, so that no packet slips through while its rules are replaced.
  */
 export function difference(
   table: string,
@@ -94,7 +114,10 @@ export function difference(
   ];
 }
 
-/** Reports whether the output of `nft list table` has exactly the rules and elements of a content. It may have further sets. */
+/**
+ * Returns whether the output of `nft list table` has exactly the rules and elements of a desired content.
+ * Additional sets in the output are ignored.
+ */
 export function isListed({ chains, sets }: TableContent, listing: string): boolean {
   const blocks = Array.from(listing.matchAll(/^\t(chain|set|map) (\S+) \{\n([^]*?)^\t\}/gm));
   const rulesOf = (body: string) => body.match(/^\t\t(?!type \w+ hook )\S.*$/gm) ?? [];
