@@ -1,7 +1,7 @@
 /**
  * The network of workloads: published ports (ports/), private networks and DNS names (discovery/), the tunnel
  * to other nodes (tunnel/), TLS certificates for domains (certificates/), and the ingress, through which
- * clients find a live node (entry/). No packet passes through this subsystem. It only writes the kernel's
+ * clients find a live node (ingress/). No packet passes through this subsystem. It only writes the kernel's
  * rules and routes (runtime/network), and the tables of the proxy.
  */
 

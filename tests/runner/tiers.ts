@@ -17,7 +17,7 @@ const MORE_SEEDS = "tests/sim/nodes/more_seeds_test.ts";
 const WITH_REAL_PARTS = [
   // They need root, or programs such as curl and restic.
   "agent/api/(http/(mod|server|streaming)|open_calls)",
-  "agent/storage/backups/(folder_backup|integrity/scrubber)",
+  "agent/storage/backups/(directory_backup|integrity/scrubber)",
   "agent/operations/offsite/uploader",
   "cli/(client/tls|commands/completion)",
   "runtime/(oci/(layer_files|mod)|vm/vm)",
