@@ -11,7 +11,7 @@ import { TaskProcess } from "./task_process.ts";
 
 export interface ClientSessionsOptions {
   client: ContainerdClient;
-  /** Known exit codes by container id; see {@linkcode TaskProcess}. */
+  /** Exit codes of the containers whose tasks were deleted, by container id; see {@linkcode TaskProcess}. */
   exitCodes: ReadonlyMap<string, number>;
   /** Directory of the pipes, one subdirectory per container. */
   root: string;

@@ -26,14 +26,14 @@ export interface LogLimits {
 /** Length up to which trimming never splits a line, in bytes. A longer line may lose its start. */
 export const MAX_UNCUT_LINE_BYTES = 1 << 20;
 
-/** Returns the size at which a log is trimmed, bytes. */
+/** Returns the size in bytes at which a log is trimmed. */
 export function capacityOf(limits: LogLimits): number {
   return limits.maxBytes * (limits.maxFiles + 1);
 }
 
 /**
- * Returns the offset up to which a log should be trimmed; undefined while the log is within its limits. `base` is its current
- * start, `size` its end.
+ * Returns the offset up to which a log should be trimmed, or undefined while the log is within its limits.
+ * `base` is the offset of the log's first kept byte, and `size` the offset of its end.
  */
 export function trimTarget(base: number, size: number, limits: LogLimits): number | undefined {
   if (size - base < capacityOf(limits)) return undefined;
@@ -43,7 +43,10 @@ export function trimTarget(base: number, size: number, limits: LogLimits): numbe
 
 const BASE_DIGITS = 20;
 
-/** Encodes a log's base offset for its file. The length is constant, so that the file can be overwritten in place. */
+/**
+ * Encodes a log's base offset for the `.base` file. The length is constant, so that the file can be
+ * overwritten in place.
+ */
 export function encodeBase(base: number): Uint8Array<ArrayBuffer> {
   return new TextEncoder().encode(`${String(base).padStart(BASE_DIGITS, "0")}\n`);
 }

@@ -60,7 +60,7 @@ export interface ContainerIoOptions {
   log: Log;
   /** Maximum number of concurrent exec processes; `MAX_EXECS` by default. */
   maxExecs?: number;
-  /** Interval for checking the sizes of logs, milliseconds; for tests. */
+  /** How often to check the sizes of logs, in milliseconds. For tests. */
   rotationIntervalMs?: number;
 }
 
@@ -81,7 +81,10 @@ export class ContainerIo implements AsyncDisposable {
   readonly #stopped = new AbortController();
   #clients: ClientSessions | undefined;
   #rotating: Promise<void> | undefined;
-  /** The sweeps of kept logs, one after the other. Never rejects. */
+  /**
+   * The chain of retention sweeps over the logs of removed containers, which run one at a time. Never
+   * rejects.
+   */
   #sweeping: Promise<unknown> = Promise.resolve();
   #isSweepDue = false;
   #execs: Execs | undefined;
@@ -121,7 +124,7 @@ export class ContainerIo implements AsyncDisposable {
     return this.#rotator.stats;
   }
 
-  /** Current number of exec processes, without those of health checks. */
+  /** Current number of exec processes, not counting health checks. */
   get execCount(): number {
     return this.#execs?.count ?? 0;
   }
@@ -149,7 +152,10 @@ export class ContainerIo implements AsyncDisposable {
     return taskStdio({ log: file.path, stdin: stdinPath }, options);
   }
 
-  /** Takes the owner of an open log from the container's labels. */
+  /**
+   * Sets the owner of a container's open log from the container's labels, and updates the link for log
+   * collectors.
+   */
   async nameLog(id: string, labels: Labels): Promise<void> {
     if (!this.#files.has(id)) return;
     const owner = parseLogOwner(labels[LOG_OWNER_LABEL]);
@@ -163,8 +169,8 @@ export class ContainerIo implements AsyncDisposable {
   }
 
   /**
-   * Takes over the logs of existing containers, and begins to end the exec processes of an earlier agent. Call it at start, before any
-   * exec. Failures are logged.
+   * Takes over the logs of existing containers, and starts killing the exec processes of an earlier agent.
+   * Call this at startup, before any exec. Failures are logged.
    */
   async adopt(containers: readonly { id: string; logLimits?: LogLimits; labels?: Labels }[]): Promise<void> {
     const places = new Semaphore(CONCURRENT_ADOPTIONS);
@@ -183,7 +189,7 @@ export class ContainerIo implements AsyncDisposable {
     this.#execs!.endLeftovers();
   }
 
-  /** See `ContainerEngine.logs`. Throws `not-found` if the container has no log. */
+  /** Reads a container's log; see `ContainerEngine.logs`. Throws `not-found` if the container has no log. */
   async *logs(id: string, options: LogOptions = {}): AsyncGenerator<LogPart> {
     checkCount(options.tail, "tail");
     const { removedMs, ...wanted } = options;
@@ -200,7 +206,7 @@ export class ContainerIo implements AsyncDisposable {
     yield* readDatedLog(ended, { ...wanted, follow: false, onGap });
   }
 
-  /** See `ContainerEngine.findLog`. */
+  /** Finds a log by container id, or by the name of a removed workload; see `ContainerEngine.findLog`. */
   async findLog(idOrName: string): Promise<FoundLog | undefined> {
     if (!ID_PATTERN.test(idOrName)) return undefined;
     const present = await Deno.stat(this.logPath(idOrName)).catch(() => undefined);
@@ -208,31 +214,40 @@ export class ContainerIo implements AsyncDisposable {
     return { id: idOrName, endedMs: present.mtime?.getTime() ?? 0 };
   }
 
-  /** See `ContainerEngine.listLogs`. */
+  /** Lists the logs of existing and removed containers; see `ContainerEngine.listLogs`. */
   listLogs(): ContainerLog[] {
-    // `release` forgets a file only some time after its log has become a kept one.
+    // Skip removed files. `release` drops a file from the map only some time after the log has moved to the
+    // retained logs, so it would be listed twice.
     const open = this.#files.entries().filter(([, file]) => !file.removed)
       .map(([id, { createdMs }]) => ({ id, createdMs, ...this.#owners.get(id) ?? NO_OWNER }));
     return [...open, ...this.#ended?.all ?? []];
   }
 
-  /** See `ContainerEngine.removeLogs`. */
+  /**
+   * Deletes the logs of removed containers for which `isUnwanted` returns true; see
+   * `ContainerEngine.removeLogs`.
+   */
   async removeLogs(isUnwanted: (log: ContainerLog) => boolean): Promise<void> {
     await this.#ended?.remove(isUnwanted);
   }
 
-  /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
+  /**
+   * Starts a process in a container; see `ContainerEngine.exec`. Aborting `options.signal` kills the process.
+   */
   async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ProcessSession> {
     if (!this.#execs) throw new Error("ContainerIo is not started");
     return await this.#execs.exec(checkedId(id), options, relay);
   }
 
-  /** See {@linkcode Execs.betweenStarts}. */
+  /** Runs `work` while no exec process is starting in the container; see {@linkcode Execs.betweenStarts}. */
   betweenExecStarts(id: string, work: () => Promise<void>, signal: AbortSignal): Promise<void> {
     return this.#execs!.betweenStarts(id, work, signal);
   }
 
-  /** See `ContainerEngine.attach`. Throws `precondition` if the container is not running. */
+  /**
+   * Attaches to a container's init process; see `ContainerEngine.attach`. Throws `precondition` if the
+   * container is not running.
+   */
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
     checkCount(options.tail, "tail");
     const piped = await this.#clients?.take(id, options);
@@ -284,7 +299,8 @@ export class ContainerIo implements AsyncDisposable {
       await this.#ended?.keep(id, path, parseLogOwner(options.labels?.[LOG_OWNER_LABEL]));
       void this.#sweep();
     }
-    // Forgotten only afterwards, because a concurrent reader would create the log again.
+    // Drop the map entry only after the files are deleted, because a concurrent reader would otherwise create
+    // the log again.
     await file.remove().finally(() => this.#files.delete(id));
     this.#owners.delete(id);
     await this.#links?.remove(id);
@@ -326,7 +342,10 @@ export class ContainerIo implements AsyncDisposable {
     this.#clients?.[Symbol.dispose]();
   }
 
-  /** Applies the limits of kept logs after the sweep in progress. Returns the number of deleted logs, and logs a failure. */
+  /**
+   * Applies the retention limits to the logs of removed containers, after any sweep that is in progress.
+   * Returns the number of deleted logs. A failure is logged, not thrown.
+   */
   #sweep(): Promise<number> {
     if (this.#isSweepDue) return this.#sweeping.then(() => 0);
     this.#isSweepDue = true;

@@ -18,13 +18,16 @@ export interface PipedProcessOptions {
   pid: number;
   tty: boolean;
   stdin?: FifoWriter;
-  /** Absent for a detached process. */
+  /** Reader of the process's stdout. Absent for a detached process. */
   stdout?: FifoReader;
   /** Reader of the process's stderr. Absent if the process has a terminal, which combines stdout and stderr. */
   stderr?: FifoReader;
   /** Exit code reported by containerd. */
   exited: Promise<number>;
-  /** Maximum time for draining the output after the exit, milliseconds, even if child processes keep writing; unlimited by default. */
+  /**
+   * Maximum time for draining the output after the process has exited, in milliseconds, even if child
+   * processes keep writing. Unlimited by default.
+   */
   maxDrainMs?: number;
 }
 
@@ -47,9 +50,9 @@ export abstract class PipedProcess implements ProcessSession {
     const pumps = options.stdout ? [this.#pump("stdout", options.stdout)] : [];
     if (options.stderr) pumps.push(this.#pump("stderr", options.stderr));
     const pumped = Promise.all(pumps);
-    pumped.catch(() => {}); // a pipe can break before the process ends, and only then is this awaited
+    pumped.catch(() => {}); // avoids an unhandled rejection: a pipe can break early, but this is awaited only after the exit
     this.exitCode = this.#run(pumped);
-    this.exitCode.catch(() => {}); // need not be awaited, and a subclass's constructor can throw
+    this.exitCode.catch(() => {}); // avoids an unhandled rejection if nobody awaits it, or a subclass's constructor throws
   }
 
   abstract [Symbol.asyncDispose](): Promise<void>;
@@ -129,7 +132,8 @@ export abstract class PipedProcess implements ProcessSession {
   async #drained(pumps: Promise<unknown>): Promise<void> {
     const idle = new AbortController();
     const watchIdle = async () => {
-      // Pauses are counted, so that a stall of this process loses no output.
+      // Count timer intervals instead of wall-clock time, so that no output is lost if the agent itself
+      // stalls.
       let leftMs = this.#options.maxDrainMs ?? Infinity;
       for (let seen = -1; leftMs > 0 && (seen !== this.#activity || this.#recording > 0);) {
         seen = this.#activity;
@@ -157,7 +161,7 @@ export interface OutputChunk {
   data: Uint8Array;
 }
 
-/** High-water mark of an output queue, bytes. Producers wait while more is queued. */
+/** High-water mark of an output queue, in bytes. Producers wait while more is queued. */
 export const OUTPUT_HIGH_WATER_BYTES = 256 << 10;
 
 /** Queue of a process's output with backpressure, for one consumer and several producers. */
@@ -175,7 +179,7 @@ export class OutputQueue implements AsyncIterable<OutputChunk> {
     return this.#bytes;
   }
 
-  /** Queues a chunk, and resolves once there is room for more. Chunks after `close` are dropped. */
+  /** Queues a chunk, and resolves once the queue can take more. Chunks pushed after `close` are dropped. */
   async push(chunk: OutputChunk): Promise<void> {
     if (this.#closed) return;
     this.#chunks.push(chunk);

@@ -28,7 +28,7 @@ export interface ProcessSpec {
   [field: string]: unknown;
 }
 
-/** Maximum size of an exec's arguments and environment, bytes; the kernel's limit is 2 MiB. */
+/** Maximum size of an exec's arguments and environment, in bytes. The kernel's limit is 2 MiB. */
 export const MAX_EXEC_BYTES = 1 << 20;
 
 /**
@@ -79,7 +79,10 @@ export async function resolveContainerUser(
   options: {
     user: string;
     layerFiles: LayerAccess;
-    /** Returns the mounts of the container's root file system, if they can differ from those of its snapshot. */
+    /**
+     * Returns the mounts of the container's root file system, for runtimes in which these differ from the
+     * snapshot's mounts.
+     */
     rootOf?: (snapshot: Mount[]) => Mount[];
     /** Returns the groups that all processes of a container get. */
     groupsOf?: (container: Container) => readonly string[] | undefined;

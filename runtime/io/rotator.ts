@@ -5,11 +5,14 @@ import type { LogFile } from "./log_file.ts";
 import { pause } from "./task_process.ts";
 
 /**
- * Interval for checking the sizes of all logs, milliseconds. A check takes one stat per log, whereas inotify
- * would wake the agent for every line. A log may exceed its limit by the data written during the interval.
+ * How often to check the sizes of all logs, in milliseconds. A check takes one stat per log, whereas inotify
+ * would wake the agent for every line. A log may exceed its limit by the data written during one interval.
  */
 const ROTATION_INTERVAL_MS = 2_000;
-/** The interval shortly after a log was trimmed, milliseconds. A program can write gigabytes in the usual one. */
+/**
+ * The shorter check interval that applies just after a log was trimmed, in milliseconds. A program that
+ * floods its log could write gigabytes during the normal interval.
+ */
 const FLOOD_INTERVAL_MS = 100;
 
 /** Statistics of log trimming since the agent's start. */

@@ -4,8 +4,9 @@ import { shellWord } from "../lib/text.ts";
 import type { LogLimits } from "./log_window.ts";
 
 /**
- * Perl script that copies the descriptors in its arguments to its output, until all have ended. What the disk refuses is dropped.
- * It loads no module, since each container has one such process.
+ * Perl script that copies data from the file descriptors in its arguments to stdout, until all reach end of
+ * file. Data that cannot be written, for example on a full disk, is dropped. To save memory, the script loads
+ * no modules, since one such process runs per container.
  */
 const COPY_STREAMS = `open $streams{$_}, "<&=", $_ for @ARGV;
 while (%streams) {
@@ -68,9 +69,9 @@ export function requireLogWriter(): void {
 }
 
 /**
- * Returns a shell script that copies file descriptors 3 (stdout, or the terminal) and 4 (stderr) to the log until end of file. The
- * script closes descriptor 5 to signal readiness to the shim. It ignores the SIGTERM that the shim sends at the container's end, when
- * the last output may still be unread.
+ * Returns a shell script that copies file descriptors 3 (stdout, or the terminal) and 4 (stderr) to the log
+ * until end of file. The script closes descriptor 5 to signal readiness to the shim. It ignores the SIGTERM
+ * that the shim sends when the container exits, because the last output may still be unread then.
  */
 function copyScript(logPath: string, tty: boolean): string {
   const descriptors = tty ? "3" : "3 4";

@@ -9,7 +9,10 @@ import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 
 /** Delay between retries of a failed containerd call, in milliseconds. */
 const RETRY_MS = 200;
-/** Exponential backoff of {@linkcode TaskProcess.wait} while containerd is unreachable. The shell of each health check waits. */
+/**
+ * Exponential backoff of {@linkcode TaskProcess.wait} while containerd is unreachable. The backoff matters
+ * because every health check shell has a pending `wait`.
+ */
 const WAIT_BACKOFF = { firstMs: RETRY_MS, maxMs: 2_000 };
 
 /** Exit code that is reported if the real one was lost because the shim died. It is the same as after SIGKILL. */
@@ -35,7 +38,10 @@ export class TaskProcess {
     this.execId = execId;
   }
 
-  /** Returns containerd's status and pid of the process; undefined if it has none. Throws RuntimeError. */
+  /**
+   * Returns the status and pid of the process, or undefined if containerd does not know the process. Throws
+   * RuntimeError.
+   */
   async state(signal?: AbortSignal): Promise<Process | undefined> {
     try {
       return (await this.#client.tasks.get(this.#name(), { signal })).process;
@@ -45,7 +51,7 @@ export class TaskProcess {
   }
 
   /**
-   * Returns the exit code once the process has ended. Retries while containerd is unreachable. Throws
+   * Returns the exit code once the process has exited. Retries while containerd is unreachable. Throws
    * `canceled` if aborted.
    */
   async wait(signal: AbortSignal): Promise<number> {
@@ -61,7 +67,7 @@ export class TaskProcess {
     }
   }
 
-  /** Sends a signal; does nothing if the process has ended. Throws RuntimeError. */
+  /** Sends a signal to the process. Does nothing if the process has exited. Throws RuntimeError. */
   async kill(signalNumber: number): Promise<void> {
     if (!Number.isInteger(signalNumber) || signalNumber < 1 || signalNumber > 64) {
       throw new RuntimeError(
@@ -103,10 +109,10 @@ export class TaskProcess {
   }
 
   /**
-   * Deletes an exec process that has ended or never started. Retries for up to `deadlineMs`.
+   * Deletes an exec process that has exited or never started. Retries for up to `deadlineMs`.
    *
-   * The shim waits until the process's output streams are closed. If a child process keeps them open, throws `timeout`, and
-   * containerd retains the process's entry until the container ends.
+   * The shim waits until the process's output streams are closed. If a child process keeps them open, this
+   * throws `timeout`, and containerd retains the process's entry until the container exits.
    */
   async delete(deadlineMs: number): Promise<void> {
     using deadline = new AbortScope([], { timeoutMs: deadlineMs });

@@ -31,7 +31,7 @@ export interface TestContainerOptions {
   plainFile?: boolean;
 }
 
-/** A {@linkcode ContainerIo} with a private containerd, for the tests of this folder. */
+/** A {@linkcode ContainerIo} with a private containerd, for the tests in this directory. */
 export class IoBench implements AsyncDisposable {
   readonly containerd: TestContainerd;
   readonly client: ContainerdClient;

@@ -1,10 +1,13 @@
 import { RuntimeError } from "./errors.ts";
 
-/** Step in which a timeout that ignores stalls is counted, milliseconds. A stall of any length counts as one step. */
+/**
+ * With `ignoresStalls`, a timeout is counted down in steps of this many milliseconds. If the process stalls,
+ * the stall uses up only one step, however long it lasts.
+ */
 const STEP_MS = 100;
 
 export interface AbortScopeOptions {
-  /** Timeout, milliseconds; none if absent or infinite. */
+  /** Timeout in milliseconds. There is no timeout if this is absent or infinite. */
   timeoutMs?: number;
   /**
    * Whether the timeout pauses while this process is stalled, i.e. stopped, blocked or without CPU time. Set it if the timeout
@@ -169,7 +172,10 @@ export class SingleFlight<T, P> {
   }
 }
 
-/** A value that is loaded at its first use, and kept until its owner changes the source. A failure is not kept. */
+/**
+ * A lazily loaded value that is cached until {@linkcode Cached.invalidate} is called. A failed load is not
+ * cached.
+ */
 export class Cached<T> {
   readonly #load: () => Promise<T>;
   #value: Promise<T> | undefined;
@@ -185,19 +191,28 @@ export class Cached<T> {
     });
   }
 
-  /** Lets the next use load it again. Call this after each change of the source, also one that has failed. */
+  /**
+   * Discards the cached value, so that the next use loads it again. Call this after every attempt to change
+   * the underlying data, even a failed one.
+   */
   invalidate(): void {
     this.#value = undefined;
   }
 }
 
-/** Calls `callback` after `delayMs`. Returns a function that cancels it. For components that take their timer as an option. */
+/**
+ * Calls `callback` after `delayMs`, and returns a function that cancels the timer. This is the default for
+ * components whose timer can be injected.
+ */
 export function setTimer(callback: () => void, delayMs: number): () => void {
   const timer = setTimeout(callback, delayMs);
   return () => clearTimeout(timer);
 }
 
-/** Waits `ms` milliseconds. Unlike `node:timers/promises`, it follows a fake clock, and throws the signal's own reason. */
+/**
+ * Waits `ms` milliseconds. Unlike `node:timers/promises`, this works with a fake clock, and throws the
+ * signal's own abort reason.
+ */
 export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     if (signal?.aborted) return reject(signal.reason);

@@ -9,8 +9,8 @@ export interface Backoff {
 }
 
 /**
- * Returns the delay that follows `retries` earlier ones, in milliseconds: `firstMs` for 0. It has no jitter, so that each caller
- * can draw that from its own source of randomness.
+ * Returns the delay before the next retry in milliseconds, given the number of earlier retries. The result is
+ * `firstMs` for 0. No jitter is added, so that each caller can add jitter from its own source of randomness.
  */
 export function backoffMs(retries: number, { firstMs, maxMs = Infinity, factor = 2 }: Backoff): number {
   return Math.min(maxMs, firstMs * factor ** retries);

@@ -56,7 +56,10 @@ export class Channel<T> {
   }
 }
 
-/** Maximum number of concurrent readers of an {@linkcode EventFanout}. Further ones get `resource_exhausted`. */
+/**
+ * Maximum number of concurrent readers of an {@linkcode EventFanout}. Additional readers get
+ * `resource_exhausted`.
+ */
 export const MAX_EVENT_READERS = 256;
 
 /** Delivers each event to all subscribed readers. Slow readers are evicted with an error instead of blocking others. */

@@ -5,9 +5,12 @@ import { directoryForChild } from "./processes.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed, and its call fails. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
-/** Input and output that counts as progress, bytes. A program that only renews a lock or retries a request has less. */
+/**
+ * Number of bytes that a program must read or write to count as making progress. A program that only renews a
+ * lock or retries a request stays below this.
+ */
 const PROGRESS_BYTES = 64 << 20;
-/** Interval of {@linkcode CommandRequest.onWritten}, milliseconds. */
+/** How often {@linkcode CommandRequest.onWritten} is called, in milliseconds. */
 const REPORT_MS = 1_000;
 
 /** A call of a helper program. */
@@ -17,24 +20,42 @@ export interface CommandRequest {
   args: readonly string[];
   /** Additional environment variables of the program. From this process, the program inherits only `PATH`. */
   env?: Readonly<Record<string, string>>;
-  /** Working directory; that of this process by default. */
+  /** Working directory of the program. By default, this process's working directory. */
   cwd?: string;
   stdin?: string;
-  /** Standard input of any size, instead of `stdin`. If it throws, the program sees its end, and the call throws that error. */
+  /**
+   * Streams standard input of any size, as an alternative to `stdin`. If the stream throws, the program sees
+   * end of file, and the call throws that error.
+   */
   stdinStream?: AsyncIterable<Uint8Array>;
-  /** Timeout after which the program is killed, milliseconds. `Infinity` for work that grows with data. */
+  /**
+   * Timeout after which the program is killed, in milliseconds. Use `Infinity` for work whose duration
+   * depends on the amount of data.
+   */
   timeoutMs: number;
-  /** Time after which it is killed if it has read and written next to nothing, milliseconds. Its child processes do not count. */
+  /**
+   * The program is killed if it reads and writes almost nothing for this many milliseconds. The I/O of its
+   * child processes does not count.
+   */
   idleMs?: number;
-  /** Maximum size of each output stream, bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
+  /** Maximum size of each output stream, in bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
   maxOutputBytes?: number;
-  /** Whether the program may print any number of diagnostics, such as one per file. The result then has only the last ones that fit. */
+  /**
+   * Whether the program may print unlimited error output, such as one line per file. The result then keeps
+   * only the end of that output.
+   */
   keepsLastErrors?: boolean;
-  /** Receives the standard output, which then has no size limit and is not in the result. The program waits for the promise. */
+  /**
+   * Receives the standard output as it arrives. The output then has no size limit and is not in the result.
+   * Reading pauses until the returned promise resolves.
+   */
   onStdout?: (chunk: Uint8Array) => void | Promise<void>;
   /** Receives the error output while the program runs. */
   onStderr?: (text: string) => void;
-  /** Receives, once a second, the number of bytes that it has written to files and sockets. Its child processes do not count. */
+  /**
+   * Called once a second with the number of bytes that the program has written to files and sockets. Writes
+   * by child processes do not count.
+   */
   onWritten?: (bytes: number) => void;
   signal?: AbortSignal;
 }
@@ -42,13 +63,16 @@ export interface CommandRequest {
 /** Result of a helper program. */
 export interface CommandResult {
   code: number;
-  /** Signal that ended the program, such as `SIGSEGV`. */
+  /** Signal that terminated the program, such as `SIGSEGV`. */
   signal?: string;
   stdout: string;
   stderr: string;
 }
 
-/** A program has printed more than its limit. The code is not `exhausted`, which callers take for a full disk or table. */
+/**
+ * Thrown if a program's output exceeds the size limit. The error code is `failed`, because callers would
+ * interpret `exhausted` as a full disk or a full kernel table.
+ */
 export class OutputTooLong extends RuntimeError {
   constructor(program: string, maxBytes: number) {
     super("failed", `Cannot run "${program}": it has printed more than ${maxBytes} bytes`);
@@ -106,13 +130,16 @@ export const runCommand: RunCommand = async (request) => {
   }
 };
 
-/** Waits for the end of a program. Kills it and throws `timeout` if its input and output stand still. */
+/**
+ * Waits for a program to exit. Kills the program and throws `timeout` if it makes no I/O progress for
+ * `idleMs`.
+ */
 async function awaitUnlessIdle(
   child: Deno.ChildProcess,
   { program, idleMs }: { program: string; idleMs: number },
 ): Promise<Deno.CommandStatus> {
   const counter = async () => {
-    // If the kernel does not count, `idleMs` is a plain timeout.
+    // If the kernel has no I/O accounting, this counter stays at zero, and `idleMs` acts as a plain timeout.
     const { read, written } = await transferredBytes(child);
     return Math.floor((read + written) / PROGRESS_BYTES);
   };
@@ -136,14 +163,20 @@ async function reportWritten(child: Deno.ChildProcess, onWritten: (bytes: number
   await allDone([report(), child.status.finally(() => ended.abort())]);
 }
 
-/** Returns how much a program has read and written; zeros after its end, and if the kernel does not count. */
+/**
+ * Returns how many bytes a program has read and written. Returns zeros if the program has exited, or if the
+ * kernel has no I/O accounting.
+ */
 async function transferredBytes({ pid }: Deno.ChildProcess): Promise<{ read: number; written: number }> {
   const text = await Deno.readTextFile(`/proc/${pid}/io`).catch(() => "");
   const [, read = 0, written = 0] = /^rchar: (\d+)\nwchar: (\d+)/.exec(text) ?? [];
   return { read: Number(read), written: Number(written) };
 }
 
-/** Sends SIGKILL to a child process. Does nothing if it has ended, so that an abort listener can call this. */
+/**
+ * Sends SIGKILL to a child process. Does nothing if the process has already exited, so that an abort listener
+ * can safely call this.
+ */
 export function killChild(child: Deno.ChildProcess): void {
   try {
     child.kill("SIGKILL");
@@ -166,7 +199,10 @@ function canceled(program: string, signal: AbortSignal): RuntimeError {
   return new RuntimeError("canceled", `Cannot run "${program}": canceled`, { cause: signal.reason });
 }
 
-/** Reads an output stream. Beyond `maxBytes`, kills the program and throws, or with `keepsLast` drops the oldest chunks. */
+/**
+ * Reads a program's output stream into a string. If the output exceeds `maxBytes`, kills the program and
+ * throws. With `keepsLast`, drops the oldest chunks instead.
+ */
 async function readBounded(
   stream: ReadableStream<Uint8Array>,
   { program, maxBytes, kill, keepsLast, onText }: {
@@ -235,7 +271,7 @@ async function writeAll(
   }
 }
 
-/** Sends a signal to a process, unless that has already ended. */
+/** Sends a signal to a process. Does nothing if the process has already exited. */
 export function signalProcess(pid: number, signal: Deno.Signal): void {
   try {
     Deno.kill(pid, signal);

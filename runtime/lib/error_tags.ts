@@ -1,17 +1,19 @@
 /**
- * Codes for the errors that callers handle in a special way. `RuntimeErrorCode` gives the kind of an error, and a tag its exact cause.
- * Tags reach other nodes and the command line in the response header {@linkcode ERROR_TAG_HEADER}.
+ * Error tags: identifiers for the errors that callers handle specially. `RuntimeErrorCode` gives the general
+ * kind of an error, and a tag gives the exact cause. Tags reach other nodes and the CLI in the response
+ * header {@linkcode ERROR_TAG_HEADER}.
  *
  * @module
  */
 import { ConnectError } from "@connectrpc/connect";
 
-/** Name of the header, or trailer, of a failed call that contains the error's tag. */
+/** Name of the response header or trailer that carries the error tag of a failed call. */
 export const ERROR_TAG_HEADER = "hypercore-error-tag";
 
 /**
- * Each tag, with the words by which 0.4.0 recognizes that error. 0.4.0 sends no tags and ignores them, so the messages must keep
- * these words for as long as a cluster can contain nodes of 0.4.0.
+ * Maps each error tag to the message pattern by which version 0.4.0 recognizes that error. Version 0.4.0
+ * neither sends nor reads tags, so the messages must keep matching as long as a cluster can contain such
+ * nodes.
  */
 const WORDS_OF_0_4_0 = {
   /** An image exists only for other CPU architectures. */
@@ -20,18 +22,21 @@ const WORDS_OF_0_4_0 = {
   "backup-disk-full": /the disk of the node is nearly full$/,
   /** A node has too little free space for the data of a new volume. */
   "volume-disk-full": / (is|are) free/,
-  /** A node has started another workload since it made its offer. */
+  /** The chosen node has started another workload since it made its placement offer. */
   "offer-outdated": /Cannot take the workload: another one has just started here/,
 };
 
 export type ErrorTag = keyof typeof WORDS_OF_0_4_0;
 
-/** An error that names its exact cause. */
+/** An error that may carry a tag, which identifies the exact cause. */
 export interface Tagged {
   readonly tag?: ErrorTag;
 }
 
-/** Returns the tag of an error, or of the first of its causes that has one. The error of a call has the tag that the agent has sent. */
+/**
+ * Returns the tag of an error, or else the first tag in the error's chain of causes. For a failed API call,
+ * this is the tag that the agent has sent.
+ */
 export function tagOf(error: unknown): ErrorTag | undefined {
   for (let cause = error; cause instanceof Error; cause = cause.cause) {
     const tag = cause instanceof ConnectError ? cause.metadata.get(ERROR_TAG_HEADER) : (cause as Tagged).tag;

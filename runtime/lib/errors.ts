@@ -2,10 +2,10 @@ import type { ErrorTag, Tagged } from "./error_tags.ts";
 
 /** Kind of a {@linkcode RuntimeError}, which the API maps to a status code. */
 export type RuntimeErrorCode =
-  | "invalid" // invalid input of the caller
+  | "invalid" // the caller's input is invalid
   | "not-found"
   | "already-exists"
-  | "conflict" // a concurrent change has outdated what the caller assumed; it can decide anew
+  | "conflict" // a concurrent change invalidated the caller's assumptions; the caller can retry
   | "exhausted" // a limit of the node is reached, or the disk is full
   | "precondition" // a missing requirement (shim, /dev/kvm, CNI plugin), or a state that forbids the operation
   | "denied" // forbidden by a policy for all callers
@@ -36,7 +36,7 @@ export function asError(error: unknown): Error {
   return error instanceof Error ? error : new Error(String(error));
 }
 
-/** Reason and way out for errors that a full disk causes. */
+/** Explanation and remedy for the messages of errors that a full disk causes. */
 export const DISK_FULL =
   "the node's disk is full; free space with `remove`, `image rm` or `volume remove`, which delete containers, images or the data of a volume";
 
@@ -50,12 +50,18 @@ export function diskFull(action: string): RuntimeError {
   return new RuntimeError("exhausted", `Cannot ${action}: ${DISK_FULL}`);
 }
 
-/** Reports whether a call got no answer, because its peer is unreachable or too slow. It may nevertheless have been processed. */
+/**
+ * Reports whether a call got no response, because the peer is unreachable or too slow. The peer may
+ * nevertheless have processed the call.
+ */
 export function isUnreachable(error: unknown): boolean {
   return error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout");
 }
 
-/** Reports whether a failed call has left its outcome unknown, as opposed to being refused. */
+/**
+ * Reports whether the outcome of a failed call is unknown, as opposed to the call having been definitely
+ * rejected.
+ */
 export function isUncertain(error: unknown): boolean {
   return !(error instanceof RuntimeError) || error.code === "canceled" || isUnreachable(error);
 }

@@ -1,9 +1,9 @@
 import { Buffer } from "node:buffer";
 
-/** Line of a log, and to whom it is attributed. */
+/** A log line, together with the party that it is attributed to for fair sharing of space. */
 export interface PartyLine {
   party: string;
-  /** Part of the party's lines. */
+  /** Subdivides the lines of one party. The groups divide that party's share of space fairly. */
   group: string;
   text: string;
 }
@@ -33,12 +33,15 @@ export function fairShare<L extends PartyLine>(
   return { kept: lines.filter((line) => kept.has(line)), removed: lines.filter((line) => !kept.has(line)) };
 }
 
-/** Returns the size of lines in a file, bytes. */
+/** Returns the number of bytes that the lines occupy in a file. */
 export function sizeOf(lines: readonly PartyLine[]): number {
   return lines.reduce((sum, { text }) => sum + Buffer.byteLength(text) + 1, 0);
 }
 
-/** Divides a whole amount among groups by max-min fairness. Returns each group with its share, which is at most its need. */
+/**
+ * Divides an integer amount among groups by max-min fairness. Returns each group with its share, which never
+ * exceeds what the group needs.
+ */
 export function fairShares<Group>(
   groups: readonly Group[],
   amount: number,

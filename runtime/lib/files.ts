@@ -6,11 +6,14 @@ import { reasonOf, RuntimeError } from "./errors.ts";
 import { Semaphore } from "./locks.ts";
 import { writeAll } from "./streams.ts";
 
-/** Maximum number of files and directories that are synced one by one. */
+/**
+ * Maximum number of files and directories that {@linkcode syncTree} syncs one by one. For a larger tree, it
+ * syncs the whole file system.
+ */
 export const MAX_SINGLE_SYNCS = 256;
 /** Number of concurrent syncs. The file system combines them into one commit of its journal. */
 const PARALLEL_SYNCS = 16;
-/** Maximum length of a path, as in the kernel, bytes. */
+/** The kernel's maximum length of a path, in bytes. */
 const MAX_PATH_BYTES = 4_095;
 /** Shell script that prints type and path of the first $2 regular files and directories in $1, and "!" if it cannot list them. */
 const LIST = /* sh */ `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
@@ -66,7 +69,10 @@ export async function overwriteFile(path: string, text: string): Promise<void> {
   await file.truncate(bytes.length);
 }
 
-/** Syncs the content of a file to the disk, so that it survives a power failure. Its name needs {@linkcode syncDirectory}. */
+/**
+ * Syncs the content of a file to disk, so that it survives a power failure. The file's directory entry must
+ * be synced separately, with {@linkcode syncDirectory}.
+ */
 export async function syncFile(path: string): Promise<void> {
   using file = await Deno.open(path);
   await file.sync();
@@ -95,10 +101,11 @@ function isMissing(path: string): Promise<boolean> {
 }
 
 /**
- * Syncs a directory with everything in it to the disk. Nothing may change it meanwhile. Throws RuntimeError.
+ * Syncs a directory and everything in it to disk. Nothing may change the directory meanwhile. Throws
+ * RuntimeError.
  *
- * A small tree is synced file by file. For a large one, it is faster to sync the whole file system, although that also waits for the
- * writes of all other programs.
+ * A small tree is synced file by file. For a large tree, it is faster to sync the whole file system, although
+ * that also waits for the writes of all other programs.
  */
 export async function syncTree(dir: string, signal?: AbortSignal): Promise<void> {
   const entries = await listSmallTree(dir, signal);
@@ -121,7 +128,10 @@ export async function syncFileSystem(path?: string, signal?: AbortSignal): Promi
   if (code !== 0) throw new RuntimeError("failed", `Cannot sync "${path ?? "/"}": ${stderr.trim()}`);
 }
 
-/** Lists regular files and directories; undefined if there are too many, or if Deno could not open one by its name. */
+/**
+ * Lists the regular files and directories in a tree. Returns undefined if there are too many, or if a name is
+ * too long or not UTF-8, so that Deno could not open it.
+ */
 async function listSmallTree(
   dir: string,
   signal?: AbortSignal,
@@ -132,7 +142,8 @@ async function listSmallTree(
     timeoutMs: Infinity,
     signal,
   }).catch((error) => {
-    // Few paths can be too long together.
+    // Even a small number of paths can exceed the output limit if they are long. Treat that like a large
+    // tree.
     if (error instanceof OutputTooLong) return { code: 1, stdout: "" };
     throw error;
   });
@@ -165,10 +176,14 @@ export async function exists(path: string): Promise<boolean> {
   return await Deno.stat(path).catch(ignoreMissing) !== undefined;
 }
 
-/** Reports whether entries can be renamed from one directory to the other. Two mounts of one file system do not allow that. */
+/**
+ * Reports whether two directories are on the same mount, so that entries can be renamed from one to the
+ * other. Two separate mounts of the same file system do not allow that.
+ */
 export async function isSameMount(a: string, b: string): Promise<boolean> {
   if ((await Deno.stat(a)).dev !== (await Deno.stat(b)).dev) return false;
-  // The kernel compares the mounts before it looks for the entry.
+  // Test with a rename of a nonexistent file. The kernel reports EXDEV for different mounts before it looks
+  // for the file.
   const missing = crypto.randomUUID();
   try {
     await Deno.rename(`${a}/${missing}`, `${b}/${missing}`);
@@ -220,7 +235,7 @@ export async function removeAll(path: string): Promise<void> {
 
 /** Error handler for file operations: returns undefined if the file does not exist, and throws any other error again. */
 export function ignoreMissing(error: unknown): undefined {
-  // The errors of `node:fs` are no instances of Deno's classes.
+  // Also check the code, because the errors of `node:fs` are not instances of Deno's error classes.
   if (!(error instanceof Deno.errors.NotFound) && (error as NodeJS.ErrnoException)?.code !== "ENOENT") {
     throw error;
   }

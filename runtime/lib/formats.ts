@@ -2,11 +2,11 @@
 export const FORMATS = {
   /** All that a node stores: its data and state directories, and the labels of its containers. */
   data: 3,
-  /** Snapshots in an offsite target. */
+  /** Format of the snapshots in an offsite backup repository. */
   offsite: 2,
-  /** A user's file of contexts. */
+  /** Format of the file in which the CLI stores a user's contexts. */
   contexts: 1,
-  /** Messages between agents. At most 255, because the handshake has one byte for it. */
+  /** Version of the protocol between agents. At most 255, because the handshake encodes it in one byte. */
   protocol: 4,
 } as const;
 
@@ -16,13 +16,16 @@ export type Formats = Record<keyof typeof FORMATS, number>;
 /** The oldest versions that this build reads. */
 export const OLDEST_FORMATS: Formats = { data: 3, offsite: 2, contexts: 1, protocol: 4 };
 
-/** The versions of a format that a build reads, both included. */
+/** The inclusive range of versions of a format that a build can read. */
 export interface FormatRange {
   oldest: number;
   newest: number;
 }
 
-/** What the owner of something in a format that is too old can do. A shell script has one of them in single quotes. */
+/**
+ * Advice for users whose data has a format that is too old, by kind of format. A shell script embeds one of
+ * these texts in single quotes, so the texts must not contain any.
+ */
 export const OLD_FORMAT_ADVICE = {
   data:
     'with the build that wrote it, migrate each project back to Docker with "hypercore down --to-docker", ' +
@@ -35,8 +38,9 @@ export const OLD_FORMAT_ADVICE = {
 } as const;
 
 /**
- * Returns why a build cannot read something that states `version` of a format, with the way out; undefined if it can, or if no
- * version is stated. The range is by default that of this build.
+ * Returns why a build cannot read data that declares `version` of a format, and what to do about it. Returns
+ * undefined if the build can read the data, or if no version is declared. The range of readable versions
+ * defaults to this build's range.
  */
 export function formatRefusal(
   format: keyof typeof OLD_FORMAT_ADVICE,

@@ -1,9 +1,12 @@
 import { AbortScope, sleep } from "./async.ts";
 
 export interface GuardOptions {
-  /** Each is repeated while the work runs, and throws if it must end. */
+  /** Checks that are repeated every `everyMs` while the work runs. A check throws to abort the work. */
   checks: readonly { everyMs: number; check: (signal: AbortSignal) => Promise<void> }[];
-  /** Ends what the work may wait for despite its signal, after a check has failed. */
+  /**
+   * Called after a check has failed, to release anything that the work may be blocked on despite the abort
+   * signal.
+   */
   unblock?: () => Promise<void>;
   signal: AbortSignal;
 }

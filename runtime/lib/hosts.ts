@@ -10,7 +10,10 @@ export function isLoopback(host: string): boolean {
   return host === "localhost" || host === "::1" || (host.startsWith("127.") && isIpv4(host));
 }
 
-/** Converts `::ffff:a.b.c.d`, as an IPv6 socket names its IPv4 clients, to IPv4. Returns other addresses unchanged. */
+/**
+ * Converts an IPv4-mapped address (`::ffff:a.b.c.d`), as an IPv6 socket reports its IPv4 clients, to plain
+ * IPv4. Returns other addresses unchanged.
+ */
 export function plainAddress(address: string): string {
   return address.replace(/^::ffff:(?=\d+\.)/i, "");
 }
@@ -28,5 +31,8 @@ export function isHostName(text: string): boolean {
   return text.split(".").every((label) => /^[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/.test(label));
 }
 
-/** Port of the sockets of a node's name server; see runtime/network/egress/name_server.ts. It is unassigned, and needs a privilege. */
+/**
+ * Port on which a node's DNS server listens; see runtime/network/egress/name_server.ts. The port is
+ * unassigned by IANA, and only privileged processes can bind it.
+ */
 export const NAME_SERVER_PORT = 60;

@@ -16,7 +16,8 @@ export function formatAddress(bytes: Uint8Array): string {
 }
 
 function ipv6Bytes(text: string): number[] | undefined {
-  // The URL parser goes first, because the library accepts more than RFC 4291, and reads `::1.2.3.4` as `::ffff:1.2.3.4`.
+  // Validate with the URL parser first, because ipaddr.js accepts more than RFC 4291 allows, and reads
+  // `::1.2.3.4` as `::ffff:1.2.3.4`.
   const host = /^[\da-f:.]+$/i.test(text) ? URL.parse(`http://[${text}]`)?.hostname : undefined;
   return host === undefined ? undefined : ipaddr.IPv6.parse(host.slice(1, -1)).toByteArray();
 }

@@ -1,6 +1,6 @@
 /**
- * IPv4 addresses as text, bytes and numbers. `ipaddr.js` does not fit here: it has no numbers, accepts `127.1` and `0x7f.0.0.1`,
- * and would read the `010` of an existing policy as 8.
+ * Converts IPv4 addresses between text, bytes and numbers. `ipaddr.js` does not fit here: it has no numeric
+ * form, accepts `127.1` and `0x7f.0.0.1`, and would read the `010` in an existing policy as octal 8.
  */
 
 /** Reports whether `text` is an IPv4 address in canonical form: four decimal parts without leading zeros. */
