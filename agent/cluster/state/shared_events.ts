@@ -7,12 +7,15 @@ import type { ClusterEventInit, ClusterEvents } from "./cluster_events.ts";
 import { GOSSIP } from "./core/tags.ts";
 import type { SerfMember } from "./serf_member.ts";
 
-/** Maximum number of events about one application or workload that a node gossips per minute. Further ones stay on that node. */
+/**
+ * Maximum number of events about one application or workload that a node gossips per minute. Further events
+ * stay local to that node.
+ */
 export const MAX_SHARED_PER_NAME = 10;
-/** The same for all events together, except those about the node's membership. */
+/** Maximum total number of events that a node gossips per minute. Membership events are exempt. */
 export const MAX_SHARED_EVENTS = 60;
 const MINUTE_MS = 60_000;
-/** Length to which the text of a note is cut, so that it fits into a packet; characters. */
+/** Length to which the text of a note is truncated so that it fits into a packet, in characters. */
 const MAX_NOTE_LENGTH = 500;
 const CONTEXT = "hypercore gossip event 1";
 
@@ -20,15 +23,18 @@ export interface SharedEventsOptions {
   events: Pick<ClusterEvents, "emit" | "listen">;
   membership: Pick<SerfMember, "notifyAgents" | "self">;
   keys: SealingKeys;
-  /** Monotonic clock, milliseconds. */
+  /** Monotonic clock, in milliseconds. */
   steadyMs: () => number;
   log: Log;
 }
 
-/** Gossips the events that only this node knows of, so that they outlive it, and emits those of other nodes. */
+/**
+ * Gossips the cluster events that only this node has observed, so that they survive this node's failure. Also
+ * emits the events that other nodes gossip.
+ */
 export class SharedEvents {
   readonly #options: SharedEventsOptions;
-  /** The events of the last minute. */
+  /** The events that this node has gossiped in the last minute, for rate limiting. */
   #sent: { atMs: number; owner: string }[] = [];
 
   constructor(options: SharedEventsOptions) {
@@ -36,7 +42,9 @@ export class SharedEvents {
     options.events.listen((event, { isShared }) => isShared && this.#send(event));
   }
 
-  /** Handles the query {@linkcode GOSSIP.event}. Ignores one that no member has made. */
+  /**
+   * Handles the gossip query {@linkcode GOSSIP.event}. Ignores a query that was not encrypted by a member.
+   */
   received({ sourceNode, payload }: { sourceNode: string; payload: Uint8Array }): void {
     const { events, membership, keys, log } = this.#options;
     if (sourceNode === membership.self.name) return; // Serf delivers a query to its sender too.

@@ -8,12 +8,15 @@ import type { ClusterCore } from "./core/cluster_core.ts";
 import type { ClusterEffect } from "./core/contract.ts";
 import type { CoreDriver } from "./core_driver.ts";
 
-/** Timeout for fetching all states of a large cluster, milliseconds. */
+/** Timeout for fetching all states of a large cluster, in milliseconds. */
 const FETCH_ALL_MS = 60_000;
-/** Timeout for fetching the state of a node after an operation on it, milliseconds. */
+/** Timeout for fetching the state of a node after an operation on that node, in milliseconds. */
 const CATCH_UP_MS = 2_000;
 
-/** Maximum number of live witnesses whose answers are awaited. Further ones are not asked meanwhile. */
+/**
+ * Maximum number of live witnesses with an outstanding question. At the limit, no further witnesses are
+ * asked.
+ */
 const MAX_AWAITED_WITNESSES = 8;
 
 export interface StateFetcherOptions {
@@ -27,7 +30,7 @@ export interface StateFetcherOptions {
 /** Fetches the published states of other nodes and passes them to the core. */
 export class StateFetcher {
   readonly #options: StateFetcherOptions;
-  /** The witnesses that have not answered a question yet. */
+  /** Ids of the witnesses that have not responded to a question yet. */
   readonly #awaited = new Set<string>();
 
   constructor(options: StateFetcherOptions) {
@@ -35,14 +38,17 @@ export class StateFetcher {
   }
 
   /**
-   * Fetches the state of another node after an operation there, so that clients of this node see the result immediately. Never
-   * rejects: after a failure or timeout, gossip delivers the state later.
+   * Fetches the state of another node after an operation on that node, so that the local node's clients see
+   * the result immediately. Never rejects: after a failure or timeout, gossip delivers the state later.
    */
   async catchUp(nodeId: string): Promise<void> {
     await this.refresh(nodeId);
   }
 
-  /** Like {@linkcode catchUp}, but reports whether this node now knows a state that the other one had during the call, or a later one. */
+  /**
+   * Fetches the state of another node. Returns whether the local copy is now at least as new as the state
+   * that the node had during the call.
+   */
   async refresh(nodeId: string): Promise<boolean> {
     const { core, driver, network, signal } = this.#options;
     const { incarnation, version } = core.root(nodeId) ?? {};
@@ -81,7 +87,8 @@ export class StateFetcher {
     const { core, driver, network, signal, log } = this.#options;
     const nodeIds = [...effect.about];
     const isWitness = !nodeIds.includes(effect.nodeId);
-    // The core repeats its questions every second. If nodes are too busy to answer, further ones would make that worse.
+    // Limit the outstanding questions. The core repeats its questions every second, which would add load to
+    // nodes that are already too busy to respond.
     if (isWitness && (this.#awaited.has(effect.nodeId) || this.#liveAwaited() >= MAX_AWAITED_WITNESSES)) {
       return;
     }

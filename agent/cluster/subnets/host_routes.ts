@@ -18,7 +18,10 @@ interface ListedRoute {
   protocol?: string;
 }
 
-/** Returns the IPv4 routes of all the machine's tables, and one to each gateway. Omits those of agents and of `lo`. Throws `failed`. */
+/**
+ * Returns the IPv4 routes from all of the machine's routing tables, plus a route to each gateway. Omits
+ * routes created by agents, and routes on `lo`. Throws `failed`.
+ */
 export async function hostRoutes(run: RunCommand = runCommand): Promise<HostRoute[]> {
   const args = ["-4", "-json", "route", "show", "table", "all"];
   const { code, stdout, stderr } = await run({

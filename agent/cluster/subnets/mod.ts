@@ -1,7 +1,8 @@
 /**
- * Which addresses the workloads of each node have: one IPv4 subnet per node, and further ones when that is full, from the cluster's pool.
- * core/ decides which ranges and subnets are free and who wins a conflict; subnet_records.ts and own_subnet.ts store the claims.
- * This file publishes the claim of this node, and moves the node to another subnet if it loses.
+ * Subnet allocation. Each node gets one IPv4 subnet for its workloads from the cluster's pool, and additional
+ * subnets when that is full. core/ decides which ranges and subnets are free and who wins a conflict.
+ * subnet_records.ts and own_subnet.ts store the claims. This file publishes this node's claim, and moves the
+ * node to another subnet if it loses a conflict.
  */
 
 import { isIPv4 } from "node:net";
@@ -20,12 +21,15 @@ import { DEFAULT_POOL } from "./core/ranges.ts";
 import type { OwnSubnet } from "./own_subnet.ts";
 import type { SubnetRecords } from "./subnet_records.ts";
 
-/** Delay between a change of the claims and their review, in which the rest of a transfer of records arrives; milliseconds. */
+/**
+ * Delay between a change of the subnet claims and the check for conflicts, in milliseconds. It lets the rest
+ * of a record transfer arrive.
+ */
 const REVIEW_DELAY_MS = 500;
-/** Delay before a failed review is repeated, milliseconds. */
+/** Delay before a failed check for subnet conflicts is retried, in milliseconds. */
 const RETRY_MS = 10_000;
 
-/** Gossip, as {@linkcode Subnets} uses it; see `SerfMember`. */
+/** The part of the gossip layer that {@linkcode Subnets} uses; see `SerfMember`. */
 interface SubnetGossip {
   members(): ReadonlyMap<
     string,
@@ -41,7 +45,7 @@ export interface SubnetsOptions {
   records: SubnetRecords;
   /** Reports whether the cluster has enrolment. */
   isEnforced: () => boolean;
-  /** Stops the workloads and the agent, and starts them again. */
+  /** Restarts the workloads and the agent. */
   restart: () => void;
   log: Log;
 }
@@ -52,19 +56,19 @@ export interface SubnetCluster {
   events: { emit(node: string, event: { case: "note"; value: string }): void };
 }
 
-/** The subnets of all nodes. All networks are IPv4 CIDR. */
+/** The subnets of all nodes. All networks are in IPv4 CIDR notation. */
 export class Subnets {
-  /** What the last review has found. */
+  /** The address conflicts that the last check found. */
   clashes: readonly Clash[] = [];
   readonly #options: SubnetsOptions;
   readonly #changing = new Mutex();
-  /** Problems that the last review has found, so that each is reported once. */
+  /** The problems that the last check found, remembered so that each is reported only once. */
   #problems = new Set<string>();
   /** Absent until {@linkcode follow} is called. */
   #cluster?: SubnetCluster;
-  /** Number of free subnets of this node's size; absent after a change of the claims. */
+  /** Cached number of free subnets of this node's size. Cleared when the claims change. */
   #freeSubnets?: number;
-  /** Whether the agent is about to start again with other subnets. */
+  /** Whether the agent is about to restart with different subnets. */
   #isMoving = false;
   #reviewSoon = () => {};
 
@@ -72,7 +76,10 @@ export class Subnets {
     this.#options = options;
   }
 
-  /** Publishes the claim of this node. If the disk is full, {@linkcode follow} does so later. */
+  /**
+   * Opens the subnets and publishes this node's claim. If the disk is full, {@linkcode follow} publishes the
+   * claim later.
+   */
   static async open(options: SubnetsOptions): Promise<Subnets> {
     const { config, nodeId, own, records, log } = options;
     const subnets = new Subnets(options);
@@ -92,14 +99,18 @@ export class Subnets {
     return this.#options.own.cidr;
   }
 
-  /** Network from which new subnets are taken. Existing ones, such as that of the first node, can be outside of it. */
+  /**
+   * Network from which new subnets are taken. Existing subnets, such as the first node's, can lie outside of
+   * it.
+   */
   get pool(): string {
     return this.#options.records.poolInUse;
   }
 
   /**
-   * Returns the first subnet of a member; undefined if it has none, has lost it to another one, or if this machine uses these addresses
-   * itself. The results for two nodes never overlap.
+   * Returns the first subnet of a member. Returns undefined if the member has no subnet, has lost it to
+   * another node, or if the local machine uses these addresses itself. The results for two nodes never
+   * overlap.
    */
   of(nodeId: string): string | undefined {
     const { records: { claims }, own } = this.#options;
@@ -109,7 +120,10 @@ export class Subnets {
     return this.#isRoutable(cidr) ? cidr : undefined;
   }
 
-  /** Like {@linkcode of}, for the further subnets of another member. It has none without a first one. */
+  /**
+   * Returns the usable additional subnets of another member. Returns none if the member has no usable first
+   * subnet; see {@linkcode of}.
+   */
   furtherOf(nodeId: string): string[] {
     const further = this.#options.records.claims.furtherOf(nodeId);
     if (further.length === 0 || this.of(nodeId) === undefined) return [];
@@ -118,14 +132,14 @@ export class Subnets {
     ) => cidr);
   }
 
-  /** Returns the subnets that {@linkcode of} and {@linkcode furtherOf} return, or those of this node. */
+  /** Returns all usable subnets of a node, starting with its first subnet. Also works for the local node. */
   allOf(nodeId: string): readonly string[] {
     return nodeId === this.#options.nodeId
       ? this.#ownSubnets
       : [this.of(nodeId) ?? [], this.furtherOf(nodeId)].flat();
   }
 
-  /** Reports whether an IPv4 address is in a subnet that {@linkcode allOf} returns. */
+  /** Returns whether an IPv4 address is in one of a node's usable subnets. */
   isAddressOf(nodeId: string, address: string): boolean {
     return isIPv4(address) && this.allOf(nodeId).some((cidr) => overlaps(`${address}/32`, cidr));
   }
@@ -139,7 +153,7 @@ export class Subnets {
     });
   }
 
-  /** Use of the pool, in subnets of this node's size. */
+  /** Usage of the subnet pool, counted in subnets of this node's size. */
   get limits(): LimitUse[] {
     const { pool, own } = this;
     const max = Math.floor(networkSize(prefixOf(pool)) / networkSize(prefixOf(own)));
@@ -152,7 +166,10 @@ export class Subnets {
     }];
   }
 
-  /** Claims a further subnet for this node, stores and publishes the claim, and returns the subnet. Throws `exhausted` with the remedy. */
+  /**
+   * Claims an additional subnet for this node, stores and publishes the claim, and returns the subnet. Throws
+   * `exhausted` with the remedy.
+   */
   claimFurther(): Promise<string> {
     const { nodeId, own, records, log } = this.#options;
     return this.#changing.runExclusive(async () => {
@@ -177,7 +194,7 @@ export class Subnets {
     });
   }
 
-  /** The subnets of all nodes, IPv4 CIDR. */
+  /** The subnets of all nodes, in IPv4 CIDR notation. */
   get claimed(): string[] {
     return this.#options.records.claims.claimed;
   }
@@ -187,7 +204,10 @@ export class Subnets {
     return this.#options.records.listen(changed);
   }
 
-  /** Lets the members of the cluster that this node is about to join keep their subnets, if it has been alone so far. */
+  /**
+   * Prepares a node that has been alone so far for joining a cluster. Makes its claims the newest, so that
+   * the existing members keep their subnets in a conflict.
+   */
   prepareJoin(): Promise<void> {
     const { nodeId, own, records } = this.#options;
     return this.#changing.runExclusive(async () => {
@@ -197,7 +217,10 @@ export class Subnets {
     });
   }
 
-  /** Sets the pool, and reviews the claims after each change until the result is disposed. Call it when the records are current. */
+  /**
+   * Publishes the configured pool, and checks the claims for conflicts after each change until the result is
+   * disposed. Call it once the records are up to date.
+   */
   async follow(cluster: SubnetCluster): Promise<AsyncDisposable> {
     this.#cluster = cluster;
     const { config: { subnetPool }, own: { cidr, former }, records, log } = this.#options;
@@ -230,7 +253,7 @@ export class Subnets {
     stack.defer(cluster.membership.listen({
       memberEvent: (_member, what) => {
         if (what === "reaped") this.#freeForgotten(cluster.membership);
-        // The member may have another version now.
+        // Check again, because the member may now run a different version.
         if (this.#ownSubnets.length > 1) this.#reviewSoon();
       },
     }));
@@ -250,7 +273,10 @@ export class Subnets {
     return !isOwn && describeOverlap(cidr, this.#options.own) === undefined;
   }
 
-  /** Returns what this node needs of a new subnet, if its virtual addresses are in `virtualNetwork`. */
+  /**
+   * Returns this node's requirements for a new subnet, assuming that its virtual addresses are in
+   * `virtualNetwork`.
+   */
   #ownRequest(virtualNetwork = this.#options.own.virtualNetwork) {
     const { own } = this.#options;
     const routes = [...own.routes, ...this.#ownSubnets, virtualNetwork];
@@ -261,7 +287,10 @@ export class Subnets {
     return this.#freeSubnets ??= this.#options.records.countFree(this.#ownRequest());
   }
 
-  /** Defends or gives up this node's claim, and reports new problems. Returns false if it must be repeated. */
+  /**
+   * Checks for conflicts: keeps this node's subnet or moves to another, and reports new problems. Returns
+   * false if the check failed and must be retried.
+   */
   async #review(cluster: SubnetCluster): Promise<boolean> {
     const { nodeId, own, records: { claims }, log } = this.#options;
     const nameOf = (id: string) => cluster.membership.members().get(id)?.name ?? id;
@@ -282,7 +311,7 @@ export class Subnets {
   async #keepOrMove(nameOf: (nodeId: string) => string): Promise<void> {
     const { config, nodeId, own, records } = this.#options;
     if (this.#isMoving) return;
-    // Another member may have removed or replaced the record.
+    // Publish this node's claim again, because another member may have removed or replaced the record.
     await records.put(nodeId, own.stored);
     await this.#publishChosenPool();
     const { claims, pool } = records;
@@ -291,7 +320,8 @@ export class Subnets {
     const virtualNetwork = config.virtualNetwork ??
       virtualNetworkOf(claims.get(claims.oldest!) ?? own.stored);
     const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);
-    // The pool may arrive after the claim that names the virtual addresses, and the node should move only once.
+    // Wait for the pool record before moving. It may arrive after the claim that sets the virtual network,
+    // and the node should move only once.
     const hasOtherAddresses = pool !== undefined && virtualNetwork !== own.virtualNetwork;
     if (rival === undefined && !(isGuess && (isOutside || hasOtherAddresses))) {
       return await this.#keepFurther(nameOf);
@@ -305,7 +335,10 @@ export class Subnets {
     await this.#move(inNetwork(claim, virtualNetwork), reason);
   }
 
-  /** Gives up the further subnets if another node has won one of them. The workloads then start again, and new ones are claimed. */
+  /**
+   * Releases all additional subnets if another node has won any of them. The workloads then restart, and new
+   * subnets are claimed as needed.
+   */
   async #keepFurther(nameOf: (nodeId: string) => string): Promise<void> {
     const { nodeId, own, records: { claims } } = this.#options;
     const lost = claims.furtherOf(nodeId).find(({ rival }) => rival !== undefined);
@@ -323,8 +356,9 @@ export class Subnets {
   }
 
   /**
-   * Makes the pool that this node chose at its first start that of the cluster, once the node can no longer join another one. The default
-   * pool is published only together with other virtual addresses.
+   * Publishes the pool that this node chose at its first start as the cluster's pool, once the node can no
+   * longer join a different cluster. The default pool is published only if the virtual network is not the
+   * default.
    */
   async #publishChosenPool(): Promise<void> {
     const { nodeId, own: { stored, virtualNetwork }, records, isEnforced } = this.#options;
@@ -333,11 +367,15 @@ export class Subnets {
     if (isEnforced() || records.claims.nodeIds.length > 1) await records.putPool(pool, stored.sinceMs);
   }
 
-  /** Frees the subnets of nodes that gossip has forgotten. With enrolment they are members until they are revoked. */
+  /**
+   * Frees the subnets of nodes that gossip has forgotten. Does nothing in a cluster with enrolment, where
+   * nodes stay members until they are revoked.
+   */
   #freeForgotten(membership: SubnetGossip): void {
     const { nodeId, records, isEnforced, log } = this.#options;
     const members = membership.members();
-    // Only one member does it, because concurrent writes are reported as conflicts.
+    // Only the live member with the lowest id frees subnets, because concurrent writes are reported as
+    // conflicts.
     if (isEnforced() || members.values().some(({ id, status }) => status === "alive" && id < nodeId)) return;
     for (const id of records.claims.nodeIds.filter((id) => !members.has(id))) {
       records.remove(id).catch((error) =>

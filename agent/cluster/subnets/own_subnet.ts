@@ -28,28 +28,37 @@ const SUBNET_FILE = "subnet.json";
 export interface StoredSubnet extends Claim {
   /** Value of `--subnet` at the last start, or its default. */
   configured: string;
-  /** Whether the node avoided that default, because the machine has a route there. */
+  /**
+   * Whether the node chose a subnet other than the default, because the machine has a route to the default
+   * subnet.
+   */
   isChosen?: boolean;
-  /** The pool that this node has chosen for its new cluster; absent for the default one. */
+  /** The pool that this node chose for its new cluster. Absent for the default pool. */
   pool?: string;
-  /** Whether the node chose it without knowing its cluster's pool. */
+  /** Whether the node chose its subnet without knowing the cluster's pool. */
   isGuess?: boolean;
-  /** The subnets that the machine still has, and why the node leaves them. */
+  /**
+   * The previous subnets, which are still configured on the machine, and the reason why the node is leaving
+   * them.
+   */
   former?: Pick<Claim, "cidr" | "further"> & { reason: string };
 }
 
 export interface OwnSubnetOptions extends MachineRoutes {
-  /** What a member has given to this node, if it was enrolled during this start. */
+  /** The subnet that a member assigned to this node, if the node was enrolled during this start. */
   assigned?: Claim;
 }
 
-/** This node's subnet. It is in a file of its own, because workloads need it before the records are read. */
+/**
+ * This node's subnet. It is stored in a separate file, because workloads need it before the records are
+ * loaded.
+ */
 export class OwnSubnet {
-  /** The subnet of this run of the agent, IPv4 CIDR. */
+  /** The subnet that this run of the agent uses, in IPv4 CIDR notation. */
   readonly cidr: string;
-  /** The subnet of the previous run, if it or the network of the virtual addresses was another one. */
+  /** The subnet of the previous run. Set only if the subnet or the virtual network has changed since then. */
   readonly former: StoredSubnet["former"];
-  /** Network of the virtual addresses in this run, IPv4 CIDR. */
+  /** Network of the virtual addresses in this run, in IPv4 CIDR notation. */
   readonly virtualNetwork: string;
   readonly routes: readonly string[];
   readonly wideRoutes: readonly string[];
@@ -69,7 +78,10 @@ export class OwnSubnet {
     this.#stored = stored;
   }
 
-  /** Decides in which subnet the agent starts, and stores it. Throws `invalid` for an unusable pool, and the errors of its file. */
+  /**
+   * Decides which subnet the agent starts with, and stores it. Throws `invalid` for an unusable pool, and an
+   * Error if the subnet file cannot be read or written.
+   */
   static async open(config: AgentConfig, options: OwnSubnetOptions): Promise<OwnSubnet> {
     const { dataDir } = config;
     const before = await readSubnet(dataDir);
@@ -79,12 +91,12 @@ export class OwnSubnet {
     return own;
   }
 
-  /** What the next run of the agent starts with. */
+  /** The subnet settings that the next run of the agent will start with. */
   get stored(): Readonly<StoredSubnet> {
     return this.#stored;
   }
 
-  /** Stores the claim with which the agent starts the next time. */
+  /** Stores the claim that the agent will use at its next start. */
   moveTo(claim: Claim, reason: string): Promise<void> {
     const { further } = this.#stored;
     return this.#store({
@@ -94,19 +106,19 @@ export class OwnSubnet {
     });
   }
 
-  /** Stores the claim to a further subnet. */
+  /** Stores the claim to an additional subnet. */
   add({ cidr, sinceMs }: SubnetClaim): Promise<void> {
     return this.#store({ ...this.#stored, further: [...this.#stored.further ?? [], { cidr, sinceMs }] });
   }
 
-  /** Makes the claims younger than all that exist. */
+  /** Sets the time of this node's claims to now, so that they lose against all existing claims. */
   renew(): Promise<void> {
     const sinceMs = Date.now();
     const further = this.#stored.further?.map(({ cidr }) => ({ cidr, sinceMs }));
     return this.#store({ ...this.#stored, sinceMs, further });
   }
 
-  /** Notes that nothing of the former subnet is left on the machine. */
+  /** Records that the previous subnet has been completely removed from the machine. */
   forgetFormer(): Promise<void> {
     return this.#store({ ...this.#stored, former: undefined });
   }
@@ -133,7 +145,7 @@ export async function checkSubnetSettings(config: AgentConfig, all: readonly Hos
     );
   }
   if (pool === undefined) return;
-  // A VPN that comes and goes must not keep the agent from starting.
+  // Check only the main routing table, so that a VPN that comes and goes cannot keep the agent from starting.
   const { routes } = classifyRoutes(all.filter(({ isInMainTable }) => isInMainTable));
   checkPool({
     pool: parseSubnet(pool).cidr,
@@ -143,7 +155,7 @@ export async function checkSubnetSettings(config: AgentConfig, all: readonly Hos
   });
 }
 
-/** A node's subnets as the runtime takes them, IPv4 CIDR. */
+/** A node's subnets in the form that the container runtime takes, in IPv4 CIDR notation. */
 export interface MachineSubnets {
   subnet: string;
   furtherSubnets: string[];
@@ -154,7 +166,10 @@ export function machineSubnets({ cidr, further = [] }: Pick<Claim, "cidr" | "fur
   return { subnet: cidr, furtherSubnets: further.map((each) => each.cidr) };
 }
 
-/** Returns the subnets that the last agent has set up on this machine. Throws an Error if their file is damaged. */
+/**
+ * Returns the subnets that the last agent set up on this machine. Throws an Error if the subnet file is
+ * damaged.
+ */
 export async function subnetsInUse(config: Pick<AgentConfig, "dataDir" | "subnet">): Promise<MachineSubnets> {
   const stored = await readSubnet(config.dataDir);
   return machineSubnets(stored?.former ?? stored ?? { cidr: config.subnet ?? DEFAULT_SUBNET });
@@ -174,7 +189,8 @@ function firstSubnet(config: AgentConfig, { assigned, ...routes }: OwnSubnetOpti
       ...pool === undefined && ranges.pool !== DEFAULT_POOL && { pool: ranges.pool },
     };
   }
-  // Without enrolment a node starts before it has reached a member.
+  // Pick a random subnet. Without enrolment, a node starts before it has reached a member that could assign
+  // one.
   const needs = {
     ...routes,
     pool: pool ?? DEFAULT_POOL,

@@ -14,21 +14,27 @@ import { type Claim, Claims, inNetwork, MAX_FURTHER_SUBNETS, type SubnetNeeds } 
 import { DEFAULT_POOL } from "./core/ranges.ts";
 import type { OwnSubnet } from "./own_subnet.ts";
 
-/** Key prefix of the claims, which the id of the node follows. */
+/** Key prefix of the records with subnet claims. The prefix is followed by the node's id. */
 export const SUBNET_PREFIX = "subnet/";
 const POOL_KEY = "pool/subnets";
 
-/** The claims of the members and the cluster's pool, as the records have them. Malformed records count as missing. */
+/**
+ * The members' subnet claims and the cluster's pool, as stored in the records. Malformed records count as
+ * missing.
+ */
 export class SubnetRecords {
   readonly claims = new Claims();
-  /** This node's ranges and routes. New subnets avoid the routes, and get the same network of virtual addresses. */
+  /**
+   * This node's address ranges and host routes. New subnets avoid these routes, and get the same virtual
+   * network as this node.
+   */
   own?: Pick<OwnSubnet, "routes" | "wideRoutes" | "virtualNetwork" | "stored">;
   readonly #records: RecordStore;
   readonly #listeners = new Set<() => void>();
   readonly #assigning = new Mutex();
   readonly #random = systemRandom();
 
-  /** Follows `records` for as long as they are open. */
+  /** Loads the claims from `records`, and keeps them up to date for as long as the store is open. */
   constructor(records: RecordStore) {
     this.#records = records;
     for (const { key } of records.list(SUBNET_PREFIX)) this.#load(key.slice(SUBNET_PREFIX.length));
@@ -41,12 +47,12 @@ export class SubnetRecords {
     records.listen(POOL_KEY, () => this.#notify());
   }
 
-  /** The cluster's pool and the time at which it was set; undefined for the default. */
+  /** The cluster's subnet pool and the time at which it was set; undefined if the default pool is used. */
   get pool(): Claim | undefined {
     return this.#read(POOL_KEY);
   }
 
-  /** Network from which new subnets are taken, IPv4 CIDR. */
+  /** Network from which new subnets are taken, in IPv4 CIDR notation. */
   get poolInUse(): string {
     return this.pool?.cidr ?? this.own?.stored.pool ?? DEFAULT_POOL;
   }
@@ -70,11 +76,11 @@ export class SubnetRecords {
   choose(request: Omit<SubnetRequest, "$typeName">): Claim {
     const needs = this.#needsOf(request);
     const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });
-    parseSubnet(claim.cidr); // the prefix length can be from another node
+    parseSubnet(claim.cidr); // validate the result, because the prefix length may come from another node
     return inNetwork(claim, needs.virtualNetwork);
   }
 
-  /** Returns the number of subnets among which {@linkcode choose} chooses. */
+  /** Returns the number of free subnets that {@linkcode choose} could pick from. */
   countFree(request: Omit<SubnetRequest, "$typeName">): number {
     return this.claims.countFree(this.#needsOf(request));
   }
@@ -92,8 +98,8 @@ export class SubnetRecords {
   }
 
   /**
-   * Gives a subnet to a node if `admit` resolves to true, and returns that result. A node that asks again keeps its subnet. Throws
-   * like {@linkcode choose}, before it calls `admit`.
+   * Assigns a subnet to a node if `admit` resolves to true, and returns the result of `admit`. A node that
+   * asks again keeps its subnet. Throws like {@linkcode choose}, before `admit` is called.
    */
   assign(
     nodeId: string,
@@ -107,7 +113,7 @@ export class SubnetRecords {
     });
   }
 
-  /** Returns the records that a new node needs before it has compared its records with a member. */
+  /** Returns the subnet records that a new node needs before its first sync with a member. */
   recordsFor(nodeId: string): SignedRecord[] {
     return [SUBNET_PREFIX + nodeId, POOL_KEY].flatMap((key) => this.#records.table.get(key) ?? []);
   }
@@ -137,7 +143,7 @@ export class SubnetRecords {
   }
 }
 
-/** Returns a claim as it is stored and sent. */
+/** Converts a claim to the protobuf message that is stored and sent. */
 export function claimMessage({ cidr, sinceMs, virtualNetwork, further }: Claim): SubnetRecord {
   return create(SubnetRecordSchema, {
     cidr,

@@ -28,16 +28,19 @@ import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
-/** Maximum timeout that a client may set for a Serf query, milliseconds. A request beyond the limit gets `invalid_argument`. */
+/**
+ * Maximum timeout that a client may set for a Serf query, in milliseconds. A request beyond the limit gets
+ * `invalid_argument`.
+ */
 export const MAX_QUERY_MS = 600_000;
 
-/** Maximum validity of a join token, milliseconds. */
+/** Maximum validity of a join token, in milliseconds. */
 export const MAX_TOKEN_TTL_MS = 30 * 86_400_000;
 
 /** Maximum number of nodes that can join with one join token. A request beyond the limit gets `invalid_argument`. */
 export const MAX_TOKEN_USES = 1_000;
 
-/** Size of a generated gossip key, bytes. */
+/** Size of a generated gossip key, in bytes. */
 const NEW_KEY_BYTES = 32;
 
 /** Delay before the agent stops after a `leave` call, in milliseconds. It is long enough to send the response. */
@@ -54,9 +57,12 @@ export interface AdminServiceOptions {
   /** Value of `--entry-command`. */
   entryCommand?: string;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
-  /** `offered` returns the IP addresses that a joining node should try; none if that is only the announced one. */
+  /**
+   * `offered` returns the IP addresses that a joining node should try. The list is empty if there is only the
+   * advertised address.
+   */
   addresses: { offered(): string[] };
-  /** Called before this node joins others. */
+  /** Called before this node joins another cluster. */
   prepareJoin: () => Promise<void>;
   /** Returns why this node cannot leave; undefined if it can. */
   leaveBlocker: () => Promise<string | undefined>;
@@ -180,7 +186,8 @@ function memberMessage(
   return {
     id,
     name,
-    // The failure detector, on whose verdict workloads fail over, is faster than Serf.
+    // Report a stale node as failed. The failure detector, which triggers failovers, notices failures sooner
+    // than Serf.
     status: node?.life === "stale" ? "failed" : status,
     tags,
     address: formatHostPort(address),

@@ -1,7 +1,7 @@
 /**
- * Administration of the cluster: members, join tokens, keys, cordon and drain, and the information about a node.
- * admin_service.ts has the calls. revocation.ts removes a member for good, and unconfirmed_records.ts lets operators review
- * what it had written.
+ * Cluster administration: members, join tokens, keys, cordon and drain, and information about a node.
+ * admin_service.ts implements the API. revocation.ts removes a member permanently, and unconfirmed_records.ts
+ * lets operators review the records that a revoked member wrote.
  */
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
@@ -40,7 +40,7 @@ export interface AdminOptions {
   members: Members;
   records: RecordStore;
   requestRecords: RequestRecords;
-  /** Returns the kinds of records of all features. */
+  /** Returns the record kinds that each feature has registered. */
   recordKinds: () => readonly RecordKinds[];
   engine: Pick<ContainerEngine, "health">;
   /** `failure` is the reason why this node cannot start containers. */
@@ -54,7 +54,7 @@ export interface AdminOptions {
   tunnel: NodeTunnel | undefined;
   /** Returns the pin of the API's certificate if that is self-signed. */
   apiPin: () => Promise<string | undefined>;
-  /** Called before this node joins others. */
+  /** Called before this node joins another cluster. */
   prepareJoin: () => Promise<void>;
   /** Stops the agent. */
   stop: () => void;
@@ -133,7 +133,7 @@ function adminApi(methods: ServiceImpl<typeof ClusterAdminService>): ClientApi {
       query: changes("admin", "name"),
       // The operations "show" and "list" also require the role "admin", because they return the gossip keys.
       manageKeys: changes("admin", "operation"),
-      // A join token gives access to everything.
+      // Requires the role "admin", because a join token gives access to everything.
       createJoinToken: changes("admin", "uses"),
       listJoinTokens: { role: "admin" },
       removeJoinToken: changes("admin", "id"),

@@ -43,21 +43,24 @@ export interface Revoked {
   nodeId: string;
   /** Names of the members that have not received the new keys yet. */
   missing: string[];
-  /** The secrets that the revoked node could read, each with the way to replace it. */
+  /** The secrets that the revoked node could read, each with instructions for replacing it. */
   exposed: { subject: string; remedy: string }[];
   /** Members that an attacker on the revoked node may have added, see `Enrollers.isFrom`. */
   enrolled: Joiner[];
-  /** What the node was the last to write. */
+  /** The records that the revoked node was the last to write, which an operator must review. */
   unconfirmed: UnconfirmedItem[];
-  /** Names or ids of the node's workloads that can start again elsewhere, without the replicas of applications. */
+  /** Names or ids of the revoked node's standalone workloads that can be restarted on another node. */
   workloads: string[];
 }
 
-/** How the revocation of a healthy node, which has asked for it, differs. What that node wrote stays in force. */
+/**
+ * Hooks for revoking a healthy node that has asked to be removed. Unlike after an ordinary revocation, the
+ * records that the node wrote stay in force.
+ */
 export interface Retirement {
   /**
-   * Resolves once the other members have this node's records. They would otherwise suspend those of the node for a moment. If it throws,
-   * the node stays a member.
+   * Resolves once the other members have the re-signed records. Otherwise, they would briefly quarantine the
+   * records of the retiring node. If this throws, the retiring node stays a member.
    */
   spreadRecords(): Promise<void>;
   /** Gives the node time to leave gossip, which it cannot do after the keys have changed. */
@@ -79,11 +82,12 @@ export class Revocation {
   }
 
   /**
-   * Puts a node on the deny list, removes all join tokens, and distributes new keys to the other members. Throws `not-found` for an
-   * unknown node, and `precondition` for this node itself or if the cluster has no enrolment. An interrupted revocation can be
-   * retried.
+   * Puts a node on the deny list, removes all join tokens, and distributes new keys to the other members.
+   * Throws `not-found` for an unknown node, and `precondition` for the local node or if the cluster has no
+   * enrolment. An interrupted revocation can be retried.
    *
-   * Suspends what the node wrote, by its kind. The API token `by` of the operator who asks stays valid: it could confirm itself.
+   * Depending on their kind, the records that the node wrote are quarantined. The API token `by` of the
+   * calling operator stays valid, because that token could confirm itself anyway.
    */
   async revoke(
     nameOrId: string,
@@ -100,7 +104,8 @@ export class Revocation {
     const node = enrolled.find(nameOrId);
     if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
     const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
-    // Only this revision: the node can learn of its revocation from the lock, and replace the token.
+    // Trust only the current revision of the operator's token. The revoked node can learn of its revocation
+    // from the lock, and could then replace the token.
     const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
     return await this.#alone(refuse, async () => {
       const exposed = this.#exposed();
@@ -114,12 +119,14 @@ export class Revocation {
         isTrusted: (record) => retirement !== undefined || record === token,
         log,
       });
-      // When members learn of the revocation, they drop the records of members that the node has signed. If they had no others yet,
-      // they would ignore these members for a moment, and withdraw the routes to them.
+      // Distribute the re-signed member records first. Members drop the member records that a revoked node
+      // signed, and without replacements they would briefly ignore those members and withdraw the routes to
+      // them.
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await retirement?.spreadRecords();
       await enrolled.deny(node);
-      // What the node has written in the meantime would be dropped, with the revisions that it has replaced.
+      // Re-sign what the node has written in the meantime. Otherwise, those records would be dropped, and the
+      // revisions that they replaced would be lost too.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
         isTrusted: () => retirement !== undefined,
@@ -173,7 +180,8 @@ export class Revocation {
       if (remedy !== undefined) remedies.set(subject, remedy);
     }
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
-      // The records of their applications and schedules are listed already.
+      // Skip replicas and scheduled jobs, because the records of their applications and schedules are already
+      // listed.
       if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
       remedies.set(
         `workload/${request.name || id}`,
@@ -186,7 +194,7 @@ export class Revocation {
   }
 }
 
-/** Timeout for installing keys on a member, milliseconds. */
+/** Timeout for installing keys on a member, in milliseconds. */
 const INSTALL_MS = 5_000;
 /** Maximum number of members that receive keys at once. Must be lower than the number of connections that a node can have. */
 const MAX_INSTALLS = 32;
@@ -228,7 +236,8 @@ async function distributeMembers(
 ): Promise<void> {
   const install = installer(options);
   const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
-  // The current keys change nothing on a member that has them.
+  // The member records are sent along with keys. Sending the current keys has no effect on a member that
+  // already has them.
   await Promise.all(others.map(({ id, name }) =>
     install(id, keyring.current).catch((error) => {
       options.log.debug("cannot send the list of members to a member", {

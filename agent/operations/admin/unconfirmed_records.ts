@@ -5,13 +5,13 @@ import type { SignedRecord, StoredRecord } from "../../cluster/records/core/reco
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { RecordKinds, RecordSubject } from "../../rpc/mod.ts";
 
-/** Something that a revoked node was the last to write; see the message `Unconfirmed`. */
+/** An item that a revoked node was the last to write; see the protobuf message `Unconfirmed`. */
 export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
 
 export interface UnconfirmedRecordsOptions {
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain" | "remove">;
   enrolled: Pick<EnrolledNodes, "everyone" | "revoked">;
-  /** Returns the kinds of records of all features. */
+  /** Returns the record kinds that each feature has registered. */
   recordKinds: () => readonly RecordKinds[];
 }
 
@@ -21,7 +21,7 @@ interface Found {
   records: SignedRecord[];
 }
 
-/** What revoked nodes wrote, until an operator confirms, discards or replaces it. */
+/** The records that revoked nodes wrote and that an operator has not yet confirmed, discarded or replaced. */
 export class UnconfirmedRecords {
   readonly #options: UnconfirmedRecordsOptions;
 
@@ -29,22 +29,31 @@ export class UnconfirmedRecords {
     this.#options = options;
   }
 
-  /** Returns what the revoked node with this name or id wrote, or all of them. Suspended items come first. Throws `not-found`. */
+  /**
+   * Returns the unconfirmed items of the revoked node with this name or id, or of all revoked nodes if none
+   * is given. Quarantined items come first. Throws `not-found`.
+   */
   list(node?: string): UnconfirmedItem[] {
     return (node === undefined ? this.#all() : this.#of(node)).map(({ item }) => item);
   }
 
-  /** Puts these subjects of a node in force, or all. Returns them. Throws `not-found` and `precondition`; nothing has changed then. */
+  /**
+   * Confirms the given items that a revoked node wrote, or all of its items if `subjects` is empty. Returns
+   * the confirmed items. Throws `not-found` or `precondition` without changing anything.
+   */
   async confirm(node: string, subjects: readonly string[]): Promise<UnconfirmedItem[]> {
     const { records } = this.#options;
     const chosen = choose(this.#of(node), { action: "confirm", node, subjects });
     const all = chosen.flatMap((found) => found.records);
-    for (const record of all) records.open(record); // throws without the sealing key
+    for (const record of all) records.open(record); // throws before any change if the sealing key is missing
     await Promise.all(all.map((record) => records.signAgain(record)));
     return chosen.map(({ item }) => ({ ...item, suspended: false }));
   }
 
-  /** Removes these suspended subjects of a node, or all. Returns them. Throws like {@linkcode confirm}. */
+  /**
+   * Removes the given quarantined items that a revoked node wrote, or all of its quarantined items if
+   * `subjects` is empty. Returns the removed items. Throws like {@linkcode confirm}.
+   */
   async discard(node: string, subjects: readonly string[]): Promise<UnconfirmedItem[]> {
     const chosen = choose(this.#of(node), { action: "discard", node, subjects });
     const inForce = subjects.length > 0 ? chosen.find(({ item }) => !item.suspended) : undefined;
@@ -109,7 +118,10 @@ export class UnconfirmedRecords {
   }
 }
 
-/** Returns those with these subjects; all without any. Throws `not-found` for an unknown subject. */
+/**
+ * Returns the items with the given subjects, or all items if `subjects` is empty. Throws `not-found` for an
+ * unknown subject.
+ */
 function choose(
   found: readonly Found[],
   { action, node, subjects }: { action: string; node: string; subjects: readonly string[] },
@@ -122,7 +134,10 @@ function choose(
   throw new RuntimeError("not-found", `Cannot ${action} "${unknown.slice(0, 300)}": ${reason}`);
 }
 
-/** Describes a record that has a value. A hostile node may have written anything, so this never throws. */
+/**
+ * Describes a record for the operator. The record must not be a tombstone. Never throws, because a hostile
+ * node may have written anything.
+ */
 export function subjectOf(
   record: StoredRecord,
   { records, recordKinds }: UnconfirmedRecordsOptions,

@@ -3,24 +3,36 @@ import { withoutSubject, withoutVolumes } from "../../../runtime/lib/wording/rep
 import { type Finding, identityOf } from "../loss/core/finding.ts";
 import type { Assessment } from "../loss/list/finding_list.ts";
 
-/** Longest time for which an alert that brings no news waits for others like it, milliseconds. */
+/**
+ * Maximum time that an alert with an already reported cause is held back to be batched with similar alerts,
+ * in milliseconds.
+ */
 export const BATCH_MS = 600_000;
-/** Topics of the troubles that one cause starts or ends one by one, as backups fall due and copies catch up. */
+/**
+ * Topics whose alerts are batched. A single cause makes these problems start or resolve one by one, as
+ * backups become due and volume copies resync.
+ */
 const BATCHED = ["copies", "backup"];
 
 /** A finding as the webhook reports it. */
 export type Problem = Omit<ProblemMessage, "$typeName">;
 
-/** The beginning, worsening or end of a trouble. */
+/** An alert that a problem has started, has worsened or is resolved. */
 export interface Alert extends Problem {
   state: "firing" | "resolved";
 }
 
-/** Decides which differences between the findings and those that were reported have lasted long enough for an alert. */
+/**
+ * Compares the current findings with the problems that were already reported, and decides which differences
+ * have lasted long enough for an alert.
+ */
 export class AlertPlan {
   #sinceMs = new Map<string, number>();
 
-  /** Returns the alerts that are due, again and again until `reported` reflects them. `nowMs` is monotonic. */
+  /**
+   * Returns the alerts that are due. Each call returns the same alerts again until `reported` includes them.
+   * `nowMs` is monotonic.
+   */
   due(
     { findings, isOver }: Assessment,
     { reported, afterMs, nowMs }: { reported: readonly Problem[]; afterMs: number; nowMs: number },
@@ -43,7 +55,8 @@ export class AlertPlan {
     const ageOf = (alert: Alert) => nowMs - this.#sinceMs.get(changeOf(alert))!;
     const lasting = alerts.filter((alert) => ageOf(alert) >= afterMs);
     const likeTold = Map.groupBy(reported, causeOf);
-    // A new cause is reported at once, and so is its end for the last subject.
+    // Hold back only alerts whose cause is already known. A new cause is reported immediately, and so is the
+    // recovery of the last affected subject.
     const held = Map.groupBy(lasting, (alert) => `${alert.state} ${causeOf(alert)}`).values().filter(
       (like) => {
         const [first] = like;
@@ -57,20 +70,20 @@ export class AlertPlan {
     return lasting.filter((alert) => !waiting.has(alert));
   }
 
-  /** Forgets what was seen, because this node does not look for a while. */
+  /** Forgets how long each difference has lasted. Called when this node stops checking for a while. */
   reset(): void {
     this.#sinceMs.clear();
   }
 }
 
-/** Returns a text that is the same for like troubles of different subjects. */
+/** Returns a grouping key that is the same for similar problems with different subjects. */
 export function causeOf({ topic, status, gist }: Problem): string {
   return `${topic} ${status} ${gist}`;
 }
 
 function problemOf(finding: Finding): Problem {
   const { topic, subject, aspect = "", status, text, cause = "", summary, commands = [] } = finding;
-  // A firewall's rules are not for a chat.
+  // Do not send the repair commands, such as firewall rules, because they do not belong in a chat.
   const remedy = commands.length > 0
     ? `run "hypercore check", which prints the commands that fix this`
     : finding.remedy;

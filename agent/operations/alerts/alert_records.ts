@@ -7,10 +7,15 @@ import { identityOf } from "../loss/core/finding.ts";
 
 const SETTINGS = "webhook/settings";
 const PROBLEM = "webhook/problem";
-/** One record per trouble, so that what both sides of a partition have reported is known afterwards. */
+/**
+ * Key prefix of the reported problems. Each problem has its own record, so that the reports from both sides
+ * of a partition are kept when it heals.
+ */
 const REPORTED = "alert/";
 
-/** The webhook and what it has reported, which all members store. */
+/**
+ * The webhook settings and the problems that were reported to the webhook, stored as records on all members.
+ */
 export class AlertRecords {
   readonly #records: Records;
 
@@ -23,7 +28,7 @@ export class AlertRecords {
     return record && fromBinary(WebhookSchema, this.#records.open(record));
   }
 
-  /** Sets or removes the webhook. The next receiver is told all present troubles. */
+  /** Sets or removes the webhook. A new webhook receives alerts for all current problems. */
   async setWebhook(webhook: Webhook | undefined): Promise<void> {
     if (webhook === undefined) await this.#records.remove(SETTINGS);
     else await this.#records.put(SETTINGS, toBinary(WebhookSchema, webhook), { isSecret: true });
@@ -43,7 +48,7 @@ export class AlertRecords {
     }));
   }
 
-  /** Returns why the latest message was not delivered; empty if it was. */
+  /** Returns why the latest webhook message could not be delivered; empty if it was delivered. */
   problem(): string {
     return new TextDecoder().decode(this.#records.get(PROBLEM)?.value);
   }

@@ -1,7 +1,7 @@
 /**
- * Alerts: the webhook that reports what `hypercore check` finds wrong now, and its end, once per cluster.
- * The live node that ranks first sends (notifier.ts), and all members store what it has reported (alert_records.ts).
- * See docs/explanations/history.md.
+ * Alerts: a webhook that reports when `hypercore check` finds a problem, and when the problem is resolved.
+ * Each alert is sent once per cluster. The highest-ranked live node sends it (notifier.ts), and all members
+ * store what was reported (alert_records.ts). See docs/explanations/history.md.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
@@ -30,7 +30,7 @@ export interface AlertsOptions {
   log: Log;
 }
 
-/** Opens the service for alerts. Its start begins the reports. */
+/** Opens the alert service. Reporting begins when the returned feature is started. */
 export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifier } {
   const { config, nodeId, list, log } = options;
   const { core, view, recordSync, signal } = options.cluster;

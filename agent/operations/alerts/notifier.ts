@@ -6,9 +6,9 @@ import type { AlertRecords } from "./alert_records.ts";
 import type { Assessment } from "../loss/list/finding_list.ts";
 import { type Origin, payloadOf, post } from "./webhook.ts";
 
-/** Interval at which the sender looks at the cluster, milliseconds. */
+/** How often the node that sends alerts checks the cluster for problems, in milliseconds. */
 export const LOOK_MS = 5_000;
-/** Upper bound of the exponential backoff after failed deliveries, milliseconds. */
+/** Upper bound of the exponential backoff after failed deliveries, in milliseconds. */
 const LONGEST_BACKOFF_MS = 300_000;
 
 export interface NotifierOptions {
@@ -16,26 +16,32 @@ export interface NotifierOptions {
   isSender: () => boolean;
   assessment: () => Assessment;
   origin: () => Origin;
-  /** Monotonic clock, milliseconds. */
+  /** Monotonic clock, in milliseconds. */
   steadyMs: () => number;
   signal: AbortSignal;
   log: Log;
 }
 
-/** Calls the webhook while this node is the sender. Delivers at least once: it records an alert after the receiver has accepted it. */
+/**
+ * Calls the webhook while this node is responsible for sending alerts. Delivery is at least once, because an
+ * alert is recorded only after the receiver has accepted it.
+ */
 export class Notifier {
   readonly #options: NotifierOptions;
   readonly #plan = new AlertPlan();
   #looking: Promise<void> | undefined;
   #backoff: { url: string; failures: number; untilMs: number } | undefined;
-  /** Delivered, but not stored. On a full disk they would otherwise be sent at each look. */
+  /**
+   * Alerts that were delivered but could not be recorded yet. Without this list, a full disk would cause them
+   * to be resent at each check.
+   */
   #unrecorded: readonly Alert[] = [];
 
   constructor(options: NotifierOptions) {
     this.#options = options;
   }
 
-  /** Sends the alerts that are due, or joins the call that does. Logs failures. */
+  /** Sends the alerts that are due. If a send is already in progress, waits for it instead. Logs failures. */
   look(): Promise<void> {
     const { signal, log } = this.#options;
     return this.#looking ??= this.#look().catch((error) => {

@@ -1,6 +1,6 @@
 import type { Payload } from "./webhook.ts";
 
-/** An HTTP server that collects the messages of a webhook, unless `status` refuses them. */
+/** An HTTP server that collects webhook messages. Set `status` to an error code to make it reject them. */
 export class Receiver implements AsyncDisposable {
   readonly messages: Payload[] = [];
   status = 200;
@@ -14,7 +14,7 @@ export class Receiver implements AsyncDisposable {
   });
   readonly url = `http://127.0.0.1:${this.#server.addr.port}/hook/s3cret`;
 
-  /** Each alert so far, as `STATE TOPIC SUBJECT`. */
+  /** The alerts received so far, each as `STATE TOPIC SUBJECT`. */
   get alerts(): string[] {
     return this.messages.flatMap(({ alerts }) =>
       alerts.map(({ state, topic, subject }) => `${state} ${topic} ${subject}`)

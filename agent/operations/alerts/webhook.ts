@@ -10,12 +10,15 @@ import { FAILURES } from "../loss/core/causes.ts";
 import { statementOf } from "../loss/list/sentences.ts";
 
 const TIMEOUT_MS = 10_000;
-/** Maximum number of lines in the text of a message, because chat services limit its length. The others are counted. */
+/**
+ * Maximum number of alert lines in the text of a message, because chat services limit a message's length.
+ * Further alerts are only counted.
+ */
 export const MAX_ALERT_LINES = 8;
-/** Maximum length of what a line says is wrong, and of its remedy. */
+/** Maximum length of the problem description, and of the remedy, in one line of a message, in characters. */
 const PART_LENGTH = 300;
 
-/** Body of a request. Chat services show `text`, and programs read the rest. */
+/** Body of a webhook request. Chat services show `text`, and programs read the other fields. */
 export interface Payload {
   text: string;
   cluster: string;
@@ -24,19 +27,22 @@ export interface Payload {
   alerts: Omit<Alert, "gist" | "isProbed">[];
 }
 
-/** The sender of a message: the cluster's base URL, the node's name, how many members it reaches, and what it knows of the cluster. */
+/**
+ * Context about the sender of a message: the cluster's base URL, the node's name, how many members the node
+ * can reach, and its summary of the cluster's health.
+ */
 export interface Origin extends Pick<Payload, "cluster" | "node"> {
   headcount: Headcount;
   answers: Pick<Answers, "running" | "data" | "backup">;
 }
 
-/** Returns the message for some alerts; without any, a test message. */
+/** Returns the webhook message for a list of alerts. Returns a test message if the list is empty. */
 export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, answers }: Origin): Payload {
   const hasMajority = isMajority(headcount);
   const doubt = hasMajority
     ? ""
     : ` (as seen by ${node}, which reaches only ${headcount.alive} of ${headcount.known} nodes)`;
-  // A node comes first, because it is the likely cause of the rest.
+  // Sort node failures first, because they are the likely cause of the other alerts.
   const groups = likeGroups(
     alerts.toSorted((a, b) => Number(FAILURES.includes(b.topic)) - Number(FAILURES.includes(a.topic))),
     (each) => each.state === "resolved" ? each.topic : causeOf(each),
@@ -47,7 +53,7 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, 
   if (omitted > 0) lines.push(`and ${omitted} more`);
   const summary = [answers.running, answers.data, answers.backup].map(({ text }) => cut(text));
   if (alerts.length === 0) lines.push("Failures and recoveries will be reported here.");
-  // The output of a health check must not become markup of Slack, such as a mention.
+  // Escape the text, so that the output of a health check cannot become Slack markup, such as a mention.
   const text = [`Hypercore ${cluster}${doubt}`, ...summary, "", ...lines].join("\n")
     .replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;");
   const sent = alerts.map(({ state, topic, subject, aspect, status, text, remedy, cause }) => ({
@@ -63,13 +69,16 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, 
   return { text, cluster, node, hasMajority, alerts: sent };
 }
 
-/** Like alerts, which share a line. `isEffect` is set if a line above them reports their cause. */
+/**
+ * A group of similar alerts that share one line of the message. `isEffect` is set if an earlier line reports
+ * their cause.
+ */
 interface Line {
   like: readonly Alert[];
   isEffect: boolean;
 }
 
-/** Moves the firing alerts whose cause fires in the same message below that cause. */
+/** Orders the lines so that a firing alert appears below its cause, if the cause is in the same message. */
 function withEffectsBelow(groups: readonly (readonly Alert[])[]): Line[] {
   const roots = new Map<string, readonly Alert[]>(
     groups.flatMap((like) =>
@@ -96,7 +105,7 @@ function lineOf({ like, isEffect }: Line): string {
   const findings = like.map(({ subject, text, gist }) =>
     create(FindingSchema, { topic, subject, text: cut(text), summary: { text: cut(gist) } })
   );
-  // An effect ends with its cause, and so needs no remedy of its own.
+  // Omit the remedy of an alert that is caused by another problem, because fixing the cause resolves it.
   const advice = remedy === "" || cause !== ""
     ? ""
     : `. Fix${isOne ? "" : ` for ${subject}`}: ${cut(remedy)}`;
@@ -107,7 +116,10 @@ function cut(part: string): string {
   return part.slice(0, PART_LENGTH).toWellFormed();
 }
 
-/** Sends a message. Throws `precondition` unless the answer is 2xx. Errors have no cause, which would contain the secret URL. */
+/**
+ * Sends a message to the webhook. Throws `precondition` unless the response status is 2xx. The thrown errors
+ * have no `cause`, because it would contain the secret URL.
+ */
 export async function post(
   url: string,
   { payload, signal }: { payload: Payload; signal: AbortSignal },

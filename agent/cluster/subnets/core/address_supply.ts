@@ -1,24 +1,28 @@
 import { addressCount } from "../../../../runtime/network/subnet.ts";
 import { MAX_FURTHER_SUBNETS } from "./claims.ts";
 
-/** How many addresses a node can have for its workloads. */
+/** How many IP addresses a node can have for its workloads. */
 export interface AddressSupply {
-  /** Number of addresses, including those of the subnets that it can still claim. */
+  /** Maximum number of addresses, including the addresses of subnets that the node can still claim. */
   max: number;
-  /** What an operator does to get more. */
+  /** Advice for the operator on how to get more addresses. */
   remedy: string;
 }
 
-/** What decides whether a node gets further subnets. All networks are IPv4 CIDR. */
+/**
+ * The facts that decide whether a node can get additional subnets. All networks are in IPv4 CIDR notation.
+ */
 export interface SupplyFacts {
-  /** The node's subnets, beginning with the first. Each further one has its size. */
+  /**
+   * The node's subnets, starting with its first subnet. Additional subnets have the same size as the first.
+   */
   cidrs: readonly string[];
   pool: string;
-  /** Number of free subnets of that size in the pool. */
+  /** Number of free subnets in the pool that have the size of the node's first subnet. */
   freeSubnets: number;
 }
 
-/** Returns the addresses that a node can have, and the way past the limit that it meets first. */
+/** Returns how many addresses a node can have, and how to raise the limit that the node would reach first. */
 export function addressSupply({ cidrs, pool, freeSubnets }: SupplyFacts): AddressSupply {
   const allowed = MAX_FURTHER_SUBNETS + 1 - cidrs.length;
   const withFurther = (count: number) => addressCount(cidrs) + count * addressCount([cidrs[0]]);

@@ -11,7 +11,7 @@ export function prefixOf(cidr: string): number {
   return Number(cidr.split("/")[1]);
 }
 
-/** Returns the addresses of a network. Those of a malformed one overlap nothing. */
+/** Returns the address range of a network. The range of a malformed network overlaps nothing. */
 export function rangeOf(cidr: string): AddressRange {
   const start = ipv4Number(cidr.split("/")[0]);
   return { start, end: start + networkSize(prefixOf(cidr)) };

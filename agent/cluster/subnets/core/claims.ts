@@ -6,49 +6,53 @@ import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.t
 import { type MachineRoutes, POOLS } from "./ranges.ts";
 
 /**
- * Maximum number of subnets of a node besides its first. Those of the default size then have room for `MAX_WORKLOADS`. Beyond
- * the limit, a spawn is refused.
+ * Maximum number of subnets that a node can have in addition to its first. With the default subnet size, this
+ * provides enough addresses for `MAX_WORKLOADS`. Beyond the limit, a spawn is rejected.
  */
 export const MAX_FURTHER_SUBNETS = 16;
 
 /** A claim to one subnet. */
 export interface SubnetClaim {
-  /** IPv4 CIDR. */
+  /** The subnet, in IPv4 CIDR notation. */
   cidr: string;
-  /** Time of the claim, milliseconds since the epoch. */
+  /** Time of the claim, in milliseconds since the Unix epoch. */
   sinceMs: number;
 }
 
-/** A node's claim to its first subnet, and to those that it has taken later. */
+/** A node's claim to its first subnet, and to any additional subnets that it has taken later. */
 export interface Claim extends SubnetClaim {
-  /** Absent if it has only one. */
+  /** Claims to additional subnets. Absent if the node has only one subnet. */
   further?: readonly SubnetClaim[];
-  /** Network of the node's virtual addresses, IPv4 CIDR; absent for the default one. */
+  /** Network of the node's virtual addresses, in IPv4 CIDR notation. Absent for the default network. */
   virtualNetwork?: string;
 }
 
-/** What a node needs of a new subnet. */
+/** A node's requirements for a new subnet. */
 export interface SubnetNeeds extends MachineRoutes, Pick<Claim, "virtualNetwork"> {
-  /** IPv4 CIDR. */
+  /** The pool from which to take the subnet, in IPv4 CIDR notation. */
   pool: string;
-  /** Whether the node was started with that pool. It must then be free of all but wide routes. */
+  /**
+   * Whether the operator set the pool explicitly. The pool must then not overlap any of the machine's routes,
+   * except wide routes.
+   */
   isPoolGiven?: boolean;
   /** Prefix length of the subnet. */
   prefix: number;
-  /** The `routes` of the member that enrols the node. */
+  /** The host routes of the member that enrols the node, which an explicitly set pool must not overlap. */
   memberRoutes?: readonly string[];
 }
 
 type Entry = AddressRange & { nodeId: string; claim: SubnetClaim; isFurther: boolean };
 
 /**
- * The claims of all nodes. Of two that overlap, the older one wins, and then that of the lower node id. So all nodes that know the
- * same claims agree on the holders, in whichever order they have learned of them. A first subnet wins over any further one, because
- * a node cannot work without it.
+ * The subnet claims of all nodes. If two claims overlap, the older claim wins, with the lower node id as
+ * tie-breaker. All nodes that know the same claims therefore agree on the owners, regardless of the order in
+ * which they learned of the claims. A node's first subnet always wins over an additional subnet, because a
+ * node cannot work without its first subnet.
  */
 export class Claims {
   readonly #claims = new Map<string, Claim>();
-  /** Ordered by first address, and so that a subnet follows those that contain it. */
+  /** All claimed subnets, ordered by first address. A subnet comes after the subnets that contain it. */
   #sorted: Entry[] = [];
   #rivals: Map<SubnetClaim, string> | undefined;
 
@@ -60,7 +64,7 @@ export class Claims {
     return this.#claims.get(nodeId);
   }
 
-  /** Id of the node with the claim that wins over all others; undefined without claims. */
+  /** Id of the node with the oldest claim to a first subnet; undefined if there are no claims. */
   get oldest(): string | undefined {
     return this.#sorted.reduce<Entry | undefined>((a, b) => a && wins(a, b) ? a : b, undefined)?.nodeId;
   }
@@ -70,7 +74,7 @@ export class Claims {
     this.#rivals = undefined;
     if (this.#claims.delete(nodeId)) this.#sorted = this.#sorted.filter((each) => each.nodeId !== nodeId);
     if (claim === undefined) return;
-    // Copied, because the rivals are found by the identity of each claim.
+    // Store a copy, because conflicts are looked up by the object identity of each claim.
     const own = structuredClone(claim);
     this.#claims.set(nodeId, own);
     for (const each of [own, ...own.further ?? []]) {
@@ -80,7 +84,7 @@ export class Claims {
     }
   }
 
-  /** The subnets of all nodes, IPv4 CIDR. */
+  /** The subnets of all nodes, in IPv4 CIDR notation. */
   get claimed(): string[] {
     return this.#sorted.map(({ claim }) => claim.cidr);
   }
@@ -91,21 +95,25 @@ export class Claims {
     return claim && this.#rivalOf(claim);
   }
 
-  /** Returns the further subnets of a node, each with the id of a node whose claim wins over it, if there is one. */
+  /**
+   * Returns the additional subnets of a node. If a subnet has lost a conflict, `rival` is the id of the
+   * winning node.
+   */
   furtherOf(nodeId: string): { cidr: string; rival?: string }[] {
     const { further = [] } = this.#claims.get(nodeId) ?? {};
     return further.map((claim) => ({ cidr: claim.cidr, rival: this.#rivalOf(claim) }));
   }
 
-  /** Returns the number of subnets among which {@linkcode choose} chooses. */
+  /** Returns the number of free subnets that {@linkcode choose} could pick from. */
   countFree(needs: SubnetNeeds): number {
     return subnetCount(this.#bestGaps(needs), needs.prefix);
   }
 
   /**
-   * Returns a claim to a free subnet. It is a random one, so that nodes which choose at the same time rarely collide. It overlaps no
-   * route, or else only wide ones. If the routes leave nothing of one of {@linkcode POOLS}, it is from another of them. Throws as
-   * {@linkcode checkPool} does, and `exhausted`.
+   * Returns a claim to a free subnet. The subnet is picked at random, so that nodes that choose at the same
+   * time rarely collide. It overlaps no host route if possible, and otherwise only wide routes. If the routes
+   * overlap all of one of the default {@linkcode POOLS}, the subnet comes from another default pool. Throws
+   * the errors of {@linkcode checkPool}, and `exhausted` if no subnet is free.
    */
   choose(needs: SubnetNeeds, { random, nowMs }: { random: Pick<Random, "int">; nowMs: number }): Claim {
     if (needs.isPoolGiven) checkPool(needs);
@@ -138,7 +146,8 @@ export class Claims {
         taken: avoided.map(rangeOf).filter(({ end }) => !Number.isNaN(end)).sort((a, b) => a.start - b.start),
         size,
       });
-    // A full pool is reported, and not replaced.
+    // Fall back to another default pool only if routes block this one. A pool that is full of claims is
+    // reported as an error instead.
     const mayLeave = !needs.isPoolGiven && POOLS.includes(pool) && free(pool, []).length > 0;
     for (const avoided of [[...routes, ...wideRoutes], routes]) {
       for (const each of mayLeave ? [pool, ...POOLS] : [pool]) {
@@ -154,7 +163,10 @@ function subnetCount(gaps: readonly AddressRange[], prefix: number): number {
   return gaps.reduce((sum, { start, end }) => sum + (end - start) / networkSize(prefix), 0);
 }
 
-/** Returns what is left of `ranges`, cut to whole subnets of `size` addresses. `taken` is ordered by first address. */
+/**
+ * Subtracts `taken` from `ranges`, and trims the remaining gaps to whole subnets of `size` addresses. `taken`
+ * must be ordered by first address.
+ */
 function without(
   ranges: readonly AddressRange[],
   { taken, size }: { taken: readonly AddressRange[]; size: number },
@@ -196,12 +208,15 @@ export function describeOverlap(
   return route && `it overlaps this machine's route to ${route}`;
 }
 
-/** Returns the network of the virtual addresses of the node with a claim, IPv4 CIDR. */
+/** Returns the virtual address network of a claim's node, in IPv4 CIDR notation. */
 export function virtualNetworkOf({ virtualNetwork = DEFAULT_VIRTUAL_NETWORK }: Claim): string {
   return virtualNetwork;
 }
 
-/** Returns a claim with another network of virtual addresses, or by default with its own. */
+/**
+ * Returns a normalized copy of a claim with the given virtual address network. By default, the claim keeps
+ * its own network.
+ */
 export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)): Claim {
   const { cidr, sinceMs, further = [] } = claim;
   return {
@@ -212,10 +227,10 @@ export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)
   };
 }
 
-/** Returns a winner's id for each claim that loses. */
+/** Returns, for each claim that loses a conflict, the id of a node that wins. */
 function findRivals(sorted: readonly Entry[]): Map<SubnetClaim, string> {
   const rivals = new Map<SubnetClaim, string>();
-  // Two subnets overlap only if one contains the other.
+  // A stack of the enclosing subnets is enough, because two subnets overlap only if one contains the other.
   const containing: Entry[] = [];
   for (const entry of sorted) {
     while (containing.length > 0 && containing.at(-1)!.end <= entry.start) containing.pop();

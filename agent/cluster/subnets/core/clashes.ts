@@ -1,23 +1,29 @@
 import { overlaps } from "./cidr.ts";
 import { type Claims, describeOverlap, virtualNetworkOf } from "./claims.ts";
 
-/** Maximum number of clashes that a node reports. Further ones are omitted. */
+/** Maximum number of address conflicts that a node reports. Further conflicts are omitted. */
 export const MAX_CLASHES = 16;
 
-/** Addresses of workloads that a node's machine, or another node, uses differently. `text` lacks its subject, the node. */
+/**
+ * A conflict between the address ranges of workloads and addresses that the node's machine or another node
+ * uses differently. `text` is a sentence without its subject, which is the node, such as "has the subnet …".
+ */
 export interface Clash {
   text: string;
   remedy: string;
 }
 
-/** A node and its machine. All networks are IPv4 CIDR. */
+/** The local node's address ranges and host routes. All networks are in IPv4 CIDR notation. */
 export interface ClashOptions {
   nodeId: string;
   own: { cidr: string; virtualNetwork: string; routes: readonly string[] };
   nameOf: (nodeId: string) => string;
 }
 
-/** Returns the clashes of a node's ranges and of the other nodes' subnets with its routes, and with the ranges of the oldest node. */
+/**
+ * Finds address conflicts. Checks the local node's ranges and the other nodes' subnets against the local host
+ * routes, and against the ranges of the oldest node.
+ */
 export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOptions): Clash[] {
   const clashes: Clash[] = [];
   const furtherOf = (id: string) => claims.furtherOf(id).map(({ cidr }) => cidr);

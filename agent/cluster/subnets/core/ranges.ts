@@ -1,11 +1,13 @@
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 
-/** Subnet of a cluster's first node, unless the machine has a route there. */
+/** Subnet of a cluster's first node, unless the machine already has a route to this network. */
 export const DEFAULT_SUBNET = "192.168.127.0/24";
-/** Pool of a cluster that has set none: 4,096 subnets of the default size. See docs/explanations/network.md. */
+/**
+ * Default subnet pool, with space for 4,096 subnets of the default size. See docs/explanations/network.md.
+ */
 export const DEFAULT_POOL = "10.48.0.0/12";
-/** The pools that are tried in this order, unless an operator has set another one. */
+/** The subnet pools to try, in this order, unless an operator has set a pool. */
 export const POOLS: readonly string[] = [DEFAULT_POOL, "10.208.0.0/12", "172.28.0.0/15", "192.168.128.0/18"];
 /** The networks for virtual addresses that a new cluster tries, in this order. */
 export const VIRTUAL_NETWORKS: readonly string[] = [
@@ -17,39 +19,45 @@ export const VIRTUAL_NETWORKS: readonly string[] = [
 
 /** The private networks of RFC 1918. */
 const PRIVATE_BLOCKS = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
-/** Routes with a shorter prefix stand for the default route, such as `0.0.0.0/1` of a VPN. */
+/** Routes with a shorter prefix than this are treated as default routes, such as a VPN's `0.0.0.0/1`. */
 const MIN_PREFIX = 8;
-/** Longest prefix of a wide route in another table than the main one. */
+/** A route outside the main routing table counts as a wide route if its prefix is at most this long. */
 const MAX_WIDE_PREFIX = 16;
 
-/** A route that does not belong to an agent. */
+/** A route of the host that was not created by an agent. */
 export interface HostRoute {
-  /** IPv4 CIDR. */
+  /** The route's destination, in IPv4 CIDR notation. */
   cidr: string;
   isInMainTable: boolean;
-  /** Whether it leads to an address of the machine or to its neighbours, to other networks, or nowhere. */
+  /**
+   * Where the route leads: to the machine itself or a directly attached network (`attached`), to other
+   * networks (`routed`), or nowhere (`discarded`).
+   */
   kind: "attached" | "routed" | "discarded";
 }
 
-/** Networks to which a machine has routes of its own, IPv4 CIDR, the largest first. */
+/** The networks to which a machine already has routes, in IPv4 CIDR notation, largest first. */
 export interface MachineRoutes {
-  /** Those in which no subnet can be. */
+  /** Routes that no subnet may overlap. */
   routes: readonly string[];
   /**
-   * Those that say little about which addresses are in use, such as a VPN's route to `10.0.0.0/8`. New ranges avoid them if they can;
-   * a subnet within one takes precedence. None if absent.
+   * Routes that are too broad to say which addresses are in use, such as a VPN's route to `10.0.0.0/8`. New
+   * ranges avoid these routes if possible. A subnet inside a wide route takes precedence over that route.
    */
   wideRoutes?: readonly string[];
 }
 
-/** The address ranges of a cluster and its first node, IPv4 CIDR. */
+/** The address ranges of a cluster and its first node, in IPv4 CIDR notation. */
 export interface Ranges {
   subnet: string;
   pool: string;
   virtualNetwork: string;
 }
 
-/** Sorts a machine's routes by how they restrict the ranges. */
+/**
+ * Divides a machine's routes into routes that subnets must avoid, and wide routes that subnets avoid only if
+ * possible.
+ */
 export function classifyRoutes(all: readonly HostRoute[]): Required<MachineRoutes> {
   const sorted = all.filter(({ cidr }) => prefixOf(cidr) >= MIN_PREFIX)
     .sort((a, b) => prefixOf(a.cidr) - prefixOf(b.cidr));
@@ -61,8 +69,9 @@ export function classifyRoutes(all: readonly HostRoute[]): Required<MachineRoute
 }
 
 /**
- * Completes the ranges that an operator has `given` for a new cluster. Each is the first that overlaps no route, or else only wide ones,
- * or else the first at all: a single node works nearly anywhere.
+ * Chooses the address ranges for a new cluster that the operator has not `given`. For each range, takes the
+ * first candidate that overlaps no route, or else the first that overlaps only wide routes, or else simply
+ * the first. The last fallback is acceptable because a single node works with almost any range.
  */
 export function chooseRanges(given: Partial<Ranges>, { routes, wideRoutes = [] }: MachineRoutes): Ranges {
   const best = (candidates: readonly string[], others: (string | undefined)[]) => {
