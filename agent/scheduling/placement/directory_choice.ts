@@ -12,41 +12,50 @@ import {
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../cluster/state/constraints.ts";
 
-/** The service or workload that uses pinned folders. It is the same for all revisions, and after a removal. */
+/**
+ * Identifies the service or workload that uses pinned directories. It stays the same across revisions, and
+ * after a removal.
+ */
 export type DirectoryUser = Pick<FolderRecord, "owner" | "service" | "slot">;
 
-/** A node on which a service or workload has used pinned folders. */
+/** A node on which a service or workload has used pinned directories. */
 export interface DirectoryUse extends DirectoryUser, Pick<FolderRecord, "nodeName" | "paths"> {
   nodeId: string;
 }
 
-/** Nodes on which a workload with pinned folders can start. */
+/** The nodes on which a workload with pinned directories can start. */
 export interface DirectoryChoice<N> {
   allowed: readonly N[];
-  /** Allowed nodes that are tried first, because other workloads use related folders there. */
+  /** The allowed nodes to try first, because other workloads use related directories there. */
   preferred: readonly N[];
-  /** Why only one node is allowed, and how to use another; absent if the folders do not determine the node. */
+  /**
+   * Why only one node is allowed, and how to use a different one. Absent if the directories do not determine
+   * the node.
+   */
   reason?: string;
 }
 
 export interface DirectoryChoiceOptions<N> {
-  /** All known uses of folders in the cluster. */
+  /** All recorded uses of pinned directories in the cluster. */
   uses: readonly DirectoryUse[];
-  /** Reachable nodes. */
+  /** The reachable nodes to choose from. */
   candidates: readonly N[];
   /** Id of the node on which the workload's predecessor ran, if it is known. */
   to?: string;
 }
 
 /**
- * Returns the nodes on which a workload finds the data of its pinned folders. The first rule that applies decides:
+ * Returns the nodes on which a workload finds the data of its pinned directories. The first rule that applies
+ * decides:
  *
- * 1. A request that names its node gets it.
- * 2. A service or named workload stays where it has used folders before, even if its paths have changed.
- * 3. A service joins the services of its application that use the same folders, or did so under another name.
- * 4. Any node is allowed. Those on which others use these folders, or the application uses others, are preferred.
+ * 1. A request that names a node gets that node.
+ * 2. A service or named workload stays where it has used directories before, even if its paths have changed.
+ * 3. A service joins the services of its application that use the same directories, or did so under another
+ *    name.
+ * 4. Any node is allowed. Nodes are preferred if other workloads use these directories there, or the
+ *    application uses other directories there.
  *
- * Throws `precondition` if the data is on several nodes, or on one that is no candidate.
+ * Throws `precondition` if the data is on several nodes, or on a node that is not a candidate.
  */
 export function chooseByDirectories<N extends NodeAttributes>(
   request: VmSpawnRequest,
@@ -65,7 +74,7 @@ export function chooseByDirectories<N extends NodeAttributes>(
     throw refusal(`${reason}, which is unreachable; ${howToLeave(request)}`);
   }
   if (hasChosenNode(request)) return { allowed: free, preferred: [] };
-  // Replicas that shared a node before they got one each leave it to the first.
+  // If replicas shared a node before `onePerNode` was set, only the replica with the lowest slot stays there.
   const homes = homesOf(request, options).filter(({ nodeId }) =>
     !siblings.some((use) => use.nodeId === nodeId && use.slot < user.slot)
   );
@@ -91,7 +100,10 @@ export function chooseByDirectories<N extends NodeAttributes>(
   return { allowed: free, preferred: free.filter(({ id }) => related.some(({ nodeId }) => nodeId === id)) };
 }
 
-/** Returns the user of a request's folders. A named workload is the same user as the application that an update makes of it. */
+/**
+ * Returns the identity under which a request's pinned directories are recorded. A named workload keeps the
+ * same identity when `update` converts it to an application.
+ */
 export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest): DirectoryUser {
   if (replica !== undefined) {
     return { owner: replica.application, service: replica.service, slot: onePerNode ? replica.slot : 1 };
@@ -100,24 +112,32 @@ export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest
   return { owner, service: owner, slot: 1 };
 }
 
-/** Reports whether two users are the same. Workloads without an owner are all different. */
+/**
+ * Returns whether two users of pinned directories are the same. Workloads without an owner never count as the
+ * same.
+ */
 export function isSameUser(a: DirectoryUser, b: DirectoryUser): boolean {
   return a.owner !== "" && a.owner === b.owner && a.service === b.service && a.slot === b.slot;
 }
 
-/** Returns the uses whose nodes have data that a workload needs: by rules 2 and 3 of {@linkcode chooseByDirectories}. */
+/**
+ * Returns the recorded directory uses whose nodes have data that a workload needs, according to rules 2 and 3
+ * of {@linkcode chooseByDirectories}.
+ */
 function homesOf(
   request: VmSpawnRequest,
   { uses, candidates, to }: DirectoryChoiceOptions<NodeAttributes>,
 ): DirectoryUse[] {
   const user = directoryUser(request);
   const all = uses.filter((use) => isSameUser(use, user));
-  // A user has several nodes after it was sent to another one, or was first deployed on both sides of a partition.
+  // Prefer the predecessor's node if there are several. That happens after the workload was sent to another
+  // node, or was first deployed on both sides of a partition.
   const own = all.some(({ nodeId }) => nodeId === to) ? all.filter(({ nodeId }) => nodeId === to) : all;
   if (request.replica === undefined || request.onePerNode) return own;
   const added = pinnedDirectories(request).filter((path) => !own.some(({ paths }) => paths.includes(path)));
   const constraints = parseConstraints(request.constraints);
-  // Services whose constraints keep them apart mean different folders by the same path.
+  // Ignore services that constraints keep on other nodes, because the same path then refers to a different
+  // directory.
   const isExcluded = (nodeId: string) =>
     candidates.some((node) => node.id === nodeId && brokenConstraint(constraints, node) !== undefined);
   const others = uses.filter((use) =>

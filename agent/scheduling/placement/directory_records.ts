@@ -11,9 +11,12 @@ import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
 
 const PREFIX = "folder/";
 
-/** Maximum number of records whose owner no longer exists. The oldest are removed. */
+/** Maximum number of directory records whose owner no longer exists. Beyond this, the oldest are deleted. */
 export const MAX_FORMER_USES = 1_024;
-/** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
+/**
+ * Maximum wait for another placement that is choosing a node for the same owner's directories, in
+ * milliseconds.
+ */
 const LOCK_WAIT_MS = 60_000;
 
 export interface DirectoryRecordsOptions {
@@ -21,22 +24,28 @@ export interface DirectoryRecordsOptions {
   records: Pick<Records, "get" | "list" | "put" | "remove">;
   recordSync: Pick<RecordSync, "catchUpAll">;
   locks: Pick<Locks, "take">;
-  /** Reports whether there is an application or workload with this name, or a schedule with this id. */
+  /** Returns whether an application or workload with this name, or a schedule with this id, exists. */
   exists: (owner: string) => boolean;
 }
 
-/** The record of a workload that is about to start on a node. */
+/** The stored record that a workload is about to use its pinned directories on a node. */
 export interface RecordedUse {
-  /** Called after the start. Forgets the user's other nodes, unless the node was named: a failed update returns to them. */
+  /**
+   * Call this after the workload has started. Deletes the records of its other nodes, unless the request
+   * named this node: a failed update must then be able to return to them.
+   */
   confirm(): Promise<void>;
-  /** Called if the workload has certainly not started. Forgets the node, unless the user was there before. */
+  /**
+   * Call this if the workload has certainly not started. Deletes the record of this node, unless the workload
+   * had used the node before.
+   */
   undo(): Promise<void>;
 }
 
 /**
- * Remembers the nodes on which services and workloads have used pinned folders, in records that all members store and that outlive
- * their owners. Each node has its own record, `folder/HASH@NODE-ID`, so that the two sides of a partition never overwrite each
- * other's.
+ * Remembers the nodes on which services and workloads have used pinned directories. The records are
+ * replicated to all members, and outlive their owners. There is one record per node, `folder/HASH@NODE-ID`,
+ * so that the two sides of a partition never overwrite each other's records.
  */
 export class DirectoryRecords {
   readonly #options: DirectoryRecordsOptions;
@@ -53,9 +62,10 @@ export class DirectoryRecords {
   }
 
   /**
-   * Waits until no other placement chooses a first node for folders of the same owner, and fetches what the last one has chosen.
-   * Otherwise two controllers of an application could choose two nodes. Disposing of the result lets the next one proceed, and may be
-   * repeated. Throws `unavailable` after {@linkcode LOCK_WAIT_MS}.
+   * Takes the lock for choosing the first node for an owner's directories, and fetches the previous
+   * placement's choice. Without it, two controllers of an application could choose different nodes. Disposing
+   * of the result releases the lock, and may be repeated. Throws `unavailable` after {@linkcode
+   * LOCK_WAIT_MS}.
    */
   async lock(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
     const { nodeId, locks, recordSync } = this.#options;
@@ -73,7 +83,10 @@ export class DirectoryRecords {
     return stack;
   }
 
-  /** Records that a workload uses its pinned folders on a node. It precedes the start, so that no data exists without a record. */
+  /**
+   * Records that a workload uses its pinned directories on a node. Call this before the start, so that no
+   * data exists without a record.
+   */
   async add(request: VmSpawnRequest, node: { id: string; name: string }): Promise<RecordedUse> {
     const { records } = this.#options;
     const user = directoryUser(request);

@@ -12,7 +12,7 @@ export interface SurveyContext {
   network: Pick<PeerNetwork, "peer">;
 }
 
-/** Returns the paths that a node would create for a workload if it lacked them. */
+/** Returns the bind mount sources that a node would create for a workload if they did not exist. */
 export function creatableSources({ mounts }: VmSpawnRequest): string[] {
   return mounts.filter(({ createSource, source }) => createSource && !isSystemPath(source)).map((
     { source },
@@ -20,8 +20,9 @@ export function creatableSources({ mounts }: VmSpawnRequest): string[] {
 }
 
 /**
- * Returns those of `nodeIds` that have the most of these paths, so that no workload starts on a new, empty folder while another node
- * has the files. A node that does not answer counts as having none.
+ * Returns the nodes in `nodeIds` on which the most of these paths exist, so that a workload does not start
+ * with a new, empty directory while another node has the files. A node that does not respond counts as having
+ * none.
  */
 export async function nodesWithSources(
   { core, manager, network }: SurveyContext,

@@ -19,15 +19,16 @@ export interface EligibilityOptions {
   apps: ServiceGroups;
 }
 
-/** The node that is asked. */
+/** The node to ask, and a signal to cancel the call. */
 interface Asked {
   nodeId: string;
   signal: AbortSignal;
 }
 
 /**
- * Asks whether a node could take over workloads that run elsewhere. The node answers with `checkAdmission`, as for an offer, so the
- * choice of mirrors and `check` agree with the placement after a failure. As there, `exclusionOf` selects the nodes to ask.
+ * Asks whether a node could take over workloads that run elsewhere. The node answers with `checkAdmission`,
+ * as it does for an offer, and `exclusionOf` selects the nodes to ask. So the choice of mirrors and the
+ * output of `check` agree with the real placement after a failure.
  */
 export class Eligibility implements GroupEligibility {
   readonly #options: EligibilityOptions;
@@ -36,10 +37,13 @@ export class Eligibility implements GroupEligibility {
     this.#options = options;
   }
 
-  /** Returns a node's verdict on each request, if it had the volumes, and its room. Throws if it does not answer. */
+  /**
+   * Returns whether a node would accept each request if it had the volumes, and the node's free capacity.
+   * Throws if the node does not respond.
+   */
   ofEach(requests: readonly VmSpawnRequest[], { nodeId, signal }: Asked): Promise<PreviewResponse> {
     const { manager, network } = this.#options;
-    // An earlier instance may be left there.
+    // Do not count earlier instances of these workloads, which may still exist on that node.
     const ids = requests.flatMap(({ workloadId }) => workloadId || []);
     const question = create(PreviewRequestSchema, {
       requests: requests.map((request) => ({ ...withoutSecrets(withoutVolumes(request)), node: "" })),
@@ -71,7 +75,10 @@ export class Eligibility implements GroupEligibility {
     return { refusal, needs, room };
   }
 
-  /** Returns a reason if a node would mount a new, empty folder in place of one that has files on this node. */
+  /**
+   * Returns a reason for rejection if the other node would mount a new, empty directory in place of one that
+   * has files on this node.
+   */
   async #lackOfFiles(
     requests: readonly VmSpawnRequest[],
     { nodeId, signal }: Asked,

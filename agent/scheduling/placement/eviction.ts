@@ -20,7 +20,7 @@ import {
   type RouteAnswer,
 } from "./core/eviction.ts";
 
-/** Timeout of one question to another node, milliseconds. */
+/** Timeout of one call to another node, in milliseconds. */
 const ANSWER_MS = 4_000;
 /** Maximum number of nodes that are asked to update their routes. In a larger cluster, the others rely on gossip. */
 export const MAX_ASKED_NODES = 64;
@@ -37,15 +37,18 @@ export interface EvictionsOptions {
   log: Log;
 }
 
-/** The instance that must end, as in `EvictRequest`. */
+/** Identifies the instance to stop. See the protobuf message `EvictRequest`. */
 export interface Eviction extends StopOptions {
   id: string;
   generation: bigint;
-  /** Empty if no instance has to remain. */
+  /** Id of the node whose instance must keep running. Empty if no instance has to remain. */
   remainingNodeId: string;
 }
 
-/** Ends instances of workloads in favor of those on other nodes: the driver of `core/eviction.ts`. */
+/**
+ * Stops instances of workloads in favor of instances on other nodes. This is the driver of
+ * `core/eviction.ts`.
+ */
 export class Evictions {
   readonly #options: EvictionsOptions;
   readonly #departures = new Departures((id) => {
@@ -57,7 +60,10 @@ export class Evictions {
     this.#options = options;
   }
 
-  /** Resolves once all reachable nodes route to the instances that now serve on the node `to`. Logs those that do not confirm it. */
+  /**
+   * Resolves once all reachable nodes route to the instances that now serve on the node `to`. Logs the nodes
+   * that do not confirm this.
+   */
   async awaitRoutes(to: string, signal: AbortSignal): Promise<void> {
     const { core, log } = this.#options;
     const live = core.nodes().filter(({ life }) => life === "live");
@@ -72,7 +78,10 @@ export class Evictions {
     ]);
   }
 
-  /** Fetches the state of a node, and applies it to this node's proxy and packet rules. Throws `unavailable` without an answer. */
+  /**
+   * Fetches the state of the node `to`, and applies it to this node's proxy and packet rules. Throws
+   * `unavailable` if that node does not respond.
+   */
   async syncRoutes(to: string): Promise<void> {
     const { nodeId, states, manager, discovery } = this.#options;
     if (to !== nodeId && !await states.refresh(to)) {
@@ -81,14 +90,15 @@ export class Evictions {
     await Promise.all([manager.syncRoutes(), discovery.settled()]);
   }
 
-  /** See {@linkcode Departures.presenceOf}. */
+  /** Returns the state of the local instance of a workload. See {@linkcode Departures.presenceOf}. */
   presenceOf(id: string): Presence {
     return this.#departures.presenceOf(id);
   }
 
   /**
-   * Stops this node's instance of a workload if its generation is lower than `generation`, and reports whether it was. Throws
-   * `precondition` unless the node `remainingNodeId` confirms that it keeps an instance, which must serve if this one does.
+   * Stops this node's instance of a workload if its generation is lower than `generation`. Returns whether it
+   * stopped the instance. Throws `precondition` unless the node `remainingNodeId` confirms that it keeps an
+   * instance, which must be serving if the local one is.
    */
   async evict({ id, generation, remainingNodeId, graceMs, replaced }: Eviction): Promise<boolean> {
     const { core, manager, signal } = this.#options;
@@ -129,7 +139,7 @@ export class Evictions {
 
   async #askForPresence(nodeId: string, id: string): Promise<Presence | NoAnswer> {
     const { core, network, signal } = this.#options;
-    // The Go original only publishes its state.
+    // A node that runs the upstream Go implementation cannot be asked, so use its published state instead.
     if (!core.nodes().some((node) => node.id === nodeId && node.kind === "foreign")) {
       try {
         const { presence } = await network.peer(nodeId).checkInstance({ id }, {

@@ -52,9 +52,9 @@ export interface LocalNodeOptions {
   takeovers: Pick<Takeovers, "failOver">;
   apps: Adopters;
   entry: Pick<Ingress, "tags" | "handOver">;
-  /** Returns the tag that says whose logs this node has. */
+  /** Returns the state tag that advertises which applications and workloads this node has logs of. */
   logTag: () => Record<string, string>;
-  /** See `NodeSettings.ownDigests`. */
+  /** Digests of this node's own settings, which are published in its state. See `NodeSettings.ownDigests`. */
   settingDigests: Readonly<Record<string, string>>;
 }
 
@@ -70,20 +70,29 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   dataFrom?: string;
   /** In a reschedule: id of the failed node whose mirrored volumes this node takes over. */
   lostNodeId?: string;
-  /** Whether the workload returns to its node after a failed move or update. The node takes it even if it is cordoned. */
+  /**
+   * Whether the workload is returning to its node after a failed move or update. The node then accepts it
+   * even if it is cordoned.
+   */
   isReturning?: boolean;
   siblings?: SiblingLimit;
-  /** Number of workloads that the placer has counted on this node. With more, another node may be the better choice. */
+  /**
+   * The number of workloads that the placer assumed on this node. The start is rejected if there are more,
+   * because another node may then be a better choice.
+   */
   maxWorkloads?: number;
-  /** In a move: whether it belongs to a stateful set. */
+  /** In a move: whether the workload belongs to a stateful set. */
   isSetMember?: boolean;
-  /** In a move: the other workloads of its group. */
+  /** In a move: the other workloads in the moved workload's group. */
   companions?: readonly Companion[];
 }
 
 /** Transfers the volumes of workloads that move to this node. */
 export interface IncomingVolumes {
-  /** Transfers a workload's volumes. Returns undefined if it has none, and the new instance may start while the old one runs. */
+  /**
+   * Transfers a workload's volumes to this node. Returns undefined if it has no volumes and the new instance
+   * may start while the old one is running.
+   */
   receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined>;
 }
 
@@ -93,11 +102,14 @@ export interface ReceiveOptions extends CreateOptions {
   generation: number;
   /** Id of the node that has the volumes. */
   from: string;
-  /** The other workloads of its group. They stop with it, and their volumes and images are fetched too. */
+  /**
+   * The other workloads in the moved workload's group. They stop together with it, and their volumes and
+   * images are fetched too.
+   */
   companions?: readonly Companion[];
 }
 
-/** A workload that moves with another one. */
+/** A group member that moves together with another workload. */
 export interface Companion {
   id: string;
   imageRef: string;
@@ -133,7 +145,7 @@ export class LocalNode {
     }
   >();
 
-  /** Starts in progress, with their images. Their workloads may be unknown to the manager yet. */
+  /** The starts in progress, each with its image. The workload manager may not know these workloads yet. */
   readonly #starting = new Map<LocalStart, string>();
   #isChangeDue = false;
   #isClosed = false;
@@ -147,18 +159,21 @@ export class LocalNode {
     return this.#isClosed || this.#options.durable.isCordoned;
   }
 
-  /** Whether the machine shuts down. */
+  /** Whether this machine is shutting down. */
   get isClosed(): boolean {
     return this.#isClosed;
   }
 
-  /** Cordons this node until its agent ends, because the machine shuts down. */
+  /** Cordons this node until its agent exits, because the machine is shutting down. */
   close(): void {
     this.#isClosed = true;
     this.changed();
   }
 
-  /** Asks the members to move their copies, votes and backups off this node, while it is cordoned and until the result is disposed. */
+  /**
+   * Asks the other members to move their volume copies, votes and backups off this node. The request lasts
+   * while the node is cordoned, until the result is disposed.
+   */
   announceRemoval(): Disposable {
     const set = (isBeingRemoved: boolean) => {
       this.#isBeingRemoved = isBeingRemoved;
@@ -178,7 +193,10 @@ export class LocalNode {
     });
   }
 
-  /** Cordons or uncordons this node; persists across restarts. A cordoned node hands over the way in before this resolves. */
+  /**
+   * Cordons or uncordons this node. The setting persists across restarts. When cordoning, resolves only after
+   * ingress has been handed over to another node.
+   */
   async setCordoned(cordoned: boolean): Promise<void> {
     const { nodeName, durable, events } = this.#options;
     if (cordoned === durable.isCordoned) return;
@@ -193,7 +211,8 @@ export class LocalNode {
     const { nodeName, manager } = this.#options;
     this.#checkOpen();
     await manager.dryRun(this.#addressed(request)).catch((error) => {
-      // This node may have taken its volumes for another workload of its group.
+      // Record the failure, because this node may already have taken over the replica's volumes for another
+      // workload of the same group.
       if (request.replica && request.workloadId !== "") {
         manager.startFailures.add(request.workloadId, { request, error });
       }
@@ -203,13 +222,14 @@ export class LocalNode {
   }
 
   /**
-   * Starts a workload on this node. Idempotent: if there is already an instance of the same or a later generation, returns that instance.
-   * Throws the errors of a spawn, `precondition` for a permanently stopped workload, and `conflict` if it exceeds `siblings` or
-   * `maxWorkloads`.
+   * Starts a workload on this node. Idempotent: if an instance of the same or a later generation exists,
+   * returns that instance. Throws the errors of a spawn, `precondition` for a permanently stopped workload,
+   * and `conflict` if the node would exceed the limits `siblings` or `maxWorkloads`.
    */
   async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
     this.#checkCounts(options);
-    // That move may be about to give the volumes back.
+    // Reject a returning workload while a move is still bringing it here, because that move may be about to
+    // give the volumes back.
     const isMoving = this.#starting.keys().some(({ id, dataFrom }) =>
       id === options.id && dataFrom !== undefined
     );
@@ -258,7 +278,7 @@ export class LocalNode {
         throw movingHere(id);
       }
       if (present.record.generation >= generation && present.phase !== "stopping") return this.#answer(id);
-      // An older instance that was replaced while this node was down, or one that is being stopped.
+      // Remove the existing instance first. It was replaced while this node was down, or is being stopped.
       await manager.stop(id, { replaced: "a newer instance starts here" });
     }
     const ending = manager.list().find(({ phase, spec }) =>
@@ -273,11 +293,12 @@ export class LocalNode {
       await this.#pullBeforeTakeover(wanted, options);
       await this.#options.takeovers.failOver(request, options.signal);
     }
-    // A drain that ended during the transfer did not find the workload here.
+    // Check the cordon again, because a drain that finished during the transfer did not see this workload.
     if (lease !== undefined || lostNodeId !== undefined) this.#checkOpen(options);
     const start = lease === undefined ? options : { ...options, ...startOf(lease, options) };
     await manager.spawn(wanted, start).catch((error) => {
-      // A start that ends with its lease says only "canceled", which the caller takes for a lost connection.
+      // Report why the lease was lost. The start's own error says only "canceled", which the caller would
+      // mistake for a lost connection.
       if (error instanceof RuntimeError && error.code === "canceled") lease?.signal.throwIfAborted();
       if (lease === undefined) this.#startFailed(request, { ...options, error });
       throw error;
@@ -288,13 +309,17 @@ export class LocalNode {
   #startFailed(request: VmSpawnRequest, options: LocalStart & { error: unknown }): void {
     const { id, error, lostNodeId, generation = 1, createdAtMs, restarts } = options;
     const takeover = lostNodeId === undefined ? undefined : { lostNodeId, generation, createdAtMs, restarts };
-    // Otherwise a client gets the error, and nothing is left to start.
+    // Record the failure only for replicas and takeovers. In other cases a client receives the error, and
+    // nothing remains to be started.
     if (request.replica ?? takeover) {
       this.#options.manager.startFailures.add(id, { request, error, takeover });
     }
   }
 
-  /** A node that took volumes and then got no image would keep their workload down, even after the failed node has returned. */
+  /**
+   * Pulls a workload's images before its volumes fail over to this node. A node that took the volumes and
+   * then could not pull the image would keep the workload down, even after the failed node is back.
+   */
   async #pullBeforeTakeover(
     request: VmSpawnRequest,
     { signal, onPull: onProgress }: LocalStart,
@@ -310,14 +335,18 @@ export class LocalNode {
   }
 
   /**
-   * Throws `precondition` if a replica on this node must not stop for the successor `request`, because the node could start neither
-   * of them afterwards. Passes if the successor is meant for another node. Also fetches the signatures that the start will need, so
-   * that no registry is asked while nothing serves; throws `unavailable` if that fails.
+   * Checks that a replica on this node can safely be stopped for its successor `request`. Throws
+   * `precondition` if the node could start neither of them afterwards. Passes if the successor is meant for
+   * another node.
+   *
+   * Also fetches the image signatures that the start will need, so that the service is not down while a
+   * registry is queried. Throws `unavailable` if that fails.
    */
   async checkReplacement(request: VmSpawnRequest, signal: AbortSignal): Promise<void> {
     const { manager, images, nodeId, nodeName } = this.#options;
     if (this.isCordoned || ![undefined, nodeId, nodeName].includes(namedNode(request))) return;
-    // Without data, the successor can go to a node that has its runtime.
+    // Check the runtime only if the successor has data. Without data, it can go to another node that has the
+    // runtime.
     await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
       const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
       throw new RuntimeError("precondition", message, { cause });
@@ -332,7 +361,7 @@ export class LocalNode {
     }
   }
 
-  /** Publishes the workloads again, because the settings on which their URLs depend have changed. */
+  /** Republishes the workloads' states, because settings that affect their URLs have changed. */
   urlsChanged(): void {
     this.#states = new WeakMap();
     this.changed();
@@ -344,7 +373,8 @@ export class LocalNode {
     const { capacity, usage } = manager;
     const settings = String(new URLSearchParams(this.#options.settingDigests));
     return {
-      // A container that this node cannot remove must hold up no update.
+      // Omit evicted containers that have exited but that this node cannot remove, so that they do not hold
+      // up an update.
       workloads: manager.list().filter(({ phase, givenUp }) => phase !== "stopping" || !givenUp?.hasEnded)
         .map((workload) => this.#state(workload)),
       capacity: {
@@ -380,7 +410,7 @@ export class LocalNode {
     if (isCurrent) return cached.state;
     const state = workloadState(workload, this.#options.manager.url(workload), notice);
     state.mirrored = mirrored;
-    // The workload's name now belongs to the service.
+    // Clear the name of an adopted workload, because that name now belongs to its service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
     this.#states.set(workload, { version, record, proof, isAdopted, notice, state });
     return state;
@@ -394,7 +424,8 @@ export class LocalNode {
       url: manager.url(workload),
       node: nodeName,
       expiresAtMs: workload.record.request.expiresAtMs,
-      // `spawnWarnings` are about the data that a move leaves behind. A job does not move, and a time to live leaves none.
+      // `spawnWarnings` warns about data that a move would leave behind. This applies neither to a job, which
+      // never moves, nor to a workload with a time to live.
       warnings: [
         ...workload.spec.job || workload.record.request.ttlSeconds > 0 ? [] : spawnWarnings(workload),
         ...manager.copyWarnings(workload),

@@ -1,6 +1,7 @@
 /**
- * On which node does a workload run? placer.ts locks its name, evaluates the policies, collects offers, and asks the best node.
- * That node starts it in local_node.ts, which other nodes call through peer_service.ts.
+ * Placement decides on which node a workload runs. placer.ts locks the workload's name, evaluates the
+ * policies, collects offers, and asks the best node. That node starts the workload in local_node.ts, which
+ * other nodes call through peer_service.ts.
  */
 
 import { systemRandom } from "../../../gossip/random.ts";
@@ -67,7 +68,7 @@ export interface PlacementOptions {
   receiver: LocalNodeOptions["receiver"];
   entry: Ingress;
   checkMounts: PlacerOptions["checkMounts"];
-  /** Returns the tag that says whose logs this node has. */
+  /** Returns the state tag that advertises which applications and workloads this node has logs of. */
   logTag: () => Record<string, string>;
   takeovers: Pick<Takeovers, "failOver">;
   discovery: EvictionsOptions["discovery"];
@@ -87,7 +88,9 @@ export interface Placement extends Feature {
   requests: RequestFinder;
 }
 
-/** Opens the placement of workloads, and the service through which other nodes place them here. */
+/**
+ * Opens the placement of workloads, and the service through which other nodes place workloads on this node.
+ */
 export function openPlacement(options: PlacementOptions): Placement {
   const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
     options;

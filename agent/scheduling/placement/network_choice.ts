@@ -6,7 +6,7 @@ import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
 import type { DirectoryRecords } from "./directory_records.ts";
 
-/** What tells where the workloads that share a network are. */
+/** The data sources for finding the nodes of workloads that share a network namespace. */
 interface Sources {
   core: Pick<ClusterCore, "find">;
   apps: ServiceGroups;
@@ -14,8 +14,9 @@ interface Sources {
 }
 
 /**
- * Returns the candidates on which a workload can share a network: the node of the workload whose network it joins, or that with the
- * pinned folders of the services that join its own. Returns all if there is none yet. Throws `precondition` if it is no candidate.
+ * Returns the candidates on which a workload can share a network namespace. This is the node of the workload
+ * that it joins, or the node with the pinned directories of the services that join it. Returns all candidates
+ * if no such node exists yet. Throws `precondition` if that node is not a candidate.
  */
 export function chooseByNetwork<N extends { id: string }>(
   request: VmSpawnRequest,
@@ -40,7 +41,10 @@ export function chooseByNetwork<N extends { id: string }>(
   );
 }
 
-/** Returns a request that names the workload whose network it joins by its id. Throws `precondition` if no reachable node has that. */
+/**
+ * Resolves the workload named in a `container:` network mode to its id, and returns the updated request.
+ * Throws `precondition` if no reachable node runs that workload.
+ */
 export function withNetworkOwner(request: VmSpawnRequest, core: Sources["core"]): VmSpawnRequest {
   const name = joinedWorkload(request);
   if (name === undefined) return request;

@@ -19,17 +19,20 @@ import { tieText } from "../../spec/home/home_text.ts";
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
   cordoned: boolean;
-  /** CPU and memory of the node; absent for nodes that run the original Go implementation. */
+  /** CPU and memory of the node. Absent for nodes that run the upstream Go implementation. */
   capacity?: Capacity;
   /** Number of workloads on the node that run the requested image. */
   sameImage: number;
-  /** Number of all its workloads that have not ended. */
+  /** Total number of active workloads on the node. */
   workloads: number;
 }
 
 /** Evaluates nodes for a request according to the policies. */
 export interface PlacementPolicy {
-  /** Evaluates one node. `offer` is absent before the node has responded, and for nodes that run the original Go implementation. */
+  /**
+   * Evaluates one node. `offer` is absent before the node has responded, and for nodes that run the upstream
+   * Go implementation.
+   */
   judge(request: VmSpawnRequest, candidate: PlacementCandidate, offer: Offer | undefined): Judgement;
 }
 
@@ -37,33 +40,48 @@ export interface OfferRankingOptions {
   request: VmSpawnRequest;
   candidates: readonly PlacementCandidate[];
   policy?: PlacementPolicy;
-  /** Id of the node on which the replica's predecessor has stopped for it. */
+  /** Id of the node on which the old replica was stopped to make way for this one. */
   previousNodeId?: string;
-  /** For a replica: returns the current number of its siblings on each node, by node id; see `Spread.counts`. */
+  /**
+   * For a replica: returns the current number of the service's other replicas on each node, by node id. See
+   * `Spread.counts`.
+   */
   siblings?: () => ReadonlyMap<string, number>;
-  /** For a replica: returns the number of others that need a node from the same offers. A round asks one more node for each. */
+  /**
+   * For a replica: returns how many other replicas are waiting for a node from the same offers. One more node
+   * is asked for each of them.
+   */
   waiting?: () => number;
-  /** Number of workloads that nodes have at least, by node id; see `KnownCounts.least`. */
+  /** A lower bound on each node's number of workloads, by node id. See `KnownCounts.least`. */
   least?: ReadonlyMap<string, number>;
-  /** Ids of the nodes whose offer is known without a query. They are selected before equal ones. */
+  /**
+   * Ids of the nodes whose offer is already known without a query. They are preferred over otherwise equal
+   * nodes.
+   */
   answered?: { has(nodeId: string): boolean };
   random: Random;
 }
 
 /**
- * Weights of the ranking criteria. `spread` and `policy` decide first, then the number of siblings, and then the others. The number of
- * workloads breaks a tie.
+ * Weights of the criteria for ranking nodes. `spread` and `policy` decide first, then the number of replicas
+ * of the same service, and then the other criteria. The number of workloads breaks a tie.
  */
 export const WEIGHT = {
   /** Weight of the policy score. */
   policy: 1_000,
   /** Weight of the fraction of memory that stays free if this workload and all others use their limits. */
   freeMemory: 4,
-  /** Penalty for the fraction of the workload's memory limit that is not really free. It outweighs the limits of the others. */
+  /**
+   * Penalty for the fraction of the workload's memory limit that is not actually free on the node. It
+   * outweighs `freeMemory`, which is based on limits.
+   */
   missingMemory: -8,
-  /** Weight of the previous node, to which the rollout has pulled the image. */
+  /** Bonus for the node of the replica's predecessor, to which the rollout has already pulled the image. */
   previousNode: 1.5,
-  /** Weight of the image's presence on the node, unless that leads by more than {@linkcode MAX_LEAD} workloads. */
+  /**
+   * Bonus for a node that already has the image, unless it has more than {@linkcode MAX_LEAD} workloads more
+   * than the least loaded node.
+   */
   imagePresent: 1,
   /**
    * Penalty for workloads with the same image on the node. Among the nodes with an offer, the one with the most such workloads gets
@@ -77,10 +95,13 @@ export const WEIGHT = {
   spread: -10_000,
 } as const;
 
-/** Number of workloads by which a node may lead another one, and still be preferred because it has the image or responds sooner. */
+/**
+ * How many more workloads a node may have than another, and still be preferred because it has the image or
+ * responds sooner.
+ */
 const MAX_LEAD = 1;
 
-/** Idle timeout for further responses once enough nodes have responded, milliseconds. */
+/** How long to wait for each further response once enough nodes have responded, in milliseconds. */
 export const LATECOMER_MS = 100;
 
 /** Rounding increment for policy scores, so that measurement noise does not affect the order of the nodes. */
@@ -91,7 +112,10 @@ export const POLICY_STEP = 0.02;
  * more free memory.
  */
 const MEMORY_STEP = 0.05;
-/** Share of the nodes of a round that are chosen at random. The others are chosen by gossip data, which may be outdated. */
+/**
+ * Fraction of the queried nodes that are chosen at random. The rest are chosen by gossip data, which may be
+ * outdated.
+ */
 const ASKED_BY_CHANCE = 0.25;
 const MEBIBYTE = 1_048_576;
 
@@ -100,11 +124,11 @@ interface Offered {
   offer: Offer | undefined;
   /** Policy score; 0 without a policy. */
   policyScore: number;
-  /** Order among equal offers; less is better. */
+  /** Tie-breaker among equal offers. Lower is better. */
   turn: number;
 }
 
-/** The criteria by which nodes are ranked, in their order. */
+/** A node's values for the ranking criteria, in order of precedence. */
 interface Standing {
   id: string;
   required: number;
@@ -113,13 +137,18 @@ interface Standing {
   workloads: number;
 }
 
-/** An offer with the workloads that were placed on its node since. They are assumed to be like the requested one. */
+/**
+ * A node's load according to its offer, adjusted for the workloads placed on it since. Those are assumed to
+ * be like the requested workload.
+ */
 interface Load {
   workloads: number;
   sameImage: number;
   hasImage: boolean;
   freeBytes: number;
-  /** See `Offer.unclaimed_memory_bytes`. */
+  /**
+   * Memory that stays free if all workloads use their limits, in bytes. See `Offer.unclaimed_memory_bytes`.
+   */
   unclaimedBytes: number;
 }
 
@@ -150,8 +179,9 @@ export class OfferRanking {
   }
 
   /**
-   * Returns the nodes to query for an offer, and records them as queried: the few best according to gossip. Another call returns further
-   * ones, and more of them if none has made an offer. Returns an empty array once all eligible nodes have been queried.
+   * Returns the next nodes to query for an offer, and records them as queried. The first call returns the few
+   * best according to gossip. Later calls return further nodes, and more of them if there is no offer yet.
+   * Returns an empty array once all eligible nodes have been queried.
    */
   ask(): string[] {
     const left = this.#unasked();
@@ -168,8 +198,9 @@ export class OfferRanking {
   }
 
   /**
-   * Whether gossip ranks a node that was not queried above all that have made an offer, because others have taken or filled these. Once many
-   * have been queried, a lower load is no longer enough: gossip may just be behind the offers.
+   * Whether gossip ranks an unqueried node above all nodes that have made an offer, which happens if other
+   * placements have since filled those. Once many nodes have been queried, a lower load alone no longer
+   * counts, because gossip may just lag behind the offers.
    */
   get hasBetterUnasked(): boolean {
     if (this.#offers.size === 0 || this.#unasked().length === 0) return false;
@@ -186,7 +217,7 @@ export class OfferRanking {
     return this.#fit.map(({ id }) => id).filter((id) => !this.#refusals.has(id));
   }
 
-  /** Returns how much the policies prefer a candidate; more is better. */
+  /** Returns how strongly the placement policies prefer a node. Higher is better. */
   preferenceOf(nodeId: string): number {
     return this.#preference(this.#byId.get(nodeId)!);
   }
@@ -196,7 +227,10 @@ export class OfferRanking {
     return [...this.#asked].filter((id) => !this.#offers.has(id) && !this.#refusals.has(id));
   }
 
-  /** Returns the nodes that have not responded, and that would get a replica because they have fewer of its siblings. */
+  /**
+   * Returns the nodes that have not responded yet, but would be chosen for a replica because they run fewer
+   * replicas of the same service.
+   */
   silentWithFewerSiblings(): string[] {
     const siblings = this.#options.siblings?.();
     const [best] = siblings === undefined ? [] : this.order();
@@ -207,9 +241,13 @@ export class OfferRanking {
     );
   }
 
-  /** Returns the nodes that have not responded, and that have far fewer workloads than the best one that has. */
+  /**
+   * Returns the nodes that have not responded yet, and that have far fewer workloads than the best node that
+   * has responded.
+   */
   silentWithFewerWorkloads(): string[] {
-    // A node of the Go original may refuse by not responding.
+    // Do not wait for nodes that run the upstream Go implementation, which may reject a workload by not
+    // responding.
     const silent = this.silent().filter((id) => this.#byId.get(id)!.capacity !== undefined);
     const [best] = silent.length === 0 ? [] : this.order();
     if (best === undefined) return [];
@@ -224,7 +262,7 @@ export class OfferRanking {
     return Math.max(reported, this.#options.least?.get(nodeId) ?? 0);
   }
 
-  /** Reports whether another node could be the better choice if this one had more workloads. */
+  /** Returns whether another node could be the better choice if the node `nodeId` had more workloads. */
   hasAlternative(nodeId: string): boolean {
     return this.eligible().some((id) => id !== nodeId && this.#comparePrecedence(id, nodeId) <= 0);
   }
@@ -252,12 +290,13 @@ export class OfferRanking {
   }
 
   /**
-   * Whether to stop waiting for slow or unreachable nodes. Requires:
+   * Whether there are enough responses to stop waiting for slow or unreachable nodes. This requires:
    *
    * - responses from at least half of the queried nodes
    * - at least one offer
    * - no pending node with far fewer workloads
-   * - no pending node with a higher policy score than the best offer, or with the same score if it is the previous node or has fewer siblings
+   * - no pending node with a higher policy score than the best offer, or with the same score if it is the
+   *   predecessor's node or has fewer replicas of the service
    */
   get isGoodEnough(): boolean {
     if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;
@@ -279,10 +318,14 @@ export class OfferRanking {
     return id;
   }
 
-  /** Lets {@linkcode next} return a node again, after another node's placement has reached it first. */
+  /**
+   * Lets {@linkcode next} return a node again, after the start there was rejected because a concurrent
+   * placement got there first.
+   */
   reconsider(nodeId: string): void {
     this.#tried.delete(nodeId);
-    // Otherwise the placers would meet again on the next of the equal nodes.
+    // Shuffle the order of equal nodes. Otherwise the concurrent placers would collide again on the next
+    // node.
     for (const offered of this.#offers.values()) offered.turn = this.#options.random.float();
   }
 
@@ -339,7 +382,7 @@ export class OfferRanking {
     return this.eligible().filter((id) => !this.#asked.has(id));
   }
 
-  /** Selects so many of the nodes that were not queried: the best according to gossip, and some at random. */
+  /** Selects `count` of the unqueried nodes: mostly the best according to gossip, and some at random. */
   #preselect(count: number): string[] {
     const { random, answered } = this.#options;
     const ranked = this.#expectedStandings().filter(({ id }) => !this.#asked.has(id))
@@ -350,7 +393,10 @@ export class OfferRanking {
     return chosen;
   }
 
-  /** Returns the standings of all eligible nodes as gossip lets one expect them. It does not say who has the image, so all count as having it. */
+  /**
+   * Returns the expected ranking values of all eligible nodes, based on gossip. Gossip does not say which
+   * nodes have the image, so all count as having it.
+   */
   #expectedStandings(): Standing[] {
     const candidates = this.#fit.filter(({ id }) => !this.#refusals.has(id));
     const standings = this.#standings(
@@ -386,7 +432,10 @@ export class OfferRanking {
     });
   }
 
-  /** Compares two nodes by the criteria that precede their load; negative if `a` is better. */
+  /**
+   * Compares two nodes by the criteria that take precedence over load. Returns a negative number if `a` is
+   * better.
+   */
   #comparePrecedence(a: string, b: string): number {
     const siblings = this.#options.siblings?.();
     return this.#requiredPoints(b) - this.#requiredPoints(a) ||
@@ -410,7 +459,10 @@ export class OfferRanking {
     return id === this.#options.previousNodeId ? WEIGHT.previousNode : 0;
   }
 
-  /** Returns the weighted policy score of a node that has not made an offer yet, with the points of the previous node. */
+  /**
+   * Returns the weighted policy score of a node that has not made an offer yet, plus the bonus if it is the
+   * predecessor's node.
+   */
   #preference(candidate: PlacementCandidate): number {
     return this.#expectedPoints(candidate) + this.#previousNodePoints(candidate);
   }
@@ -421,11 +473,15 @@ export class OfferRanking {
     return judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
   }
 
-  /** Returns the points of each node for its load. */
+  /**
+   * Returns each node's score for its load: free memory, workloads with the same image, and presence of the
+   * image.
+   */
   #scores(candidates: readonly PlacementCandidate[], loads: readonly Load[]): number[] {
     const mostSame = Math.max(1, ...loads.map(({ sameImage }) => sameImage));
     const mostFreeBytes = Math.max(1, ...loads.map(({ freeBytes }) => freeBytes));
-    // Nodes of the Go original offer no memory, so their few workloads must not count against the others.
+    // Leave out nodes that run the upstream Go implementation. They offer no memory, so their low workload
+    // counts must not penalize the other nodes.
     const fewest = Math.min(
       ...loads.filter(({ freeBytes }) => freeBytes > 0).map(({ workloads }) => workloads),
     );
@@ -454,7 +510,7 @@ export class OfferRanking {
     return {
       workloads,
       sameImage,
-      // A workload that is being started brings the image.
+      // A workload that is being started on the node pulls the image, so count it as present.
       hasImage: offer !== undefined && (offer.imagePresent || added > 0),
       freeBytes: freeBytes - added * this.#wantedBytes(),
       unclaimedBytes: Number(offer?.unclaimedMemoryBytes ?? freeBytes) - added * this.#wantedBytes(),
@@ -480,7 +536,7 @@ export class OfferRanking {
   }
 }
 
-/** Negative if `a` is the better node. */
+/** Compares two nodes by the ranking criteria. Returns a negative number if `a` is better. */
 function compareStandings(a: Standing, b: Standing): number {
   return b.required - a.required || a.siblings - b.siblings || b.score - a.score || a.workloads - b.workloads;
 }
@@ -494,8 +550,8 @@ function isCalled({ id, name }: PlacementCandidate, text: string): boolean {
 }
 
 /**
- * Lowest Protobuf field number of the spawn request fields that only Hypercore supports. The original Go implementation would
- * ignore these fields and start the workload without them.
+ * Lowest Protobuf field number of the spawn request fields that only this implementation supports. The
+ * upstream Go implementation would ignore these fields and start the workload without them.
  */
 const FIRST_NEW_FIELD = 150;
 

@@ -17,15 +17,17 @@ import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cl
 import { withoutRoutes } from "../../spec/routing.ts";
 import { LATECOMER_MS } from "./offer_ranking.ts";
 
-/** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
+/**
+ * Timeout of a call that requests an offer from one node, including the connection setup, in milliseconds.
+ */
 export const CALL_WAIT_MS = 5_000;
-/** Maximum size of a spawn request that fits into a gossip query, bytes. */
+/** Maximum size of a spawn request that fits into a gossip query, in bytes. */
 const REQUEST_CAPACITY_BYTES = 700;
 /**
  * Maximum total size of a gossip query's payload and of the names of its receivers, in bytes. Serf limits the whole query to 1 KiB.
  */
 const QUERY_CAPACITY_BYTES = 800;
-/** Size of the encoding of a receiver's name in addition to its characters, bytes. */
+/** Encoding overhead of each receiver's name in a gossip query, in bytes. */
 const NAME_OVERHEAD_BYTES = 3;
 
 /** A member's response to a request for an offer. */
@@ -45,7 +47,7 @@ export type Wait = "settled" | "enough" | "open";
 export interface AskForOffers {
   /** Members from which to request offers, excluding this node. */
   members: readonly ClusterMember[];
-  /** Timeout of the responses, milliseconds. */
+  /** How long to wait for the responses, in milliseconds. */
   timeoutMs: number;
   signal?: AbortSignal;
   /** Calls one Hypercore agent to request an offer. Used if the request does not fit into a gossip query. */
@@ -55,9 +57,9 @@ export interface AskForOffers {
 }
 
 /**
- * Requests offers from members with a Serf query, which the original Go implementation supports as well. If the request does
- * not fit into a query, calls each Hypercore agent instead. Resolves once all members have responded, `onAnswer` has ended the
- * wait, or `timeoutMs` has passed.
+ * Requests offers from members with a Serf query, which the upstream Go implementation supports as well. If
+ * the request does not fit into a query, calls each Hypercore agent instead. Resolves once all members have
+ * responded, `onAnswer` has ended the wait, or `timeoutMs` has passed.
  */
 export async function askForOffers(
   membership: Pick<SerfMember, "ask">,
@@ -92,7 +94,10 @@ export async function askForOffers(
   options.signal?.throwIfAborted();
 }
 
-/** Asks members for offers with as many queries as their names need. No other member gets these. */
+/**
+ * Asks members for offers by gossip query. Splits the members over several queries if their names do not fit
+ * into one. Only the named members receive a query.
+ */
 async function query(
   membership: Pick<SerfMember, "ask">,
   question: VmSpawnRequest,
@@ -111,7 +116,8 @@ async function query(
     membership.ask(GOSSIP.query, {
       payload,
       filters: [{ kind: "nodes", nodes }],
-      // After a restart, the original ignores queries whose clock has fallen behind.
+      // Send the query directly only if no receiver runs the upstream Go implementation, which after a
+      // restart ignores queries whose Lamport clock is behind.
       isDirect: !members.some(isForeign),
       timeoutMs,
       signal,
@@ -123,7 +129,7 @@ async function query(
   ));
 }
 
-/** Splits node names into batches of at most `maxBytes`, but at least one name. */
+/** Splits node names into batches of at most `maxBytes`. Each batch has at least one name. */
 function batches(names: readonly string[], maxBytes: number): string[][] {
   const all: string[][] = [];
   let bytes = Infinity;

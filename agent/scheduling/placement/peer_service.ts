@@ -21,11 +21,11 @@ import type { Locks } from "../../cluster/state/locks.ts";
 
 const ID = /^[0-9a-f]{12}$/;
 /**
- * Maximum length of a text field in a distributed lock, characters. Large enough for a key that contains the longest domain
- * name.
+ * Maximum length of a text field in a distributed lock, in characters. Large enough for a key that contains
+ * the longest domain name.
  */
 const MAX_LOCK_TEXT = 512;
-/** Maximum lease time of a distributed lock, milliseconds. */
+/** Maximum lease time of a distributed lock, in milliseconds. */
 const MAX_LEASE_MS = 60_000;
 
 export interface PeerServiceOptions {
@@ -39,7 +39,7 @@ export interface PeerServiceOptions {
   locks: Pick<Locks, "handle">;
   records: Pick<RecordStore, "merge">;
   recordSync: Pick<RecordSync, "require">;
-  /** Absent in a cluster without enrolment. */
+  /** The cluster's encryption keys. Absent in a cluster without enrolment. */
   keyring: ClusterKeyring | undefined;
 }
 
@@ -101,7 +101,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       }
       await options.records.merge(records, { isVouched: true });
       await options.keyring.install(keys);
-      // A revoked node may know them.
+      // Reject keys that are older than this node's, because a revoked node may know them.
       if (options.keyring.supersedes(keys)) {
         throw new RuntimeError("precondition", "Cannot install keys: this node has newer ones");
       }

@@ -77,7 +77,7 @@ export interface PlacerOptions {
   volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "atHome" | "withCopies">;
   apps: ServiceGroups;
   folders: Pick<DirectoryRecords, "uses" | "lock" | "add">;
-  /** Throws if a new workload mounts a volume that a deployment has not finished filling. */
+  /** Throws if a new workload mounts a volume that a deployment has not finished seeding. */
   checkMounts(request: VmSpawnRequest): void;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
   beacon: Pick<NodeBeacon, "note">;
@@ -92,11 +92,14 @@ export interface PlaceOptions extends LocalStart, OnBehalf {
   exclude?: ReadonlySet<string>;
   /** Id of the target node; by default, any node is allowed. */
   to?: string;
-  /** Id of the node on which the replica's predecessor has stopped for it. It is preferred to otherwise similar nodes. */
+  /**
+   * Id of the node on which the old replica was stopped to make way for this one. That node is preferred over
+   * otherwise similar nodes.
+   */
   previousNodeId?: string;
   /** Called with the id of each node before the node receives the request to start the workload. */
   onTry?: (nodeId: string) => void;
-  /** In a move: requests of the `companions`. The node must have room for them too. */
+  /** In a move: the spawn requests of the other group members. The node must have capacity for them too. */
   groupMemberRequests?: readonly VmSpawnRequest[];
 }
 
@@ -108,13 +111,19 @@ export interface Placed {
 
 /** The nodes on which a workload may start. */
 export interface Eligibility {
-  /** The request as nodes receive it, with its policy. It has no volumes if these are yet to be taken over. */
+  /**
+   * The spawn request as nodes receive it, with its policy embedded. Volumes that have yet to be moved or
+   * failed over are left out.
+   */
   request: VmSpawnRequest;
-  /** Excludes a node. */
+  /** Excludes a node from the eligible ones, with the reason to show if none is left. */
   refuse(nodeId: string, reason: string): void;
-  /** Returns the nodes that are left. If there is none, throws the error of a failed placement. */
+  /**
+   * Returns the ids of the remaining eligible nodes. If there are none, throws the error of a failed
+   * placement.
+   */
   nodeIds(): string[];
-  /** Returns how much the policies prefer one of them; more is better. */
+  /** Returns how strongly the placement policies prefer a node. Higher is better. */
   preferenceOf: (nodeId: string) => number;
 }
 
@@ -131,8 +140,9 @@ export class Placer {
   }
 
   /**
-   * Handles a client's spawn request. The request id is an idempotency key: a repeated request returns the result of the first one.
-   * `isScheduled` marks the run of a schedule, which has its digest from the agent. Throws `RuntimeError`.
+   * Handles a client's spawn request. The request id is an idempotency key: a repeated request returns the
+   * result of the first one. `isScheduled` marks a scheduled run, whose image digest was set by the agent
+   * rather than a client. Throws `RuntimeError`.
    */
   async spawn(
     given: VmSpawnRequest,
@@ -203,12 +213,16 @@ export class Placer {
     };
   }
 
-  /** Returns the nodes that a workload's data, constraints and policies allow. Throws if its data allows none. */
+  /**
+   * Returns the nodes that a workload's data, constraints and policies allow. Throws if the location of its
+   * data rules out every node.
+   */
   async eligibility(
     request: VmSpawnRequest,
     options: Pick<RoundOptions, "signal" | "to" | "id" | "exclude" | "lostNodeId" | "dataFrom">,
   ): Promise<Eligibility> {
-    // A home may have room for each replica, but not for all.
+    // Do not restrict the result to the home node, which may have capacity for each replica alone but not for
+    // all together.
     const { nodes, reason } = await this.#candidates(request, { ...options, ignoresHomeNode: true });
     const round = await this.#round(request, { ...options, nodes });
     return {
@@ -232,14 +246,15 @@ export class Placer {
     checkPinnedImage(given);
     const request = withNetworkOwner(given, this.#options.core);
     if (options.isReturning && options.to !== undefined) {
-      // A cordoned node makes no offer. It still evaluates the policy at admission.
+      // Skip the offer, because a cordoned node makes none. The node still evaluates the policy at admission.
       const judged = await this.#options.policies.judge(request, { id: options.id });
       return { nodeId: options.to, response: await this.#start(options.to, judged.request, options) };
     }
     await using directoryLock = pinnedDirectories(request).length === 0
       ? undefined
       : await this.#options.folders.lock(request, options.signal);
-    // Pinned folders, global services and joined networks determine the nodes of their replicas.
+    // Spread only replicas whose node is not already determined by pinned directories, a global service or a
+    // joined network namespace.
     const isFree = directoryLock === undefined && !request.replica?.isGlobal &&
       joinedWorkload(request) === undefined;
     using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
@@ -267,7 +282,8 @@ export class Placer {
       options.signal?.throwIfAborted();
       const isOnce = request.job !== undefined || options.directoryLock !== undefined;
       if (!hasOthers || isOnce || (isFinal(error) && !lacksImage(error))) throw withReason(error, reason);
-      // A home that makes offers but starts nothing must not keep a service down.
+      // Try the other nodes if the preferred ones fail. A home node that makes offers but cannot start
+      // anything must not keep a service down.
       const exclude = new Set([...options.exclude ?? [], ...nodes.map(({ id }) => id)]);
       return await this.#placeOnCandidates(request, { ...options, exclude }).catch(() => {
         options.signal?.throwIfAborted();
@@ -290,7 +306,8 @@ export class Placer {
       const use = directoryLock === undefined
         ? undefined
         : await this.#options.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
-      // The start can take minutes, and others find the node in the record now.
+      // Release the lock now, because the start can take minutes and other placements can already find the
+      // node in the record.
       await directoryLock?.[Symbol.asyncDispose]();
       let response: VmSpawnResponse;
       try {
@@ -298,7 +315,8 @@ export class Placer {
       } catch (error) {
         options.signal?.throwIfAborted();
         if (round.wasCrowded(nodeId, error)) continue;
-        // The node may have started the workload. A job must not run twice, and pinned folders may have data now.
+        // If the node may have started the workload, do not try another node: a job must not run twice, and
+        // pinned directories may already have data.
         const isOnce = request.job !== undefined || use !== undefined;
         if (isOnce && nodeId !== this.#options.nodeId && isUncertain(error)) throw error;
         await use?.undo();
@@ -319,8 +337,8 @@ export class Placer {
   }
 
   /**
-   * Returns the nodes on which a workload finds its data. `reason` says why its pinned folders allow only one. `hasOthers` is set if
-   * these are only the preferred ones.
+   * Returns the candidate nodes on which a workload finds its data. `reason` says why its pinned directories
+   * allow only one node. `hasOthers` is set if only the preferred nodes are returned.
    */
   async #candidates(
     request: VmSpawnRequest,
@@ -346,7 +364,8 @@ export class Placer {
       options.ignoresHomeNode ? [] : volumes.atHome(request, all),
       ...options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
     ];
-    // The first service of a group decides where the others can run.
+    // Prefer the node to which any group member is pinned, because the first service of a group to start
+    // determines where the others can run.
     const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
     const homeNodeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
     const home = allowed.filter(({ name }) => name === homeNodeName);
@@ -365,7 +384,10 @@ export class Placer {
     return { nodes: allowed };
   }
 
-  /** Leaves out the nodes that would create a folder which another eligible one has. */
+  /**
+   * Filters out the nodes that would create an empty bind mount directory that already exists on another
+   * eligible node.
+   */
   async #withSources(
     request: VmSpawnRequest,
     options: RoundOptions & { nodes: readonly PlacementCandidate[] },
@@ -397,8 +419,8 @@ export class Placer {
   }
 
   /**
-   * Starts a workload on a node even if that is cordoned: the one from which a failed move has taken it, or the one to which its
-   * volumes have moved with its group.
+   * Starts a workload on the node `to`, even if that node is cordoned. Used to return a workload after a
+   * failed move, or to start it where its group's volumes have moved.
    */
   async putBack(request: VmSpawnRequest, options: PlaceOptions & { to: string }): Promise<void> {
     await this.#start(options.to, request, { ...options, isReturning: true });
@@ -415,7 +437,10 @@ export class Placer {
     return this.#startByCall(nodeId, request, options);
   }
 
-  /** On the other node, peer_service.ts passes the call to {@linkcode LocalNode.start}. */
+  /**
+   * Starts a workload on another node by RPC. There, peer_service.ts passes the call to {@linkcode
+   * LocalNode.start}.
+   */
   async #startByCall(
     nodeId: string,
     request: VmSpawnRequest,
@@ -428,7 +453,8 @@ export class Placer {
       ...options,
       records: requiredRecords(request, records),
     });
-    // Connect leaves its listener on the signal of a stream that is not read to its end.
+    // Use a separate signal, because the Connect library leaks its abort listener if a stream is not read to
+    // its end.
     using scope = new AbortScope([options.signal]);
     const stream = network.peer(nodeId).place(given, {
       signal: scope.signal,
@@ -447,7 +473,10 @@ export class Placer {
   }
 }
 
-/** Adds to an error of a placement why no other node was tried, unless the error would occur on any node. */
+/**
+ * Appends `reason`, which says why no other node was tried, to a placement error. Leaves errors unchanged
+ * that would occur on any node.
+ */
 function withReason(error: unknown, reason: string | undefined): unknown {
   if (reason === undefined || !(error instanceof RuntimeError) || isFinal(error)) return error;
   return new RuntimeError(error.code, `${error.message}; ${reason}`, { cause: error });

@@ -1,44 +1,58 @@
 /**
- * When one of two instances of a workload may end in favor of the other; see docs/explanations/applications.md. First all reachable nodes
- * acknowledge that they route to the remaining instance. Then its node confirms that it keeps it.
+ * Decides when one of two instances of a workload may stop in favor of the other; see
+ * docs/explanations/applications.md. First, all reachable nodes acknowledge that they route to the remaining
+ * instance. Then that instance's node confirms that it keeps the instance.
  *
  * @module
  */
 
-/** Time for which a node that counts as live is asked again if it does not answer, milliseconds. */
+/** How long to keep retrying a node that counts as live but does not respond, in milliseconds. */
 export const PATIENCE_MS = 10_000;
 const ASK_AGAIN_MS = 500;
-/** Time that gossip gets to reach the nodes that cannot acknowledge their routes, milliseconds. */
+/** How long to wait for gossip to reach the nodes that cannot acknowledge their routes, in milliseconds. */
 export const GOSSIP_MARGIN_MS = 2_000;
 
-/** State of a node's instance. `idle`: it exists, but receives no requests. `leaving`: it may end in favor of another one. */
+/**
+ * The state of a workload's instance on a node. `idle`: the instance exists, but receives no requests.
+ * `leaving`: it may be about to stop in favor of another instance.
+ */
 export type Presence = "serving" | "idle" | "leaving" | "absent";
 
-/** Outcome of a call that has failed. `down`: the node no longer counts as live. */
+/**
+ * The outcome of a failed call. `silent`: the node did not respond but still counts as live. `down`: the node
+ * no longer counts as live.
+ */
 export type NoAnswer = "silent" | "down";
 
-/** A node's answer to the request to update its routes. */
+/** A node's response when asked to update its routes. */
 export type RouteAnswer = "applied" | NoAnswer;
 
-/** A dialogue with one node. After `ask`, its driver calls that node and passes the answer. It passes a monotonic time after each step. */
+/**
+ * An exchange with one node, written as a generator without I/O. When it yields `ask`, the driver calls the
+ * node and passes back the answer. After every step, the driver also passes the current monotonic time.
+ */
 export type Dialogue<Answer, T> = Generator<
   "ask" | { pauseMs: number },
   T,
   { answer?: Answer; nowMs: number }
 >;
 
-/** Waits until a node routes to the remaining instance. Returns false if it counts as live, but has not confirmed that in time. */
+/**
+ * Waits until a node routes to the remaining instance. Returns false if the node counts as live but has not
+ * confirmed the route in time.
+ */
 export function* awaitRoute(nowMs: number): Dialogue<RouteAnswer, boolean> {
   const answer = yield* askPatiently<RouteAnswer>(nowMs);
   return answer !== "silent";
 }
 
 /**
- * Keeps the instances of a workload from ending in favor of each other. As in Dekker's algorithm, a node marks its instance as leaving
- * before it asks the other node. So if both ask at once, at least one is refused.
+ * Prevents two instances of a workload from each stopping in favor of the other. As in Dekker's algorithm, a
+ * node marks its instance as leaving before it asks the other node. So if both ask at once, at least one is
+ * rejected.
  */
 export class Departures {
-  /** Number of open questions, by workload id. */
+  /** Number of pending requests to other nodes for permission to stop the local instance, by workload id. */
   readonly #asking = new Map<string, number>();
   readonly #local: (id: string) => Presence;
 
@@ -47,14 +61,17 @@ export class Departures {
     this.#local = local;
   }
 
-  /** Returns this node's answer to one that wants to end its own instance. */
+  /**
+   * Returns the state of the local instance, as reported to another node that wants to stop its own instance.
+   */
   presenceOf(id: string): Presence {
     return this.#asking.has(id) ? "leaving" : this.#local(id);
   }
 
   /**
-   * Asks the node of the remaining instance, and calls `stop` if that keeps it. `stop` must make the local instance `absent` before it
-   * returns. Otherwise returns why the local instance stays.
+   * Asks the node of the remaining instance whether it keeps that instance. If so, calls `stop`, which must
+   * make the local instance `absent` before it returns. Otherwise returns why the local instance must keep
+   * running.
    */
   *depart(
     id: string,
