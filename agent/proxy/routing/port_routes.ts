@@ -5,34 +5,39 @@ import type { Destination, Outage, Route } from "../types.ts";
 import { Claims } from "./claims.ts";
 import { ReplicaSet } from "./replica_set.ts";
 
-/** A workload or service to which a host name or a path leads. */
+/** A workload or service that a host name or a path routes to. */
 export type Target = Route | Outage | ReplicaSet;
 
-/** What a host name leads to: one target for all requests, or rules for its paths. */
+/** What a host name routes to: either one target for all requests, or a set of rules by path. */
 export type Host = Target | HostRules<Target>;
 
-/** A claim of a name. The lowest `rank` wins. */
+/** A target's claim to a host name. The lowest `rank` wins. */
 interface Claim<T = Target> {
   rank: number;
   target: T;
 }
 
-/** Ranks of the claims of a label. A workload whose node is lost has the next one. */
+/**
+ * Ranks of the claims to the first label of a host name. A workload on an unreachable node has the listed
+ * rank plus one.
+ */
 const LABEL = { id: 0, alias: 2, service: 4, standby: 5 };
-/** Ranks of all other claims. */
+/** Ranks of the claims to domains, ports and workload ids. The lowest rank wins. */
 const ACTIVE = 0, STANDBY = 1, LOST = 2;
-/** The name that those claim who own the port. */
+/** The pseudo name that a target claims in order to own the whole port. */
 const ALL_NAMES = "";
 
 /**
- * The workloads and services of one host port. Conflicts between host names are resolved identically on every node:
+ * The workloads and services of one host port. Conflicts between host names are resolved identically on every
+ * node:
  *
  * - The order of precedence is: workload ids, workload names, service names, domains.
- * - If two workloads have the same name, the lower id gets it. If they have the same domain, the older workload gets it.
- * - A workload that is down keeps its host names, unless its node is lost.
+ * - If two workloads have the same name, the lower id wins. If they have the same domain, the older workload
+ *   wins.
+ * - A workload that is down keeps its host names, unless the node is unreachable.
  */
 export class PortRoutes {
-  /** Workloads by id, including the hidden ones. */
+  /** Workloads by id, including hidden workloads, which have no host names. */
   readonly workloads = new Claims<Claim<Route | Outage>, Route | Outage>({
     compare: (a, b) => a.rank - b.rank,
     decide: ([{ target }]) => target,
@@ -43,13 +48,13 @@ export class PortRoutes {
       a.rank - b.rank || (a.rank < LABEL.service ? compareIds : compareAges)(a.target, b.target),
     decide: ([{ target, host }]) => host ?? target,
   });
-  /** Targets by full host name. A wildcard such as `*.example.org` covers exactly one label. */
+  /** Targets by full host name. A wildcard such as `*.example.org` matches exactly one label. */
   readonly domains = new Claims<Claim & { rule: PathRule }, Host>({
     compare: compareClaims,
     decide: hostOfDomain,
   });
   readonly #owners = new Claims<Claim, Target>({ compare: compareClaims, decide: ([{ target }]) => target });
-  /** Numbers of all targets, and of those that speak HTTP/2. */
+  /** Number of targets on the port. `#http2` counts the targets that speak HTTP/2. */
   #targets = 0;
   #http2 = 0;
 
@@ -67,7 +72,10 @@ export class PortRoutes {
     return this.#targets === 0;
   }
 
-  /** Adds a target, which gets its names with the next {@linkcode settle}. Returns a function that removes it likewise. */
+  /**
+   * Adds a target, and returns a function that removes the target again. Both take effect at the next
+   * {@linkcode settle}.
+   */
   add(target: Target): () => void {
     const withdrawals = target instanceof ReplicaSet
       ? this.#claimForService(target)
@@ -82,7 +90,7 @@ export class PortRoutes {
     };
   }
 
-  /** Decides the names whose claims have changed. */
+  /** Recomputes the targets of the names whose claims have changed. */
   settle(): void {
     for (const claims of [this.workloads, this.labels, this.domains, this.#owners]) claims.settle();
   }
@@ -115,7 +123,10 @@ export class PortRoutes {
     ];
   }
 
-  /** Claims the domains of a target without rules, and the port if it owns that. */
+  /**
+   * Claims all paths of a target's domains, for a target without path rules. Also claims the port if the
+   * target owns it.
+   */
   #claimAllPaths(claim: Claim): (() => void)[] {
     const { domains = [], ownsPort } = claim.target;
     return [
@@ -125,7 +136,10 @@ export class PortRoutes {
   }
 }
 
-/** If a service has rules for a domain, all who claim it share it by their paths. Otherwise the first one gets it. */
+/**
+ * Decides what a domain routes to. If any service has path rules for the domain, all claimants share the
+ * domain by path. Otherwise the first claim wins.
+ */
 function hostOfDomain(claims: readonly (Claim & { rule: PathRule })[]): Host {
   if (!claims.some(({ target }) => target instanceof ReplicaSet && target.rules)) return claims[0].target;
   const shared = new HostRules<Target>();
@@ -133,7 +147,10 @@ function hostOfDomain(claims: readonly (Claim & { rule: PathRule })[]): Host {
   return shared;
 }
 
-/** Returns the rules for the names of a service below the base domain; undefined if it has none, and thus no such names. */
+/**
+ * Returns the path rules for a service's host names below the base domain. Returns undefined if there are no
+ * such rules, in which case the service has no such names.
+ */
 function rulesOfAliases(service: ReplicaSet): HostRules<Target> | undefined {
   let rules: HostRules<Target> | undefined;
   for (const rule of service.rules ?? []) {

@@ -15,7 +15,7 @@ export interface RoutedReplica {
   /** Route to the replica's workload. */
   readonly route: ChosenRoute;
   readonly load: Load;
-  /** Index of the replica within its service, from 1. */
+  /** Index of the replica within the service, starting at 1. */
   readonly slot: number;
   readonly service: ReplicaSet;
 }
@@ -34,7 +34,7 @@ export class ReplicaSet implements Destination {
   readonly isStandby: boolean;
   readonly rules?: readonly PathRule[];
   readonly replicas: readonly RoutedReplica[];
-  /** Outage of the service; absent if any replica can receive requests. */
+  /** Why the service is unavailable. Absent if any replica can receive requests. */
   readonly outage?: Outage;
 
   /** `find` looks up a workload by id. It returns the workload's route or outage, or undefined if the workload is unknown. */
@@ -93,8 +93,8 @@ export class ReplicaSet implements Destination {
 }
 
 /**
- * Returns the route to the replica that is specified in the client's cookie. Returns `route` if the service is not sticky, there is
- * no such cookie, or the replica no longer exists or cannot be reached.
+ * Returns the route to the replica that the client's sticky-session cookie names. Returns `route` if the
+ * service is not sticky, there is no such cookie, or the replica no longer exists or cannot be reached.
  */
 export function stick(route: ChosenRoute, cookies: string): ChosenRoute {
   const service = route.replica?.service;
@@ -104,9 +104,9 @@ export function stick(route: ChosenRoute, cookies: string): ChosenRoute {
 }
 
 /**
- * Returns the Set-Cookie value that binds a client to its current replica (sticky session). Undefined if the service is not sticky
- * or the client already has this cookie. The cookie contains the replica's index instead of the workload id, because a replacement
- * with the same index has the same volumes.
+ * Returns the Set-Cookie value that binds a client to the chosen replica (sticky session). Undefined if the
+ * service is not sticky or the client already has this cookie. The cookie contains the replica's index
+ * instead of the workload id, because a replacement with the same index has the same volumes.
  */
 export function newCookie({ replica }: ChosenRoute, cookies: string): string | undefined {
   if (!replica?.service.isSticky || slotIn(cookies, replica.service) === replica.slot) return undefined;
@@ -120,7 +120,10 @@ function slotIn(cookies: string, service: ReplicaSet): number | undefined {
   return found === undefined ? undefined : Number(found.slice(prefix.length));
 }
 
-/** Returns the name of a service's cookie. The default contains the service's id, because browsers send a host's cookies to all its ports. */
+/**
+ * Returns the name of a service's sticky-session cookie. The default name contains the service's id, because
+ * browsers send a host's cookies to all ports of the host.
+ */
 function nameOf({ id, stickyCookie }: ReplicaSet): string {
   return stickyCookie?.name || `hypercore-${id.replace("/", "-")}`;
 }

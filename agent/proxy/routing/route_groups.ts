@@ -1,6 +1,6 @@
 import type { Destination, RouteChanges, RouteGroup } from "../types.ts";
 
-/** Key of the group for routes that belong to no other. */
+/** Key of the default route group, for routes that belong to no other group. */
 export const UNGROUPED = "";
 
 /** Returns the routes, outages and services of a group. */

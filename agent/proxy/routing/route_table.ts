@@ -14,27 +14,33 @@ export function candidates(route: Route): readonly Upstream[] {
   return route.fallbacks?.length ? [route.upstream, ...route.fallbacks] : [route.upstream];
 }
 
-/** Returns the id under which a request counts in the pools. The replicas of a service have one share together. */
+/**
+ * Returns the id to which a request is charged in the connection pools. All replicas of a service count as
+ * one workload.
+ */
 export function workloadOf(route: ChosenRoute): string {
   return route.replica?.service.id ?? route.id;
 }
 
-/** Returns the route for a request to a target; undefined if it is down. For a service, chooses one of its replicas. */
+/**
+ * Returns the route for a request to a target, or undefined if the target is down. For a service, chooses one
+ * of the replicas.
+ */
 export function routeOf(found: Host | undefined): ChosenRoute | undefined {
   if (found === undefined || "upstream" in found) return found;
   return found instanceof ReplicaSet && found.outage === undefined ? found.choose() : undefined;
 }
 
-/** Returns the outage of a target; undefined if it has a route. */
+/** Returns why a target is unavailable, or undefined if the target has a route. */
 export function outageOf(found: Host | undefined): Outage | undefined {
   if (found instanceof ReplicaSet) return found.outage;
   return found !== undefined && "reason" in found ? found : undefined;
 }
 
 export interface RouteTableOptions extends Omit<RouteGroup, "routes"> {
-  /** See `SiteSettings.baseDomain`. */
+  /** The cluster's base domain; see `SiteSettings.baseDomain`. */
   baseDomain?: string;
-  /** Chooses the replicas of services. A table without services needs none. */
+  /** Chooses the replicas of services. Optional for a table without services. */
   balancer?: Balancer;
 }
 
@@ -47,18 +53,18 @@ export class RouteTable {
   /** The targets of each group, and the functions that remove them. */
   readonly #groups = new Map<string, { target: Target; remove: () => void }[]>();
   readonly #balancer?: Balancer;
-  /** See `SiteSettings`. */
+  /** The cluster's base domain; see `SiteSettings`. */
   baseDomain?: string;
   suspendedBaseDomain?: string;
 
-  /** Creates a table with one group. */
+  /** Creates a table with a single route group. */
   constructor(routes: readonly Route[], { baseDomain, balancer, ...group }: RouteTableOptions = {}) {
     this.baseDomain = baseDomain;
     this.#balancer = balancer;
     this.update(new Map([[UNGROUPED, { ...group, routes }]]));
   }
 
-  /** Replaces groups. Only the host names that they had or have are decided anew. */
+  /** Replaces route groups. Only the host names in the old or new version of these groups are recomputed. */
   update(changes: RouteChanges): void {
     const touched = new Set<number>();
     for (const [key, group] of changes) {
@@ -106,8 +112,8 @@ export class RouteTable {
   }
 
   /**
-   * Returns the route for a request; undefined if there is none, the workload is down, or the host name has rules. For a service,
-   * chooses one of its replicas.
+   * Returns the route for a request. Returns undefined if there is no route, the workload is down, or the
+   * host name has path rules. For a service, chooses one of the replicas.
    */
   lookup(hostPort: number, authority: Authority): ChosenRoute | undefined {
     return routeOf(this.#find(hostPort, authority));
@@ -125,7 +131,10 @@ export class RouteTable {
     return found !== undefined && "upstream" in found ? found : undefined;
   }
 
-  /** Reports whether a route is from this table, and its group has not been replaced since. */
+  /**
+   * Reports whether a route is still current: it came from this table, and the route's group has not been
+   * replaced since.
+   */
   isCurrent({ hostPort, id, upstream }: Route): boolean {
     const current = this.byId(hostPort, id);
     return current !== undefined && candidates(current).includes(upstream);
@@ -136,7 +145,10 @@ export class RouteTable {
     return outageOf(this.#workload(hostPort, id))?.isLost === true;
   }
 
-  /** Returns the outage of the workload or service with a host name; undefined if there is none, or the name has rules. */
+  /**
+   * Returns why the workload or service behind a host name is unavailable. Returns undefined if there is no
+   * outage, or if the name has path rules.
+   */
   outage(hostPort: number, authority: Authority): Outage | undefined {
     return outageOf(this.#find(hostPort, authority));
   }
@@ -205,7 +217,10 @@ export class RouteTable {
   }
 }
 
-/** Marks the switching targets of a group that spoke HTTP/2 `before`, because connections for them must wait to be passed through. */
+/**
+ * Keeps the HTTP/2 flag on targets that are temporarily unavailable and spoke HTTP/2 `before`. Connections to
+ * such a target must wait as a whole, in order to be passed through.
+ */
 function withProtocols(group: RouteGroup, before: readonly Target[]): RouteGroup {
   const keyOf = ({ hostPort, id }: Destination) => `${hostPort} ${id}`;
   const http2 = new Set(before.filter(({ isHttp2 }) => isHttp2).map(keyOf));

@@ -8,7 +8,9 @@ export interface StaleRoutesOptions {
 
 /** Minimum interval between two reports of the same stale route, node and reason, milliseconds. */
 const REPORT_EVERY_MS = 1_000;
-/** Maximum number of remembered reports. At the limit, all are forgotten. */
+/**
+ * Maximum number of recent reports that are remembered for rate limiting. At the limit, the list is cleared.
+ */
 const MAX_REMEMBERED_REPORTS = 1_024;
 
 /** A request that waits for a connection, or for the response of another node. */
@@ -18,8 +20,8 @@ export interface AwaitingAnswer {
 }
 
 /**
- * Handles stale routes: routes to a node that cannot serve the workload. Reports them to the agent, and tells the requests that
- * may be using one of new routes.
+ * Handles stale routes, which are routes to a node that cannot serve the workload. Reports stale routes to
+ * the agent, and notifies the requests in flight when new routes arrive.
  */
 export class StaleRoutes {
   /** Requests to notify of each new route table. */

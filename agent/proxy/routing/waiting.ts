@@ -3,16 +3,16 @@ import { type Place, Shares } from "../io/shares.ts";
 import type { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 
-/** A waiting request takes one place for each of these bytes that it may hold, and at least one. */
+/** A waiting request takes one pool slot per this many bytes that it may buffer, and at least one slot. */
 export const PLACE_BYTES = 16 * 1024;
-/** Interval at which a queue lets requests try again, milliseconds. */
+/** How often a queue of waiting requests releases requests for a retry, in milliseconds. */
 export const RETRY_MS = 100;
-/** Number of requests that a queue releases together. */
+/** Number of waiting requests that a queue releases at once. */
 export const BATCH = 32;
 
 type Limits = Pick<ProxyLimits, "maxWaitingBytes" | "staleRouteWaitMs" | "switchWaitMs">;
 
-/** The requests of one worker that could not be delivered, and wait for another attempt. */
+/** The requests of one worker that could not be delivered and are waiting for a retry. */
 export class WaitingRequests {
   readonly places: Shares;
   readonly #queues = new Map<string, Queue>();
@@ -21,7 +21,7 @@ export class WaitingRequests {
     this.places = new Shares(Math.ceil(limits.maxWaitingBytes / PLACE_BYTES));
   }
 
-  /** Lets one request of each queue try the new routes. */
+  /** Releases one waiting request from each queue, to try the new routes. */
   routesChanged(): void {
     for (const queue of this.#queues.values()) queue.release(1);
   }
@@ -39,15 +39,18 @@ export interface WaitOptions {
   client: string;
   /** Maximum amount of the request that the proxy has in memory during the wait, bytes. */
   bytes: number;
-  /** The client's connection, if the wait must read it to notice a disconnect. What it reads stays buffered. */
+  /**
+   * The client's connection, if it must be read during the wait to notice a disconnect. Any data that is read
+   * stays buffered.
+   */
   source?: Source;
 }
 
-/** The wait of one request, from its first failure until its response begins. */
+/** The waiting state of one request, from the first failed attempt until the response begins. */
 export class Wait {
   readonly #startedMs = performance.now();
   readonly #places: Place[] = [];
-  /** Time after `#startedMs` at which the request has its last attempt. */
+  /** How long after `#startedMs` the request makes the last attempt, in milliseconds. */
   #patienceMs = 0;
   #failures = 0;
   #drops = 0;
@@ -58,8 +61,9 @@ export class Wait {
   constructor(private readonly all: WaitingRequests, private readonly options: WaitOptions) {}
 
   /**
-   * Repeats a request that has failed with `error`, as long as its errors have a {@linkcode HttpError.retry}. `attempt` must route and
-   * admit it anew. Throws the last error if the time is over, the request has no place, or {@linkcode end} was called.
+   * Retries a request that has failed with `error`, as long as each error has {@linkcode HttpError.retry}
+   * set. `attempt` must route the request and apply the rules again. Throws the last error if the wait times
+   * out, the request cannot get a pool slot, or {@linkcode end} was called.
    */
   async repeat<T>(error: unknown, attempt: () => Promise<T>): Promise<T> {
     try {
@@ -76,7 +80,7 @@ export class Wait {
     }
   }
 
-  /** Frees the request's places, and allows no further attempt. Idempotent. */
+  /** Releases the request's pool slots, and prevents further attempts. Idempotent. */
   end(): void {
     this.#isEnded = true;
     if (this.#places.length > 0) this.all.counters.waitingRequests--;
@@ -91,10 +95,11 @@ export class Wait {
     this.#turn = undefined;
   }
 
-  /** Waits until the request may try again. Returns false if it may not. */
+  /** Waits until the request may be retried. Returns false if it must fail instead. */
   async #nextTurn(retry: Retry): Promise<boolean> {
     this.#queue?.failed(this);
-    // The request itself may be what makes the workload close the connection, or crash.
+    // Gives up after the second dropped connection, because the request itself may be what makes the workload
+    // close the connection or crash.
     if (this.#isEnded || (retry.wasDropped && ++this.#drops > 1)) return false;
     if (++this.#failures === 1 && retry.reason === "rerouted") return true;
     const { staleRouteWaitMs, switchWaitMs } = this.all.limits;
@@ -127,29 +132,33 @@ export class Wait {
     return !this.#isEnded;
   }
 
-  /** Reads until the request's turn, or until the buffer is full. Ends the wait if the client closes its connection. */
+  /**
+   * Reads from the client until the request may be retried, or until the buffer is full. Cancels the wait if
+   * the client closes the connection.
+   */
   async #watch(source: Source, turn: Promise<void>): Promise<void> {
     do await Promise.race([turn, source.readAhead()]); while (this.#turn && await source.fill() > 0);
     if (source.ended) this.end();
   }
 }
 
-/** Reports whether the request that has failed with an error may wait for another attempt. */
+/** Reports whether a request that has failed with this error may wait for a retry. */
 export function mayWait(error: unknown): error is HttpError & { retry: Retry } {
   return error instanceof HttpError && error.retry !== undefined;
 }
 
 /**
- * The requests that wait for one workload or service. While attempts fail, one request per interval tries for all. Afterwards each
- * response releases the next request, so that a workload that has just started gets them at its own pace. At least a batch is released
- * per interval, because responses may take arbitrarily long.
+ * The requests that wait for one workload or service. While attempts keep failing, only one request per
+ * interval is retried, as a probe. After a success, each response releases the next request, so that a
+ * freshly started workload sets the pace. At least one batch is released per interval, because responses may
+ * take arbitrarily long.
  */
 class Queue {
   readonly #waiting = new Set<Wait>();
   readonly #trying = new Set<Wait>();
   readonly #interval = setInterval(() => this.#tick(), RETRY_MS);
   #refill?: ReturnType<typeof setTimeout>;
-  /** What has happened in the current interval. */
+  /** Whether an attempt has failed in the current interval. */
   #hasFailed = false;
   #released = 0;
 
@@ -160,7 +169,7 @@ class Queue {
     this.#waiting.add(wait);
   }
 
-  /** Starts the attempts of the first `count` requests. */
+  /** Releases the first `count` waiting requests for a retry. */
   release(count: number): void {
     for (const wait of this.#waiting.values().take(Math.max(0, count))) this.start(wait);
   }
@@ -180,7 +189,8 @@ class Queue {
   leave(wait: Wait): void {
     this.#waiting.delete(wait);
     if (!this.#trying.delete(wait)) return;
-    // In a later turn of the event loop, so that thousands of refusals do not block other sites.
+    // Releases more requests in a later turn of the event loop, so that thousands of rejected requests do not
+    // block other sites.
     this.#refill ??= setTimeout(() => {
       this.#refill = undefined;
       this.release(BATCH - this.#trying.size);

@@ -1,10 +1,10 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type ReplyTimeout, setReplyTimeout } from "./reply_timeout.ts";
 
-/** Maximum length of an error message of the other side, characters. */
+/** Maximum length of an error message from the other side of the link, in characters. */
 const MAX_ERROR_CHARS = 1_000;
 
-/** A call of a method. It wants no reply if it has no id. */
+/** An RPC call message. A call without an id expects no reply. */
 export interface Call {
   id?: number;
   method: string;
@@ -21,37 +21,41 @@ export type Message = Call | Reply;
 
 export type ArgumentsOf<Method> = Method extends (...args: infer Args) => unknown ? Args : never;
 
-/** Carries the messages of a link, in their order. */
+/** Carries the messages of an RPC link, in order. */
 export interface Transport {
-  /** Whether the other side has left too much unread; absent if that cannot be known. */
+  /** Whether the other side has left too many messages unread. Absent if the transport cannot tell. */
   readonly isCongested?: boolean;
   start(receiver: Receiver): void;
   send(message: Message): void;
   close(reason: string): void;
 }
 
-/** What a transport reports to its link. */
+/** The callbacks through which a transport reports to the link. */
 export interface Receiver {
   onMessage(message: Message): void;
   onEnd(reason: string): void;
 }
 
-/** The error of calls on a link that has ended. */
+/** Error for calls on a link that is closed. */
 export class LinkClosed extends Error {}
 
 /**
- * Calls in both directions between the agent and the proxy's process, or between that process's main thread and another thread. `Calls` has
- * the methods of the other side. Arguments and results are not checked here; the agent does that in `agent/proxy/process/reports.ts`.
+ * A bidirectional RPC link, either between the agent and the proxy process, or between the proxy's main
+ * thread and another thread. `Calls` has the methods of the other side. Arguments and results are not
+ * validated here; the agent does that in `agent/proxy/process/reports.ts`.
  */
 export class Link<Calls> {
   readonly #closed = Promise.withResolvers<string>();
-  /** Resolves with the reason once the link has ended, before its pending calls fail. */
+  /** Resolves with the reason once the link has closed, before the pending calls are rejected. */
   readonly closed = this.#closed.promise;
   readonly #pending = new Map<number, PromiseWithResolvers<unknown>>();
   #nextId = 1;
   #reason?: string;
 
-  /** `serve` executes a call of the other side. If it throws for a call that wants no reply, the link ends. */
+  /**
+   * `serve` executes a call from the other side. If `serve` throws for a call that expects no reply, the link
+   * is closed.
+   */
   constructor(
     private readonly transport: Transport,
     private readonly serve: (method: string, args: unknown[]) => unknown,
@@ -70,7 +74,10 @@ export class Link<Calls> {
     return this.#reason !== undefined;
   }
 
-  /** Calls a method, and returns its unchecked result. Throws {@linkcode LinkClosed}, or an Error with the method's message. */
+  /**
+   * Calls a method on the other side, and returns the result without validating it. Throws {@linkcode
+   * LinkClosed}, or an Error with the remote method's message.
+   */
   call<Name extends keyof Calls & string>(method: Name, ...args: ArgumentsOf<Calls[Name]>): Promise<unknown> {
     if (this.isClosed) return Promise.reject(new LinkClosed(this.#reason));
     const id = this.#nextId++;
@@ -80,7 +87,7 @@ export class Link<Calls> {
     return reply.promise;
   }
 
-  /** Like {@linkcode call}, but ends the link if the other side hangs. */
+  /** Like {@linkcode call}, but closes the link if the other side does not reply in time. */
   callWithin<Name extends keyof Calls & string>(
     timeout: ReplyTimeout,
     method: Name,
@@ -90,12 +97,15 @@ export class Link<Calls> {
     return this.call(method, ...args).finally(setReplyTimeout(onTimeout, timeout));
   }
 
-  /** Calls a method without waiting for it. */
+  /** Calls a method on the other side without waiting for a reply. */
   notify<Name extends keyof Calls & string>(method: Name, ...args: ArgumentsOf<Calls[Name]>): void {
     this.#send({ method, args });
   }
 
-  /** Ends the link and its transport, and fails the pending calls. Only the first reason counts. */
+  /**
+   * Closes the link and the transport, and rejects the pending calls. Later calls have no effect, so the
+   * first reason is kept.
+   */
   close(reason: string): void {
     if (this.isClosed) return;
     this.#closed.resolve(this.#reason = reason);

@@ -1,10 +1,17 @@
-/** Step in which the timeout is counted, milliseconds. A stall of the main thread counts as one step, however long it is. */
+/**
+ * Granularity with which the reply timeout is counted, in milliseconds. A stall of the main thread counts as
+ * one step, however long it lasts.
+ */
 const STEP_MS = 1_000;
 
-/** The time that a thread or process gets to reply. */
+/** The time limit for a thread or process to reply to a call. */
 export interface ReplyTimeout {
   timeoutMs: number;
-  /** Returns the total time for which it has waited for a CPU. That does not count: a new one would wait too, and its start adds load. */
+  /**
+   * Returns the total time that the called thread or process has waited for a CPU, in milliseconds. This time
+   * does not count towards the timeout, because a replacement would have to wait too, and starting it would
+   * add load.
+   */
   starvedMs?(): number;
 }
 
@@ -17,7 +24,7 @@ export function setReplyTimeout(
   let firstStarvedMs: number | undefined;
   const timer = setInterval(() => {
     passedMs += STEP_MS;
-    // Most replies arrive before the first step, and cost no reading.
+    // Reads the CPU wait time lazily, because most replies arrive before the first step.
     firstStarvedMs ??= starvedMs();
     if (passedMs < timeoutMs || passedMs - (starvedMs() - firstStarvedMs) < timeoutMs) return;
     clearInterval(timer);
@@ -50,8 +57,9 @@ export function starvedMsOf(thread: string | undefined): number {
 }
 
 /**
- * Returns a function that reports the longest time for which one thread of a process has waited for a CPU since now, in milliseconds.
- * The sum of all threads could grow faster than time, and so prevent a timeout.
+ * Returns a function that reports the longest time that any single thread of a process has waited for a CPU
+ * since this call, in milliseconds. The maximum is used because the sum over all threads could grow faster
+ * than real time, and so prevent a timeout.
  */
 export function watchStarvation(tasksDir = "/proc/self/task"): () => number {
   const before = new Map(threadsIn(tasksDir).map((thread) => [thread, starvedMsOf(thread)]));

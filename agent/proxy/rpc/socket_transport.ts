@@ -3,17 +3,26 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { Message, Receiver, Transport } from "./link.ts";
 
-/** Maximum size of a message of the proxy, bytes. Also the size of unsent messages from which a socket counts as congested. */
+/**
+ * Maximum size of a message from the proxy process, in bytes. A socket also counts as congested when this
+ * many bytes are unsent.
+ */
 export const MAX_MESSAGE_BYTES = 8 << 20;
 const READ_BYTES = 64 << 10;
 const NEWLINE = 10;
 
 export interface SocketTransportOptions {
-  /** Whether the other side is the agent. Only its messages may have any size, and contain maps, sets and infinite numbers. */
+  /**
+   * Whether the other side is the agent. Only messages from the agent may have any size, and may contain
+   * maps, sets and infinite numbers.
+   */
   isTrusted: boolean;
 }
 
-/** Carries messages between the agent and the proxy's process, as lines of JSON. The two may be of different builds. */
+/**
+ * Carries messages between the agent and the proxy process, as lines of JSON. The two sides may be different
+ * builds.
+ */
 export class SocketTransport implements Transport {
   readonly #writing = new Mutex();
   #unsentBytes = 0;
@@ -52,7 +61,7 @@ export class SocketTransport implements Transport {
         if (!isTrusted && message.id !== undefined && this.isCongested) {
           throw new Error("it reads no replies");
         }
-        // In an array, JSON has null for undefined.
+        // Restores undefined arguments, which JSON has turned into null.
         message.args = message.args.map((each) => each ?? undefined);
       }
       this.#receiver.onMessage(message);
@@ -60,7 +69,7 @@ export class SocketTransport implements Transport {
   }
 }
 
-/** Yields the complete lines of a connection. Throws at one of more than `maxBytes`. */
+/** Yields the complete lines from a connection. Throws if a line is longer than `maxBytes`. */
 async function* lines(conn: Pick<Deno.Conn, "read">, maxBytes: number): AsyncGenerator<string> {
   const buffer = new Uint8Array(READ_BYTES);
   const decoder = new TextDecoder();
@@ -80,7 +89,10 @@ async function* lines(conn: Pick<Deno.Conn, "read">, maxBytes: number): AsyncGen
   }
 }
 
-/** Replaces the values that JSON lacks. No name of a header or host can be taken for a tag, which has a space. */
+/**
+ * JSON replacer that encodes maps, sets and Infinity as tagged objects. Each tag contains a space, so it
+ * cannot be confused with a header name or a host name.
+ */
 function tagged(_key: string, value: unknown): unknown {
   if (value instanceof Map) return { "a map": [...value] };
   if (value instanceof Set) return { "a set": [...value] };

@@ -1,6 +1,9 @@
 import type { Transport } from "./link.ts";
 
-/** Returns the transport to a worker thread. It ends when the thread crashes, and closing it terminates the thread. */
+/**
+ * Returns the transport to a worker thread. The transport closes when the thread crashes, and closing the
+ * transport terminates the thread.
+ */
 export function workerTransport(worker: Worker): Transport {
   return {
     start({ onMessage, onEnd }) {
@@ -16,7 +19,10 @@ export function workerTransport(worker: Worker): Transport {
   };
 }
 
-/** Returns a worker's transport to the main thread; `scope` is its `self`. Closing it crashes the worker, so that the main thread notices. */
+/**
+ * Returns a worker's transport to the main thread. `scope` is the worker's `self`. Closing the transport
+ * crashes the worker, so that the main thread notices.
+ */
 export function parentTransport(scope: EventTarget & { postMessage(message: unknown): void }): Transport {
   return {
     start: ({ onMessage }) =>

@@ -11,28 +11,34 @@ import { normalPath } from "./path.ts";
 import { stripPrefix } from "./path_rule.ts";
 import { redirectOf } from "./redirects.ts";
 
-/** A request for a host name without a direct route. */
+/** A request for a host name that has path rules instead of a direct route. */
 export interface RuledRequest {
   hostPort: number;
   authority: Authority;
   method: string;
   scheme: "http" | "https";
-  /** Host field. */
+  /** Value of the Host header. */
   host: string;
   /** Path and query as the client has sent them, one character per byte. */
   target: string;
-  /** The client, followed by any other from which the request may come. */
+  /** The client, followed by any other clients that the request might really come from. */
   clients: readonly PossibleClient[];
-  /** Returns the field with a lower-case name, repeated ones joined by commas; empty if absent. */
+  /**
+   * Returns the value of a header by lower-case name, with repeated headers joined by commas. Empty if the
+   * header is absent.
+   */
   header(name: string): string;
 }
 
-/** How to forward a request that has passed the rules of its host name. */
+/** How to forward a request that has passed the host name's rules. */
 export interface Admission {
   route: ChosenRoute;
-  /** Returns the route that the request would get now; undefined if there is none under the rules that the request has passed. */
+  /**
+   * Returns the route that the request would get now. Returns undefined if there is none, or if the rules
+   * have changed since the request passed them.
+   */
   currentRoute(): ChosenRoute | undefined;
-  /** The path that was matched, without a stripped prefix, and the query. */
+  /** The request target to forward: the normalized path without any stripped prefix, plus the query. */
   target: string;
   requestEdits?: RequestEdits;
   responseEdits?: HeaderEdits;
@@ -44,8 +50,10 @@ const UNKNOWN_CLIENT =
 type Context = Pick<WorkerContext, "routes" | "passwords">;
 
 /**
- * Applies the rules of a host name to a request. This is the only way to a service with rules, because `RouteTable.lookup` returns none.
- * Throws {@linkcode HttpError}: the answer to a preflight request, a redirect, 400, 401, 403, 404, 421, 429, 503.
+ * Applies the path rules of a host name to a request. This is the only way to reach a service with rules,
+ * because `RouteTable.lookup` returns no route for such a service. Throws {@linkcode HttpError} for every
+ * response that the proxy sends itself: the response to a preflight request, a redirect, 400, 401, 403, 404,
+ * 421, 429 or 503.
  */
 export async function admit(request: RuledRequest, context: Context): Promise<Admission> {
   const { hostPort, authority, target } = request;
@@ -64,9 +72,9 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   if (redirect !== undefined) throw redirect.with(response?.added ?? []);
   if (match.guards.some((guard) => guard.rule.isRefused)) throw new HttpError(403, "this path is not served");
   const { rest, prefix } = stripPrefix(rule, path);
-  // A prefix can end within a segment, and leave a dot segment.
+  // Checks the path again, because stripping a prefix that ends within a segment can expose a dot segment.
   if (prefix !== undefined && normalPath(rest) !== rest) throw new HttpError(400, "the path is ambiguous");
-  // The routes can change while a password is checked.
+  // Looks up the target again, because the routes can change while a password is being checked.
   const currentTarget = () => {
     const current = context.routes.rulesOf(hostPort, authority);
     return current === rules ? match.chosen.target : sameTarget(match, current?.match(path));
@@ -89,8 +97,9 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
 }
 
 /**
- * Throws unless the client has an allowed address and a password, and for a preflight request. The addresses come first, because they cost
- * less. Returns the changes of the response, which may contain secrets.
+ * Checks the client's address and password, and throws if either is not accepted. Also throws the response to
+ * a CORS preflight request. The address is checked first, because that is cheaper. Returns the header edits
+ * for the response, which may contain secrets.
  */
 async function checkClient(
   { clients, method, scheme, header }: RuledRequest,
@@ -126,7 +135,7 @@ function checkAddresses(clients: RuledRequest["clients"], guards: RuleMatch<Targ
   }
 }
 
-/** Returns the target of a later match, if that has the same rules. */
+/** Returns the target of a repeated match, provided that the same rules apply as in the first match. */
 function sameTarget(before: RuleMatch<Target>, after: RuleMatch<Target> | undefined): Target | undefined {
   const textOf = ({ chosen, guards }: RuleMatch<Target>) =>
     JSON.stringify([chosen, ...guards].map(({ rule }) => rule));

@@ -3,25 +3,40 @@ import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts"
 import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } from "../routing/forwarded.ts";
 import type { ClusterAddresses, SiteSettings } from "../types.ts";
 
-/** Maximum number of subnets for which an address stands. One that more share, such as a floating one, stands for their whole pool. */
+/**
+ * Maximum number of workload subnets that one node address represents. An address that is shared by more
+ * subnets, such as a floating address, represents the whole subnet pool.
+ */
 export const MAX_ADDRESS_SUBNETS = 64;
 
-/** A client from which a request may come. */
+/** A client that a request might come from. */
 export interface PossibleClient {
-  /** Empty if a proxy may have forwarded the request, and it is unknown which are trusted. */
+  /**
+   * IP address of the client. Empty if the request may have been forwarded by a proxy while the list of
+   * trusted proxies is unknown.
+   */
   address: string;
-  /** If that is the address of a node: the subnets of its workloads, whose connections leave the node under it. */
+  /**
+   * If `address` belongs to a node: the subnets of that node's workloads, whose outgoing connections also use
+   * this address.
+   */
   subnets: readonly string[];
 }
 
-/** Finds the clients that a list of allowed addresses must all contain (rule 7f of docs/development/rules.md). */
+/**
+ * Finds all clients that a request might come from. An allow list must contain every one of them (rule 7f of
+ * docs/development/rules.md).
+ */
 export class Clients {
   readonly #own: ReadonlySet<string>;
-  /** Subnets of workloads, by the addresses of their nodes. */
+  /** The workload subnets of each node, by node address. */
   readonly #subnets = new Map<string, readonly string[]>();
   readonly #isTrusted: TrustedProxies;
   readonly #isWorkload: (address: string) => boolean;
-  /** The networks of trusted proxies that have only workloads. One such as 10.0.0.0/8 includes them by accident. */
+  /**
+   * The trusted-proxy networks that contain only workloads, and so trust workloads on purpose. A wide network
+   * such as 10.0.0.0/8 includes workloads only by accident.
+   */
   readonly #trustedWorkloads: readonly string[];
   readonly #areProxiesUnknown: boolean;
 
@@ -30,7 +45,8 @@ export class Clients {
     const trusted = proxies === "unknown" ? [] : proxies;
     const { own = [], nodes = [], pools = [] } = cluster ?? {};
     this.#own = new Set(own.map(canonical));
-    // Requests are compared with each of these networks, so their number must not grow with the cluster.
+    // Uses whole subnet pools where possible. Every request is compared with each of these networks, so the
+    // list must not grow with the cluster.
     const isPooled = trustedProxies(pools);
     const unpooled = nodes.flatMap(({ subnets }) => subnets).filter((each) => !isPooled(each.split("/")[0]));
     const workloads = [...pools, ...unpooled];
@@ -48,19 +64,23 @@ export class Clients {
   }
 
   /**
-   * Returns the possible clients of a request, beginning with the one that its service is told. There can be several:
+   * Returns the possible clients of a request, starting with the client that is reported to the service.
+   * There can be several:
    *
-   * - A trusted proxy that sets only one of `X-Forwarded-For` and `Forwarded` passes the client's own value of the other on.
-   * - What seems to be a trusted proxy may be a workload that has made these fields up.
+   * - A trusted proxy that sets only one of `X-Forwarded-For` and `Forwarded` passes on the client's own
+   *   value of the other header.
+   * - What seems to be a trusted proxy may be a workload that has forged these headers.
    *
-   * @param fields Values of the request's header fields by lower-case name; none unless the peer may be a trusted proxy.
+   * @param fields Values of the request's header fields by lower-case name; empty unless the peer may be a
+   * trusted proxy.
    * @param peer The connection, as in `ClientInfo`.
    */
   of(
     fields: ReadonlyMap<string, string>,
     peer: { address: string; host?: string; hostPort: number },
   ): PossibleClient[] {
-    // This node's workloads reach it under their own addresses.
+    // This node's own address never represents workloads, because local workloads connect from their
+    // container addresses.
     const isLocal = this.#own.has(canonical(peer.address)) ||
       peer.host === formatHostPort({ host: peer.address, port: peer.hostPort });
     const direct = isLocal ? { address: peer.address, subnets: [] } : this.#at(peer.address);
@@ -86,7 +106,10 @@ export class Clients {
     return { address, subnets: this.#subnets.get(canonical(address)) ?? [] };
   }
 
-  /** Reports whether an address is trusted, and no workload can send from it unless that is trusted on purpose. */
+  /**
+   * Reports whether an address is certainly a trusted proxy: it is trusted, and any workload that can send
+   * from the address is trusted on purpose.
+   */
   readonly #isProxy = (address: string): boolean => {
     const workloads = this.#isWorkload(address) ? [canonical(address)] : this.#at(address).subnets;
     return this.#isTrusted(address) &&
@@ -94,7 +117,10 @@ export class Clients {
   };
 }
 
-/** Reports whether one of the `networks` contains all of another. All are addresses or in CIDR notation; throws an Error otherwise. */
+/**
+ * Reports whether one of `networks` contains the whole of `network`. Each value must be an IP address or in
+ * CIDR notation; otherwise throws an Error.
+ */
 export function containsNetwork(networks: readonly string[], network: string): boolean {
   const { address, prefix, family } = parseNetwork(network);
   const wider = networks.filter((text) => {

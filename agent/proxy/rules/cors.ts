@@ -1,12 +1,18 @@
 import type { RE2JS } from "re2js";
 import type { Cors, Header } from "./path_rule.ts";
 
-/** Maximum length of an origin to which patterns are applied. Scheme, host name and port fit into it. */
+/**
+ * Maximum length of an Origin header that is matched against the CORS patterns. Any valid scheme, host name
+ * and port fit within this length.
+ */
 const MAX_ORIGIN_LENGTH = 300;
 
 const expressions = new WeakMap<Cors, RE2JS[]>();
 
-/** Returns the fields for CORS (Fetch standard §3.2) of a response. `origin` is the request's Origin field, or empty. */
+/**
+ * Returns the CORS headers (Fetch standard §3.2) for a response. `origin` is the request's Origin header, or
+ * empty.
+ */
 export async function corsHeaders(
   cors: Cors,
   { origin, isPreflight }: { origin: string; isPreflight: boolean },
@@ -31,7 +37,7 @@ async function allowedOrigin(cors: Cors, origin: string): Promise<string> {
   if (listed !== undefined) return listed;
   if (cors.originPatterns.length === 0 || origin.length > MAX_ORIGIN_LENGTH) return "";
   if (!expressions.has(cors)) {
-    // Loaded late, because most workers never need it.
+    // Imported on demand, because most workers never need regular expressions.
     const { compileRegExp } = await import("../../../gossip/regexp.ts");
     expressions.set(cors, cors.originPatterns.map(compileRegExp));
   }

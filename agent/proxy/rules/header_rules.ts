@@ -2,29 +2,32 @@ import { latin1Bytes } from "../http1/bytes.ts";
 import { classify, Field } from "../http1/fields.ts";
 import type { Header, HeaderRule, PathRule } from "./path_rule.ts";
 
-/** Changes of a message's header fields. */
+/** Edits to the header fields of a request or response. */
 export interface HeaderEdits {
   /** Reports whether the message's own fields with this name are dropped. */
   removes(name: string): boolean;
   added: readonly Header[];
 }
 
-/** Changes of a request. */
+/** Edits to the header fields of a request. */
 export interface RequestEdits extends HeaderEdits {
-  /** See `Origin.overrides`. */
+  /** The `X-Forwarded-*` fields that the rule sets or removes; see `Origin.overrides`. */
   overrides: readonly Header[];
 }
 
 /**
- * Reports whether a rule may set or remove a field. It may not touch those for framing, connections and hops, nor those with the client's
- * address.
+ * Reports whether a rule may set or remove a header field. A rule may not change the fields for framing,
+ * connection handling and forwarding between nodes, nor the fields with the client's address.
  */
 export function isEditable(name: string): boolean {
   if (!/^[\w!#$%&'*+.^`|~-]+$/.test(name) || /^(trailer|x-forwarded-for)$/i.test(name)) return false;
   return isOverride(name) || classify(latin1Bytes(normalName(name)), 0, name.length) === Field.Other;
 }
 
-/** Returns what a rule changes in a request; undefined if nothing. `prefix` is what it has removed from the path. */
+/**
+ * Returns the header edits that a rule makes to a request, or undefined if there are none. `prefix` is the
+ * prefix that the rule has stripped from the path.
+ */
 export function requestEdits(rule: PathRule, prefix: string | undefined): RequestEdits | undefined {
   const all = [
     ...rule.removesAuthorization ? [{ name: "Authorization", value: "" }] : [],
@@ -39,14 +42,18 @@ export function requestEdits(rule: PathRule, prefix: string | undefined): Reques
   };
 }
 
-/** Returns what rules and the fields for CORS change in a response; undefined if nothing. */
+/**
+ * Returns the header edits that the rules and the CORS headers make to a response, or undefined if there are
+ * none.
+ */
 export function responseEdits(
   rules: readonly HeaderRule[],
   { scheme, cors }: { scheme: string; cors: readonly Header[] },
 ): HeaderEdits | undefined {
   if (rules.length + cors.length === 0) return undefined;
   const applying = rules.filter(({ needsHttps }) => !needsHttps || scheme === "https");
-  // The response still varies by whatever the service has named.
+  // Vary is appended instead of replaced, because the response still varies by the headers that the service
+  // has named.
   const isVary = ({ name }: Header) => name === "Vary";
   const { removes, added } = replacing(
     lastOfEachName([...applying, ...cors.filter((each) => !isVary(each))]),
@@ -54,7 +61,7 @@ export function responseEdits(
   return { removes, added: [...added, ...cors.filter(isVary)] };
 }
 
-/** Changes header lines of HTTP/1.1, each of which ends with CR LF. */
+/** Applies header edits to HTTP/1.1 header lines, each of which ends with CR LF. */
 export function editLines(lines: string, { removes, added }: HeaderEdits): string {
   return lines.replace(/^([^:]+):.*\r\n/gm, (line, name) => removes(name) ? "" : line) + headerLines(added);
 }
@@ -66,17 +73,20 @@ export function headerLines(headers: readonly Header[]): string {
   ).join("");
 }
 
-/** Returns the fields without those that a later one replaces. */
+/** Removes duplicate header fields, keeping the last field with each name. */
 export function lastOfEachName<T extends Header>(headers: readonly T[]): T[] {
   return [...new Map(headers.map((each) => [each.name.toLowerCase(), each])).values()];
 }
 
-/** Reports whether a field is among those that only the proxy of the workload's node writes. */
+/**
+ * Reports whether a header field is one of the `X-Forwarded-*` fields, which only the proxy on the workload's
+ * node writes.
+ */
 export function isOverride(name: string): boolean {
   return /^x-forwarded-[a-z0-9-]+$/i.test(name);
 }
 
-/** Returns the changes that set these fields, and remove those with an empty value. */
+/** Returns the header edits that set these fields. A field with an empty value is removed instead. */
 export function replacing(headers: readonly Header[]): HeaderEdits {
   const names = new Set(headers.map(({ name }) => normalName(name)));
   return {
@@ -85,7 +95,10 @@ export function replacing(headers: readonly Header[]): HeaderEdits {
   };
 }
 
-/** Underscores count as hyphens, because some applications treat them alike. */
+/**
+ * Normalizes a header name for comparison. Underscores count as hyphens, because some applications treat them
+ * alike.
+ */
 function normalName(name: string): string {
   return name.toLowerCase().replaceAll("_", "-");
 }

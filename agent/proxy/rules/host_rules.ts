@@ -10,13 +10,16 @@ import {
   stripPrefix,
 } from "./path_rule.ts";
 
-/** A rule, prepared for requests, with the workload or service to which it leads. */
+/** A path rule that is prepared for matching, with the workload or service that the rule routes to. */
 export interface BoundRule<Target> {
   rule: PathRule;
   target: Target;
-  /** Reports whether an IP address is in one of the rule's networks. */
+  /** Reports whether an IP address is on the rule's allow list. */
   allows(address: string): boolean;
-  /** The rule's paths as a lenient application reads them: as they are requested, and as they are forwarded. */
+  /**
+   * The rule's paths as a lenient application would interpret them. `requested` is before any prefix is
+   * stripped, and `forwarded` is after.
+   */
   requested: Paths;
   forwarded: Paths;
 }
@@ -25,17 +28,20 @@ export interface BoundRule<Target> {
 export interface RuleMatch<Target> {
   /** The rule with the longest matching path. */
   chosen: BoundRule<Target>;
-  /** The rules whose protections the request must pass: the chosen one, and those whose paths it reaches in another way. */
+  /**
+   * The rules whose protections the request must pass: the chosen rule, and any rule whose path the request
+   * could reach through an alternative spelling or a stripped prefix.
+   */
   guards: readonly BoundRule<Target>[];
 }
 
 /** The rules of one host name. */
 export class HostRules<Target> {
-  /** In order of precedence. */
+  /** The rules, in order of precedence. */
   readonly #rules: BoundRule<Target>[] = [];
   #hasProtections = false;
 
-  /** Adds a rule. Among rules for the same path, the first one counts. */
+  /** Adds a rule. If several rules have the same path, the first rule added wins. */
   add(rule: PathRule, target: Target): void {
     let allows: BoundRule<Target>["allows"] | undefined;
     const bound = {
@@ -49,7 +55,10 @@ export class HostRules<Target> {
     this.#hasProtections ||= isProtected(rule);
   }
 
-  /** Returns the rules for a path in its normal form; undefined if there is none. Throws like {@linkcode lenientReadings}. */
+  /**
+   * Returns the rules that apply to a normalized path, or undefined if no rule matches. Throws like
+   * {@linkcode lenientReadings}.
+   */
   match(path: string): RuleMatch<Target> | undefined {
     const index = this.#rules.findIndex(({ rule }) => appliesTo(rule, path));
     if (index < 0) return undefined;
@@ -61,14 +70,17 @@ export class HostRules<Target> {
     const mayBeForwarded = rest === path ? mayBeRequested : matcherOf(rest);
     const guards = this.#rules.filter(({ rule, target, requested, forwarded }, at) =>
       isProtected(rule) && (at === index || (at < index && mayBeRequested(requested)) ||
-        // With a stripped prefix, the service gets the same path by two routes.
+        // Because of a stripped prefix, two different request paths can reach the same path of the service.
         (target === chosen.target && compareRules(forwarded, chosen.forwarded) < 0 &&
           mayBeForwarded(forwarded)))
     );
     return { chosen, guards };
   }
 
-  /** Reports whether a lenient application may take a path for one that a rule excludes, and that no other rule serves to everybody. */
+  /**
+   * Reports whether a lenient application could interpret `path` as a path that the rule excludes and that no
+   * other rule serves publicly.
+   */
   #mayBeWithheld({ excluded }: PathRule, path: string): boolean {
     if (excluded === undefined) return false;
     const mayBe = matcherOf(path);
@@ -79,7 +91,10 @@ export class HostRules<Target> {
   }
 }
 
-/** Returns a function that reports whether a lenient application may take a path for one of some paths. */
+/**
+ * Returns a predicate that tests whether a lenient application could interpret `path` as one of the given
+ * paths.
+ */
 function matcherOf(path: string): (paths: Paths) => boolean {
   const readings = lenientReadings(path).flatMap((reading) => [reading, reading.replace(/\/$/, "")]);
   return (paths) => readings.some((reading) => matchesPath(paths, reading));
@@ -88,6 +103,6 @@ function matcherOf(path: string): (paths: Paths) => boolean {
 function lenient({ path: given, match }: Paths): Paths {
   const [path] = lenientReadings(given);
   if (path === "/" || !path.endsWith("/")) return { path, match };
-  // Many applications take /admin and /admin/ for the same.
+  // Drops the trailing slash, because many applications treat /admin and /admin/ as the same path.
   return { path: path.slice(0, -1), match: match === "exact" ? match : "segments" };
 }

@@ -5,38 +5,52 @@ import { HttpError } from "../http_error.ts";
 import { type Holder, Shares } from "../io/shares.ts";
 
 /**
- * Maximum number of passwords that wait for their check in one worker. Clients share these places; one that is refused gets
- * 429.
+ * Maximum number of password checks that can wait in one worker. Clients share these slots fairly, and a
+ * request that gets no slot is rejected with status 429 (Too Many Requests).
  */
 export const MAX_WAITING_CHECKS = 64;
-/** Maximum number of accepted passwords that a worker remembers. Beyond it, the oldest is forgotten, and checked again. */
+/**
+ * Maximum number of accepted passwords that a worker caches. Beyond the limit, the oldest entry is dropped
+ * and must be verified again.
+ */
 export const MAX_REMEMBERED = 4_096;
-/** Credentials of the Basic scheme (RFC 7617). Their length is limited, because the time of apr1 grows with it. */
+/**
+ * Matches credentials of the Basic scheme (RFC 7617). The length is limited, because the time to compute an
+ * apr1 hash grows with the length.
+ */
 const BASIC = /^basic +([+/a-z0-9]{1,1024}={0,2})$/i;
 
 /** Checks a password against a hash in another thread. Resolves with undefined if that thread has failed. */
 export type Verify = (password: string, hash: string) => Promise<boolean | undefined>;
 
 /**
- * Checks the passwords of one worker's requests. A password is verified once, and then recognized by a salted SHA-256. Clients take turns,
- * so that one that guesses delays the first request of another by one check.
+ * Checks the passwords of one worker's requests. A password is verified once, and then recognized by a salted
+ * SHA-256. Clients are served round-robin, so a client that guesses passwords delays another client's first
+ * request by only one check.
  */
 export class PasswordChecks {
   readonly #salt = crypto.randomUUID();
-  /** Digests of accepted credentials with their hashes, oldest first. */
+  /**
+   * Cache of accepted credentials, oldest first. Each entry is a digest of the credentials and the stored
+   * password hash.
+   */
   readonly #accepted = new Set<string>();
-  /** Checks in progress by digest, because a browser sends many requests at once. */
+  /**
+   * The checks in progress, by digest. Identical checks are shared, because a browser sends many requests at
+   * once.
+   */
   readonly #pending = new Map<string, Promise<boolean>>();
   readonly #places = new Shares(MAX_WAITING_CHECKS);
-  /** Waiting checks by client, in the order of the clients' turns. */
+  /** The waiting checks by client, in round-robin order. */
   readonly #turns = new Map<string, Set<() => Promise<void>>>();
   #isRunning = false;
 
   constructor(private readonly verify: Verify) {}
 
   /**
-   * Reports whether an Authorization field has the name and password of one of `users`, which are lines of an htpasswd file. Throws
-   * {@linkcode HttpError}: 429 if too many checks wait, 503 if the check has failed.
+   * Reports whether an Authorization header has the name and password of one of `users`, which are lines of
+   * an htpasswd file. Throws {@linkcode HttpError} 429 if too many checks are waiting, and 503 if the check
+   * could not be run.
    */
   async accepts(
     authorization: string,
@@ -46,7 +60,8 @@ export class PasswordChecks {
     if (credentials === undefined) return false;
     const { name, password } = credentials;
     const user = users.find((line) => line.startsWith(`${name}:`));
-    // An unknown name gets the check of another user, so that the time does not tell which names exist.
+    // An unknown name is checked against another user's hash, so that the response time does not reveal which
+    // names exist.
     const line = user ?? users[0];
     const hash = line.slice(line.indexOf(":") + 1);
     const digest = nodeModule("node:crypto").createHash("sha256")
@@ -98,7 +113,10 @@ export class PasswordChecks {
   }
 }
 
-/** Returns the user's name, and the password with one character per byte; undefined if the field is malformed. */
+/**
+ * Parses Basic credentials into the user name and the password, with one character per password byte. Returns
+ * undefined if the header is malformed.
+ */
 function credentialsOf(authorization: string): { name: string; password: string } | undefined {
   const encoded = BASIC.exec(authorization)?.[1];
   if (encoded === undefined) return undefined;

@@ -1,4 +1,7 @@
-/** Highest cost of bcrypt that is accepted. Each step doubles the time for which a stranger's guess occupies the thread. */
+/**
+ * Highest bcrypt cost that is accepted. Each step doubles the time for which an attacker's guess occupies the
+ * password thread.
+ */
 export const MAX_BCRYPT_COST = 14;
 
 const BCRYPT = /^\$2[aby]\$(\d\d)\$[./A-Za-z0-9]{53}$/;
@@ -18,7 +21,10 @@ export function checkUser(line: string): void {
   );
 }
 
-/** Reports whether a password, with one character per byte, has this hash. It blocks the thread, with bcrypt for up to seconds. */
+/**
+ * Reports whether a password, with one character per byte, matches a hash. This blocks the thread, with
+ * bcrypt for up to several seconds.
+ */
 export async function verifyPassword(password: string, hash: string): Promise<boolean> {
   const [{ createHash, timingSafeEqual }, { Buffer }] = [
     await import("node:crypto"),

@@ -5,12 +5,13 @@ import { Link } from "../rpc/link.ts";
 import { workerTransport } from "../rpc/thread_transport.ts";
 import type { Verify } from "./password_checks.ts";
 
-/** Timeout for a check, including the start of the thread, milliseconds. */
+/** Timeout for a password check, including the start of the thread, in milliseconds. */
 const CHECK_TIMEOUT_MS = 60_000;
 
 /**
- * The thread that computes the password hashes of all workers, so that guesses stall no event loop and occupy at most one CPU. It starts
- * with the first check. Each worker asks for one check at a time.
+ * The thread that computes the password hashes for all workers, so that password guessing blocks no event
+ * loop and occupies at most one CPU. The thread starts with the first check. Each worker requests one check
+ * at a time.
  */
 export class PasswordThread implements Disposable {
   readonly #queue = new Mutex();
@@ -36,7 +37,7 @@ export class PasswordThread implements Disposable {
     this.#link?.close("the proxy has stopped");
   }
 
-  /** Returns the link to the thread, which it starts if none runs. */
+  /** Returns the link to the password thread, and starts the thread if it is not running. */
   #open(): Link<{ verify: Verify }> {
     if (this.#link === undefined || this.#link.isClosed) {
       this.#link = new Link(workerTransport(this.options.createWorker()), () => {});
@@ -44,7 +45,7 @@ export class PasswordThread implements Disposable {
     return this.#link;
   }
 
-  /** Ends the thread. The next check starts another. */
+  /** Terminates the password thread after a failure. The next check starts a new thread. */
   #fail(reason: string): void {
     this.options.log.error("the proxy's thread for passwords has failed", { reason });
     this.#link?.close(reason);

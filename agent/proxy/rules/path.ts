@@ -1,7 +1,10 @@
 import { latin1Bytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 
-/** Number of times that a path is percent-decoded to find what an application may take it for. One that needs more is refused. */
+/**
+ * Maximum number of times that a path is percent-decoded to find out how an application might interpret it. A
+ * path that needs more rounds is rejected.
+ */
 const MAX_DECODINGS = 3;
 
 const ESCAPE = /%[0-9a-f]{2}/gi;
@@ -36,9 +39,11 @@ export function normalPath(path: string): string {
 }
 
 /**
- * Returns the paths for which a lenient application may take a normal path: it may decode it repeatedly, drop the parameters of
- * segments before or after that, take backslashes for slashes, and ignore letter case, accents, and dots and spaces at the end of a
- * segment. Throws {@linkcode HttpError} 400 if that reveals a `..`, because applications resolve it in too many ways.
+ * Returns all the ways in which a lenient application might interpret a normalized path. Such an application
+ * may decode the path repeatedly, drop segment parameters before or after decoding, treat backslashes as
+ * slashes, and ignore letter case, accents, and dots and spaces at the end of a segment. Throws {@linkcode
+ * HttpError} 400 if an interpretation reveals a `..`, because applications resolve that in too many different
+ * ways.
  */
 export function lenientReadings(path: string): string[] {
   if (!/[%;]|\.(\/|$)/.test(path)) return [path.toLowerCase()];
@@ -47,7 +52,7 @@ export function lenientReadings(path: string): string[] {
   return [...new Set([stages.at(-1)!, ...withoutParameters])].map(folded);
 }
 
-/** Returns a path, followed by the result of each percent-decoding. */
+/** Returns the path itself, followed by the result of each successive percent-decoding. */
 function decodings(path: string): string[] {
   const stages = [path];
   for (;;) {
@@ -69,12 +74,12 @@ function folded(bytes: string): string {
 function trimmed(segment: string): string {
   let name = segment.replace(/\p{Cc}/gu, "").trim();
   if (name === "..") throw ambiguous();
-  // Not a regular expression, which would take quadratic time.
+  // Trims in a loop, because a regular expression would take quadratic time.
   while (name.endsWith(".")) name = name.slice(0, -1).trimEnd();
   return name;
 }
 
-/** Joins the segments of a path, without empty ones and with dot segments resolved (RFC 3986 §5.2.4). */
+/** Joins path segments, dropping empty segments and resolving dot segments (RFC 3986 §5.2.4). */
 function resolved(segments: readonly string[]): string {
   const kept: string[] = [];
   for (const segment of segments) {

@@ -1,51 +1,68 @@
-/** What the proxy does with the requests for a path of a host name. The steps follow in the order of the fields. */
+/**
+ * What the proxy does with the requests for one path of a host name. The steps are applied in the order of
+ * the fields.
+ */
 export interface PathRule {
-  /** Host name or wildcard; empty for the names of the rule's service below the base domain. */
+  /**
+   * Host name or wildcard that the rule applies to. Empty for the service's host names below the base domain.
+   */
   domain: string;
-  /** Path in its normal form. With `segments`, only the root ends with a slash. */
+  /** The normalized path. If `match` is `segments`, only the root path ends with a slash. */
   path: string;
   /** `segments` matches `/api` and `/api/x`; `prefix` also matches `/api-docs`, as in Traefik; `exact` only `/api`. */
   match: "segments" | "prefix" | "exact";
-  /** Paths below `path` that the rule leaves to others. */
+  /** Paths below `path` that this rule does not apply to. */
   excluded?: readonly Paths[];
-  /** Networks of the clients that are admitted, in CIDR notation; empty for all. */
+  /** Allow list of client networks, in CIDR notation. An empty list admits all clients. */
   allow: readonly string[];
-  /** If present, the proxy answers preflight requests. They need no password, because browsers send none. */
+  /**
+   * CORS settings. If present, the proxy responds to preflight requests itself. These requests need no
+   * password, because browsers send none with them.
+   */
   cors?: Cors;
   /** Lines of an htpasswd file, `NAME:HASH`; empty if no password is needed. */
   users: readonly string[];
-  /** The first one that applies answers the request. */
+  /** Redirects to try in order. The first redirect that applies becomes the response. */
   redirects: readonly Redirect[];
-  /** Whether no request reaches the service. */
+  /** Whether all requests for the path are rejected instead of being forwarded to the service. */
   isRefused: boolean;
-  /** The first of these prefixes that the path has is removed from it. */
+  /** Prefixes to strip from the path before forwarding. Only the first matching prefix is stripped. */
   stripPrefixes: readonly string[];
-  /** Whether the service does not get the Authorization field. */
+  /** Whether the Authorization header is removed before the request is forwarded. */
   removesAuthorization: boolean;
-  /** Each replaces the fields with its name. An empty value only removes them. */
+  /**
+   * Headers to set on the request. Each replaces all fields with the same name, and an empty value only
+   * removes the fields.
+   */
   requestHeaders?: readonly Header[];
-  /** They apply to the service's responses and to redirects. */
+  /** Headers to set on the service's responses and on redirects. */
   responseHeaders?: readonly HeaderRule[];
-  /** Replaces the default cookie of a sticky service. The first one in its rules counts for all. */
+  /**
+   * Replaces the default cookie of a sticky service. The first such setting among the service's rules applies
+   * to all paths.
+   */
   stickyCookie?: StickyCookie;
 }
 
-/** A path, alone or with those that begin with it. */
+/** A path pattern: a single path, or a path and everything that begins with it. */
 export type Paths = Pick<PathRule, "path" | "match">;
 
-/** A header field. Its value has one character per byte. */
+/** An HTTP header field. The value has one character per byte. */
 export interface Header {
   name: string;
   value: string;
 }
 
-/** Replaces the header fields with a name. An empty value only removes them. */
+/** Replaces all header fields with the given name. An empty value only removes the fields. */
 export interface HeaderRule extends Header {
-  /** Whether it applies only if the client uses HTTPS. */
+  /** Whether the header is set only if the client uses HTTPS. */
   needsHttps: boolean;
 }
 
-/** Settings of cross-origin resource sharing. Methods and headers are lists with commas, which may be empty. */
+/**
+ * Settings for cross-origin resource sharing. Methods and headers are comma-separated lists, which may be
+ * empty.
+ */
 export interface Cors {
   /** Origins such as `https://example.org`, or `*` for all. */
   origins: readonly string[];
@@ -61,16 +78,19 @@ export interface Cors {
 }
 
 export interface StickyCookie {
-  /** Empty for the default name. */
+  /** Name of the cookie; empty for the default name. */
   name: string;
-  /** What follows the value in Set-Cookie, such as `Path=/; Secure`. */
+  /** The cookie attributes that follow the value in Set-Cookie, such as `Path=/; Secure`. */
   attributes: string;
 }
 
 export interface Redirect {
   /** Regular expression (RE2) for the request's URL. If empty, the rest of the path and the query are appended to `location`. */
   pattern: string;
-  /** URL or path. With a pattern it replaces each match, and can contain groups as `$1`, `${1}` or `${name}`. */
+  /**
+   * URL or path to redirect to. If there is a pattern, this replaces each match, and can refer to groups as
+   * `$1`, `${1}` or `${name}`.
+   */
   location: string;
   isPermanent: boolean;
 }
@@ -81,26 +101,30 @@ export function openRule(domain: string): PathRule {
   return { domain, path: "/", match: "segments", isRefused: false, removesAuthorization: false, ...lists };
 }
 
-/** Reports whether a rule keeps any client from its service. */
+/**
+ * Reports whether a rule restricts access to the service, by an allow list, a password or a blanket refusal.
+ */
 export function isProtected(
   { allow, users, isRefused }: Pick<PathRule, "allow" | "users" | "isRefused">,
 ): boolean {
   return isRefused || allow.length + users.length > 0;
 }
 
-/** Reports whether a rule applies to a path in its normal form. */
+/** Reports whether a rule applies to a normalized path. */
 export function appliesTo(rule: PathRule, path: string): boolean {
   return matchesPath(rule, path) && !rule.excluded?.some((each) => matchesPath(each, path));
 }
 
-/** Reports whether a path in its normal form is among some paths. */
+/** Reports whether a normalized path matches a path pattern. */
 export function matchesPath({ path: own, match }: Paths, path: string): boolean {
   if (path === own) return true;
   if (match === "exact" || !path.startsWith(own)) return false;
   return match === "prefix" || own.endsWith("/") || path[own.length] === "/";
 }
 
-/** Returns the path that a rule forwards, and the prefix that it has removed, if any. */
+/**
+ * Returns the path that a rule forwards to the service, and the prefix that the rule has stripped, if any.
+ */
 export function stripPrefix({ stripPrefixes }: PathRule, path: string): { rest: string; prefix?: string } {
   const prefix = stripPrefixes.find((each) => path.startsWith(each));
   return prefix === undefined
@@ -108,12 +132,18 @@ export function stripPrefix({ stripPrefixes }: PathRule, path: string): { rest: 
     : { rest: path.slice(prefix.length).replace(/^\/?/, "/"), prefix };
 }
 
-/** Orders the rules of a host name by precedence: longer paths first, and an exact one before a prefix. */
+/**
+ * Orders the rules of a host name by precedence: longer paths first, and an exact match before a prefix
+ * match.
+ */
 export function compareRules(...[a, b]: Paths[]): number {
   return b.path.length - a.path.length || Number(b.match === "exact") - Number(a.match === "exact");
 }
 
-/** Returns what a rule claims, such as `example.org/api`. No two rules may claim the same. */
+/**
+ * Returns the domain and path that a rule claims, such as `example.org/api`. No two rules may have the same
+ * claim.
+ */
 export function claimOf({ domain, path, match }: Pick<PathRule, "domain" | "path" | "match">): string {
   return match === "exact" ? `${domain}${path} (exact)` : `${domain}${path === "/" ? "" : path}`;
 }

@@ -2,7 +2,10 @@ import type { RE2JS } from "re2js";
 import { HttpError } from "../http_error.ts";
 import type { PathRule, Redirect } from "./path_rule.ts";
 
-/** The parts of a request that redirects depend on. `path` is in its normal form, and `query` is empty or begins with `?`. */
+/**
+ * The parts of a request that redirects depend on. `path` is normalized, and `query` is empty or begins with
+ * `?`.
+ */
 interface Requested {
   method: string;
   scheme: string;
@@ -12,16 +15,23 @@ interface Requested {
 }
 
 /**
- * Maximum product of a URL's bytes and a pattern's instructions. It bounds the time for which a request occupies the worker. A longer URL
- * gets 414, which takes a pattern with large repetitions.
+ * Maximum product of a URL's length and the number of instructions in a redirect pattern. This bounds the
+ * time for which a request occupies the worker. A URL that exceeds the limit gets 414, which happens only
+ * with patterns that have large repetitions.
  */
 const MAX_MATCH_STEPS = 8_000_000;
-/** Maximum number of matches that are replaced in a URL. Each search can read the whole URL. */
+/**
+ * Maximum number of pattern matches that are replaced in a URL. The limit is needed because each search can
+ * scan the whole URL.
+ */
 const MAX_REPLACEMENTS = 4;
 
 const expressions = new WeakMap<Redirect, RE2JS>();
 
-/** Returns the response of the first of a rule's redirects that applies; undefined if none does. Throws {@linkcode HttpError} 414. */
+/**
+ * Returns the response for the first redirect of a rule that applies, or undefined if none applies. Throws
+ * {@linkcode HttpError} 414 if the URL is too long.
+ */
 export async function redirectOf(rule: PathRule, request: Requested): Promise<HttpError | undefined> {
   for (const redirect of rule.redirects) {
     const location = redirect.pattern === ""
@@ -32,7 +42,8 @@ export async function redirectOf(rule: PathRule, request: Requested): Promise<Ht
       )
       : await replaced(redirect, request);
     if (location === undefined) continue;
-    // Clients may change other methods to GET after 301 and 302 (RFC 9110 §15.4).
+    // Uses 307 and 308 for methods other than GET, because clients may change the method to GET after 301 and
+    // 302 (RFC 9110 §15.4).
     const [permanent, temporary] = request.method === "GET" ? [301, 302] as const : [308, 307] as const;
     return new HttpError(redirect.isPermanent ? permanent : temporary, `this is served at ${location}`, {
       location,
@@ -52,7 +63,7 @@ async function replaced(
 ): Promise<string | undefined> {
   const url = `${scheme}://${host.toLowerCase().replace(/\.?(:(80|443)?)?$/, "")}${path}${query}`;
   if (!expressions.has(redirect)) {
-    // Loaded late, because most workers never need it.
+    // Imported on demand, because most workers never need regular expressions.
     const { compileRegExp } = await import("../../../gossip/regexp.ts");
     expressions.set(redirect, compileRegExp(redirect.pattern));
   }
@@ -67,7 +78,7 @@ async function replaced(
   let location = "";
   let end = -1;
   for (let count = 0; count < MAX_REPLACEMENTS && matcher.find(); count++) {
-    if (matcher.end() === end) continue; // an empty match directly after another
+    if (matcher.end() === end) continue; // skips an empty match directly after another match, as Go does
     location += url.slice(Math.max(0, end), matcher.start()) +
       redirect.location.replace(/\$(?:\$|(\w+)|\{(\w+)\})/g, (_, a, b) => a ?? b ? group(a ?? b) : "$");
     end = matcher.end();

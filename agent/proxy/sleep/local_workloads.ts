@@ -11,9 +11,15 @@ import { Rush } from "./rush.ts";
 const MAX_RETRY_MS = 250;
 /** Retry delay, as a fraction of the time since the first attempt; at least one millisecond. */
 const RETRY_SHARE = 1 / 8;
-/** Time for which a {@linkcode Rush} outlasts the startup period, or a health check that passes later; milliseconds. */
+/**
+ * How long the pacing of new connections ({@linkcode Rush}) continues after a workload's startup period, or
+ * after a health check that passes later, in milliseconds.
+ */
 const RUSH_MS = 10_000;
-/** Time after which a request for a starting workload is returned, so that its client's node limits the whole wait; milliseconds. */
+/**
+ * How long a request waits here for a starting workload, in milliseconds. The request is then handed back to
+ * the node that the client connected to, which enforces the overall wait limit.
+ */
 const RETURN_MS = 1_000;
 /** Value of Retry-After for a workload that cannot be woken, seconds. */
 const RETRY_AFTER_SECONDS = 5;
@@ -46,12 +52,15 @@ export class LocalWorkload {
 
 /** An attempt to reach a workload. */
 export interface Attempt {
-  /** IP address of the client, for whose share a wait counts. */
+  /** IP address of the client, to which a wait is charged in the pool. */
   client: string;
   signal: AbortSignal;
-  /** Whether it is for a request, which can also wait in routing/waiting.ts. */
+  /**
+   * Whether the attempt is for an HTTP request, which can also wait in routing/waiting.ts, rather than for a
+   * relayed connection.
+   */
   isRequest?: boolean;
-  /** IPv4 address that the workload sees; the gateway's by default. */
+  /** Source IPv4 address that the workload sees. The default is the gateway's address. */
   source?: string;
 }
 
@@ -71,7 +80,10 @@ export function dialWorkload({ hostname, port, signal, source }: DialTarget): Pr
 interface Held {
   /** Whether {@linkcode LocalWorkloadsOptions.onRequest} was called for the workload. */
   isAsked: boolean;
-  /** Resolves with the workload's address once it is awake; rejects with the reason if it cannot be woken. */
+  /**
+   * Resolves with the workload's address once the workload is awake. Rejects with the reason if the workload
+   * cannot be woken.
+   */
   awake: PromiseWithResolvers<string>;
 }
 
@@ -86,7 +98,10 @@ export interface LocalWorkloadsOptions {
 /** Counts one worker's requests and connections to workloads of this node, and holds requests for sleeping workloads. */
 export class LocalWorkloads {
   readonly #workloads = new Map<string, LocalWorkload>();
-  /** New addresses of workloads that woke at another one, by the old address, until the routes contain the new one. */
+  /**
+   * For each workload that woke up with a different address, maps the old address to the new address. An
+   * entry is kept until the routes contain the new address.
+   */
   readonly #moved = new Map<string, string>();
   readonly #waits: Shares;
   /** Completion checks of the pending drains, called whenever a request or connection ends or becomes long-lived. */
@@ -111,8 +126,8 @@ export class LocalWorkloads {
   }
 
   /**
-   * Removes the counters of all workloads that are not in `addresses`, except those that are in use or asleep. `addresses` are those in
-   * the current routes.
+   * Removes the counters of all workloads that are not in `addresses`, unless they are in use or asleep.
+   * `addresses` are the workload addresses in the current routes.
    */
   retain(addresses: ReadonlySet<string>): void {
     for (const [from, to] of this.#moved) {
@@ -137,13 +152,19 @@ export class LocalWorkloads {
     this.#checkDrains();
   }
 
-  /** Sets whether a request or connection in progress is long-lived, such as a WebSocket. Drains do not wait for those. */
+  /**
+   * Sets whether a request or connection in progress is long-lived, such as a WebSocket. Drains do not wait
+   * for long-lived connections.
+   */
   setLasting(workload: LocalWorkload, isLasting: boolean): void {
     workload.lasting += isLasting ? 1 : -1;
     this.#checkDrains();
   }
 
-  /** Waits up to `timeoutMs` for the in-flight requests to a workload. Long-lived ones do not count. */
+  /**
+   * Waits up to `timeoutMs` for the in-flight requests to a workload to finish. Long-lived requests do not
+   * count.
+   */
   drain(address: string, timeoutMs: number): Promise<void> {
     const workload = this.of(address);
     return new Promise((resolve) => {
@@ -187,8 +208,9 @@ export class LocalWorkloads {
   }
 
   /**
-   * Rejects the held requests with 503. The workload still counts as asleep: the next request is held and triggers another attempt
-   * to wake it. Without a reason the workload is being stopped, and requests wait for its successor instead, if there is one.
+   * Rejects the held requests with 503. The workload still counts as asleep, so the next request is held and
+   * triggers another attempt to wake the workload. A missing `reason` means that the workload is being
+   * stopped. The requests then wait for a replacement instead, if there is one.
    */
   refuse(address: string, reason?: string): void {
     const workload = this.of(address);
@@ -250,8 +272,8 @@ export class LocalWorkloads {
   }
 
   /**
-   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode Undelivered} 503 if the
-   * request gets no place, or is evicted.
+   * Calls `start`, and counts the request as waiting until the returned promise settles. Throws {@linkcode
+   * Undelivered} 503 if the request cannot get a pool slot, or is evicted.
    */
   async #wait<T>(
     { address, attempt, state }: { address: string; attempt: Attempt; state: "asleep" | "starting" },
@@ -323,6 +345,6 @@ function refusal(reason: string, hop: HopRefusal): Undelivered {
 
 function newHeld(): Held {
   const awake = Promise.withResolvers<string>();
-  awake.promise.catch(() => {}); // nothing may be waiting
+  awake.promise.catch(() => {}); // avoids an unhandled rejection if no request is waiting
   return { isAsked: false, awake };
 }
