@@ -1,7 +1,8 @@
 /**
- * The tree of all commands. Each folder is a group: its mod.ts declares names, arguments and flags, and its other files run them.
- * Most starts load all declarations (program.ts), so they import little, and each action imports its code when it runs.
- * Shell completion is generated from the tree (completion.ts), and asks `hypercore names` (names.ts).
+ * The tree of all commands. Each subdirectory is a command group: its mod.ts declares names, arguments and
+ * flags, and its other files implement the commands. Most invocations load all declarations (program.ts), so
+ * these import little, and each action imports its code only when it runs. Shell completion is generated from
+ * the tree (completion.ts), and calls `hypercore names` (names.ts).
  */
 
 import { Argument, type Command, Option } from "@commander-js/extra-typings";

@@ -12,7 +12,7 @@ import type { ClientOptions } from "../options/mod.ts";
 import { printable } from "../output/mod.ts";
 import { findProject, resolveNames } from "./project.ts";
 
-/** Timeout of the API call, milliseconds. Short, because the shell blocks during completion. */
+/** Timeout of the API call, in milliseconds. It is short because the shell blocks during completion. */
 const TIMEOUT_MS = 2_000;
 
 /** Runs `hypercore names KIND`. Prints the names that the completion scripts propose, one per line. */

@@ -8,8 +8,9 @@ import { addSpellings } from "./spellings.ts";
 import { FREQUENT_COMMANDS } from "./workloads/mod.ts";
 
 /**
- * Creates a tree with only the command `name`, if that is a frequent one; otherwise returns undefined. Declaring all others would take
- * longer than its call to the agent.
+ * Creates a command tree that contains only the command `name`, if that is a frequently used one. Otherwise
+ * returns undefined. This is faster, because declaring all commands takes longer than such a command's call
+ * to the agent.
  */
 export function programOf(name: string, io: Io, finish: Finish): Command | undefined {
   const add = FREQUENT_COMMANDS.get(name);

@@ -1,7 +1,7 @@
 /**
- * The Compose project of the working directory, in which commands take the names of services and need no application.
- * Commands receive names that mean the same everywhere: `APP`, `APP/SERVICE[.N]`, or a workload's.
- * The reader of Compose files is loaded only if there is a project, and a name could belong to it.
+ * Resolves names relative to the Compose project in the working directory, so that commands accept plain
+ * service names and need no application name. The resolved names are unambiguous: `APP`, `APP/SERVICE[.N]`,
+ * or a workload's name. The Compose reader is loaded only if there is a project that a name could belong to.
  */
 
 import { resolve } from "node:path";
@@ -20,7 +20,10 @@ import { homeOfSudoUser } from "./sudo_user.ts";
 export interface Lookup {
   options: ClientOptions;
   io: Io;
-  /** Whether it changes nothing. It then works despite broken Compose files, and trusts the name that they give. */
+  /**
+   * Whether the command changes nothing. A read-only command works despite invalid Compose files, and trusts
+   * the application name that the files give.
+   */
   isReadOnly?: boolean;
 }
 
@@ -37,7 +40,8 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
     profiles: profile,
     envFiles: envFile,
     environment: io.environment(),
-    // With `sudo -u`, the user has asked to act as someone else.
+    // Use the sudo user's home only when running as root. With `sudo -u`, the user has asked to act as
+    // someone else.
     home: userHome ?? ((io.env("USER") ?? "root") === "root" ? homeOfSudoUser(io) : undefined),
     cwd: io.cwd(),
   };
@@ -56,7 +60,11 @@ export function composeFlags(options: ClientOptions & ProjectOptions, io: Io): s
   return Object.entries(flags).flatMap(([flag, values]) => values.map((value) => `--${flag}=${value}`));
 }
 
-/** Returns the project of the Compose files, also while they are away; undefined if there are none. Throws {@linkcode UsageError} for invalid ones. */
+/**
+ * Returns the project and service names from the Compose files, or undefined if there are no files. If the
+ * files are in an unavailable managed directory, asks the cluster instead. Throws {@linkcode UsageError} for
+ * invalid files.
+ */
 export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const { grpcBindAddr, dataDir, project } = options;
   const input = composeInput({ grpcBindAddr, dataDir, project }, io);
@@ -91,8 +99,8 @@ async function deployedOutline(name: string, { options, io }: Lookup): Promise<P
 }
 
 /**
- * Replaces the names of the project's services by `APP/SERVICE`, and `APP/` by `APP`. Without names, returns the project's
- * application, if there is a project. Throws {@linkcode UsageError} for a name that fits something else too.
+ * Expands the project's service names to `APP/SERVICE`, and shortens `APP/` to `APP`. Without names, returns
+ * the project's application if there is a project. Throws {@linkcode UsageError} for an ambiguous name.
  */
 export async function resolveNames(given: readonly string[], lookup: Lookup): Promise<string[]> {
   const plain = given.map((text) => text.replace(/(?<=.)\/$/, ""));
@@ -107,7 +115,7 @@ export async function resolveNames(given: readonly string[], lookup: Lookup): Pr
   return given.length === 0 ? [project.name] : services.map((service, i) => service ?? plain[i]);
 }
 
-/** Like {@linkcode resolveNames}, for the one workload of a command. */
+/** Like {@linkcode resolveNames}, for a command that takes a single name. */
 export async function resolveName(given: string | undefined, lookup: Lookup): Promise<string | undefined> {
   return given === undefined ? undefined : (await resolveNames([given], lookup))[0];
 }
@@ -123,12 +131,14 @@ function hasDefaultFile(cwd: string): boolean {
   try {
     return defaultFiles(cwd).length > 0;
   } catch (error) {
-    if (error instanceof Deno.errors.PermissionDenied) return false; // as in another user's home, after `sudo -u`
+    if (error instanceof Deno.errors.PermissionDenied) return false; // happens in another user's home directory after `sudo -u`
     throw error;
   }
 }
 
-/** Returns `APP/SERVICE[.N]`; undefined if the text means no service of the project. */
+/**
+ * Expands a service name to `APP/SERVICE[.N]`. Returns undefined if `text` is not a service of the project.
+ */
 async function resolveService(
   text: string,
   { project: { name, services }, options, io }: Lookup & { project: ProjectOutline },
@@ -143,19 +153,26 @@ async function resolveService(
   const isDeployed = (name: string) =>
     workloads.some(({ sourceRequest }) => sourceRequest?.replica?.application === name);
   const namesake = workloads.find(({ sourceRequest }) => sourceRequest?.name === text);
-  // The project's own application needs no name.
+  // If a service has the same name as the project's application, the name means the service. The application
+  // can be selected by giving no name.
   if (namesake === undefined && (text === name || !isDeployed(text))) return full;
   const [kind, other] = namesake === undefined ? ["application", `${text}/`] : ["workload", namesake.id];
   throw ambiguity(text, { service: full, [kind]: other });
 }
 
-/** Returns the error for a name that fits several things. `spellings` has an unambiguous one for each kind. */
+/**
+ * Returns the error for an ambiguous name. `spellings` maps each possible kind to an unambiguous way to write
+ * it.
+ */
 export function ambiguity(text: string, spellings: Readonly<Record<string, string>>): UsageError {
   const choices = Object.entries(spellings).map(([kind, spelling]) => `${spelling} for the ${kind}`);
   return new UsageError(`"${text}" is ambiguous: write ${choices.join(", or ")}`);
 }
 
-/** Keeps a stranger's Compose file from directing a command such as `down -v` at another application. */
+/**
+ * Throws if the Compose files name an application that the user has not deployed from this directory. This
+ * keeps an untrusted Compose file from directing a command such as `down -v` at another application.
+ */
 async function requireOwn(
   { name, namingDirectory: folder }: ProjectOutline,
   { io, isReadOnly }: Lookup,

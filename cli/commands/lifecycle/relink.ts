@@ -1,6 +1,7 @@
 /**
- * Makes root's `restart` resolve the sources of mounts again, as Docker does at each start. Agents follow no symbolic link, so a
- * deployment gives them real paths. This reads no Compose file: it takes the paths from the node's `DeclaredPaths`. See docs/trust.md.
+ * Makes `restart`, when run by root, resolve the symbolic links in bind mount sources again, as Docker does
+ * at each start. This is needed because agents never follow links, so a deployment gives them resolved paths.
+ * The original paths come from the node's `DeclaredPaths`, not from a Compose file. See docs/trust.md.
  */
 
 import { lstatSync } from "node:fs";
@@ -37,7 +38,7 @@ import { smallContent } from "../apps/mounts/content.ts";
 import { inspectReplicas, requireMounted, staleMountsOf } from "../apps/mounts/replaced.ts";
 import type { Selection } from "./targets.ts";
 
-/** The `restart` of root on a node. */
+/** A `restart` command that root runs on a node. */
 interface Restart extends Selection {
   options: ClientOptions & ConsentOptions;
   action: string;
@@ -48,23 +49,26 @@ interface Restart extends Selection {
 interface Context extends Restart {
   root: RootAccess;
   folders: AppFolders;
-  /** Name and id of this node. */
+  /** Name of this node. `nodeId` is its id. */
   node: string;
   nodeId: string;
 }
 
-/** A mount whose path has another real path than the service has. */
+/**
+ * A mount whose declared path now resolves to a different target than the one that the service has mounted.
+ */
 interface Relink {
   declared: DeclaredPath;
   resolved: ResolvedPath;
   mount: Mount;
-  /** Whether other nodes get a copy of it. */
+  /** Whether the service gets a copy of the mounted files when it runs on another node. */
   hasCopy: boolean;
 }
 
 /**
- * Gives the services what the paths of their mounts lead to now, from their next start on. Throws {@linkcode CommandError} or `UsageError`,
- * before anything has changed, if a service would not start with that, would lose an unmounted file system, or lacks consent.
+ * Points the services' mounts at the current targets of their declared paths, effective from the next start.
+ * Throws {@linkcode CommandError} or `UsageError` before changing anything if a service could not start with
+ * a new target, would lose a file system that has been unmounted, or lacks consent.
  */
 export async function relinkMounts(restart: Restart): Promise<void> {
   const { application, options, action, api } = restart;
@@ -97,7 +101,10 @@ function serviceOf({ workload }: InspectResponse): string {
   return workload!.sourceRequest!.replica?.service ?? "";
 }
 
-/** Compares the paths of a service with what its replicas have. Warns of the changes that only a deployment can make. */
+/**
+ * Returns a service's mounts whose declared paths now resolve differently than what its replicas have
+ * mounted. Prints a warning for changes that only a deployment can apply.
+ */
 async function relinksOf(
   replicas: readonly InspectResponse[],
   context: Context & { stored: readonly DeclaredPath[] },
@@ -111,7 +118,8 @@ async function relinksOf(
     const { mounts, files } = workload!.sourceRequest!;
     for (const mount of mounts) {
       const declared = declaredPathOf({ service, mount }, context);
-      // The files of a managed directory are with its services, so no path in it can be resolved while they are away.
+      // A managed directory's files are on the node that runs its services, so a path inside it cannot be
+      // resolved while they run elsewhere.
       if (declared === undefined || (!isHere && enteredDirectory(declared.path, managedDirectories()))) {
         continue;
       }
@@ -134,7 +142,10 @@ async function relinksOf(
   return [...relinks.values()];
 }
 
-/** Returns undefined unless root has deployed this mount on this node, and its files are still those of this node. */
+/**
+ * Returns the path that the Compose file declared for a mount. Returns undefined unless root deployed the
+ * mount on this node, and this node still holds its files.
+ */
 function declaredPathOf(
   { service, mount }: { service: string; mount: Mount },
   { application, folders, node, stored, io }: Context & { stored: readonly DeclaredPath[] },
@@ -143,14 +154,16 @@ function declaredPathOf(
   const realPath = hostPathOf(mount, folders);
   const home = managedDirectoryOf(mount, folders)?.node ?? mount.home;
   if (home !== "" && home !== node) return undefined;
-  // A token cannot choose the mounts of such an application.
+  // Whether root deployed this mount. An API token cannot choose the mounts of an application that has had
+  // bind mounts.
   const isRoots = folders.hadRealPaths &&
     folders.rootMounts.some((each) => each.service === service && each.mount!.target === target);
   if (!isRoots) return undefined;
   const own = stored.filter((each) => each.service === service && each.target === target);
   const known = own.find((each) => each.realPath === realPath);
   if (known !== undefined || mount.home === "") return known;
-  // Release 0.4.0 has only left the consent to paths outside the project.
+  // Release 0.4.0 stored no declared paths. Fall back to the stored consent, which lists the paths outside
+  // the project.
   const allowed = allowedLinks(application, io).filter((each) => each.realPath === realPath);
   const isClear = new Set(allowed.map(({ path }) => path)).size === 1;
   return isClear ? { ...allowed[0], service, target, ownsFolder: false } : undefined;
@@ -169,7 +182,10 @@ function resolve({ service, path }: DeclaredPath, { action }: Context): Resolved
   }
 }
 
-/** The service of a copy needs nothing at that path, so its restart must not fail for it. */
+/**
+ * Whether a declared path now resolves to a different target. Errors count as no change: a service that got a
+ * copy does not need the path, so its restart must not fail.
+ */
 function leadsElsewhere({ path, realPath }: DeclaredPath): boolean {
   try {
     return resolvePath(path).realPath !== realPath;
@@ -178,7 +194,7 @@ function leadsElsewhere({ path, realPath }: DeclaredPath): boolean {
   }
 }
 
-/** Throws {@linkcode CommandError} for a new target that is missing, or that needs another kind of mount. */
+/** Throws {@linkcode CommandError} if a mount's new target is missing, or needs a different kind of mount. */
 function requireUsable({ declared, resolved: { realPath } }: Relink, { action }: Context): void {
   const refuse = (reason: string) => {
     const mount = `service "${declared.service}" mounts ${declared.path}, which now leads to ${realPath}`;
@@ -198,11 +214,14 @@ function requireUsable({ declared, resolved: { realPath } }: Relink, { action }:
   }
 }
 
-/** Asks what `up` would ask about the new targets, except where only root can have chosen them. */
+/**
+ * Asks for consent to the new mount targets, as `up` would. Skips targets that only root could have chosen.
+ */
 async function requireConsent(relinks: readonly Relink[], context: Context): Promise<void> {
   const { application, folders, root } = context;
   const writers = await Writers.of(relinks.map(({ resolved }) => resolved), context);
-  // Root's `git pull` can bring a link in the project from any author of the repository.
+  // Always ask about links inside the project, because root's `git pull` can bring in a link from any author
+  // of the repository.
   const doubted = relinks.filter(({ declared, resolved }) =>
     !writers.isLedByRoot(resolved) || resolved.links.some((link) => isWithin(link, declared.folder))
   );
@@ -216,7 +235,8 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
   const consents = [];
   let needsAllowance = false;
   for (const [folder, own] of Map.groupBy(doubted, ({ declared }) => declared.folder)) {
-    // A workload must not lead a mount out of what it can write, or to a path of the project that no service has, such as .env.
+    // A workload must not be able to redirect a mount out of its writable paths, or to a project file that no
+    // service mounts, such as .env.
     const forgeable = own.filter((each) =>
       writers.hasEscapingLink(each.resolved) ||
       (isInProject(each) && writers.couldWrite(each.resolved) && !isMountedAlready(each))
@@ -234,7 +254,8 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
     };
     consents.push(await reviewConsent(project, context));
   }
-  // As for `up`, an earlier consent does not bring back what the node no longer allows.
+  // As with `up`, earlier consent is not enough to restore access that has been removed from the node's
+  // allowlist.
   const paragraphs = [
     ...consents.map((consent) => consentParagraph(consent)),
     ...needsAllowance
@@ -253,7 +274,10 @@ function reachOf({ declared, resolved: { path, realPath }, mount }: Relink): Rea
   };
 }
 
-/** Returns the entry that the node's allowlist lacks for the new target, as a deployment would choose it. */
+/**
+ * Returns the allowlist entry that the node needs for a mount's new target, as a deployment would choose it.
+ * Returns undefined if none is needed.
+ */
 async function missingEntry(
   { mount, resolved: { realPath } }: Relink,
   root: RootAccess,
@@ -261,7 +285,8 @@ async function missingEntry(
   if (mount.type !== "bind") return undefined;
   const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: realPath, access: "rw" });
   const entry = await root.missingEntry({ source: realPath, readOnly: mount.readOnly, allowsSetuid });
-  // A link that has appeared since the path was resolved would lead to a path that nobody has agreed to.
+  // Reject an entry for any other path. It would mean that a symbolic link has appeared since the path was
+  // resolved, leading somewhere that nobody agreed to.
   return entry !== undefined && subjectOf(entry) === realPath ? entry : undefined;
 }
 
@@ -270,7 +295,7 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   const contents = new Contents(application);
   const changes = [];
   const entries: string[] = [];
-  // Of two entries for one path, the writable one counts.
+  // Sort writable mounts last, so that they override a read-only entry for the same path.
   for (const relink of relinks.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
     const { declared: { service }, resolved: { realPath }, mount, hasCopy } = relink;
     const managed = managedDirectoryOf(mount, folders);
@@ -288,14 +313,16 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   await root.recordWritable(
     relinks.filter(({ mount }) => !mount.readOnly).map(({ resolved }) => resolved.realPath),
   );
-  // The first entry is new if the path was only known from the consent to release 0.4.0.
+  // Store the old target as well as the new one. The old one is not yet recorded if the path came from the
+  // consent stored by release 0.4.0.
   await root.declaredPaths.add(
     relinks.flatMap(({ declared, resolved: { realPath } }) => [declared, { ...declared, realPath }]),
   );
   await api.client(AppService).changeSources({ application, changes, contents: contents.all }).catch(
     async (error) => {
       const { code } = ConnectError.from(error);
-      // After another failure, replicas may have the new sources.
+      // Withdraw the allowlist entries only after a clear rejection. After any other failure, replicas may
+      // already use the new sources.
       if (code === Code.FailedPrecondition || code === Code.Unimplemented) await withdraw();
       if (code !== Code.Unimplemented) return api.failure(action)(error);
       throw new CommandError(

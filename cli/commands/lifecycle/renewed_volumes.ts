@@ -1,6 +1,7 @@
 /**
- * Renews the anonymous volumes inside bind mounts, such as `/app/node_modules`, when their services are removed. Docker gives each new
- * container an empty one, which is filled from the image. The old content is set aside, because it may be more than a copy of the image.
+ * Renews the anonymous volumes inside bind mounts, such as `/app/node_modules`, when their services are
+ * removed. This matches Docker, which gives each new container a fresh volume that is populated from the
+ * image. The old content is set aside, because it may be more than a copy of the image's files.
  */
 
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -12,14 +13,17 @@ import type { Selection, Targets } from "./targets.ts";
 
 type Command = Pick<Targets, "api" | "io">;
 
-/** Returns the names of the volumes that the removal of these services renews. Must be called before that removal. */
+/**
+ * Returns the names of the anonymous volumes to renew when these services are removed. Call this before the
+ * removal.
+ */
 export async function volumesToRenew(
   { application, services }: Selection,
   { api }: Command,
 ): Promise<string[]> {
   const all = (await findApplication(api, application))?.services ?? [];
   const removed = all.filter(({ name }) => services.length === 0 || services.includes(name));
-  // With `volumes_from`, a service that stays can have the volume too.
+  // With `volumes_from`, a service that is not removed can mount the same volume.
   const kept = all.filter((service) => service.replicas > 0 && !removed.includes(service))
     .flatMap(({ volumes }) => Object.keys(volumes));
   return removed.flatMap(({ renewedVolumes }) => renewedVolumes).filter((name) => !kept.includes(name));

@@ -8,8 +8,8 @@ import { stopTimeoutMs } from "./stop.ts";
 import { findTargets, perform, type Selection, type TargetOptions, type Targets } from "./targets.ts";
 
 /**
- * Runs `hypercore restart`. Containers keep their files and images; the replicas of an application take turns. For root on a node, the
- * mounts of services follow their symbolic links again.
+ * Runs `hypercore restart`. Containers keep their files and images, and the replicas of an application
+ * restart one at a time. If root runs it on a node, symbolic links in bind mount sources are resolved again.
  */
 export async function restart(
   given: readonly string[],
@@ -41,11 +41,11 @@ export async function restart(
   });
 }
 
-/** Returns the service of each replica that was named by itself. */
+/** Returns the service of each replica that was named individually on the command line. */
 async function servicesOfReplicas({ ids, api }: Targets): Promise<Selection[]> {
   const selections: Selection[] = [];
   for (const id of ids) {
-    const inspected = await api.client(WorkloadService).inspect({ id }).catch(() => undefined); // its restart reports that
+    const inspected = await api.client(WorkloadService).inspect({ id }).catch(() => undefined); // the restart itself reports the error later
     const replica = inspected?.workload?.sourceRequest?.replica;
     if (replica !== undefined) {
       selections.push({ application: replica.application, services: [replica.service] });
@@ -54,7 +54,7 @@ async function servicesOfReplicas({ ids, api }: Targets): Promise<Selection[]> {
   return selections;
 }
 
-/** Runs `hypercore start`. Leaves alone what runs, and runs completed services again. */
+/** Runs `hypercore start`. Running services are left alone, and completed services are run again. */
 export async function start(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "start", options, io });
   const { api } = targets;

@@ -12,9 +12,9 @@ import type { Selection, TargetOptions, Targets } from "./targets.ts";
 type RemoveOptions = TargetOptions & { force?: true; stop?: true };
 
 /**
- * Runs `hypercore remove`. Applications and workloads that it names are removed in any state. Services are treated as by Compose's `rm`:
- * only stopped ones lose their replicas, after a question, and `--volumes` means their anonymous volumes. Without names, these are all
- * active services of the project.
+ * Runs `hypercore remove`. Named applications and workloads are removed whatever their state. Services behave
+ * as with `docker compose rm`: only stopped services lose their replicas, after confirmation, and `--volumes`
+ * deletes only their anonymous volumes. Without arguments, it applies to all active services of the project.
  */
 export async function rm(given: readonly string[], options: RemoveOptions, io: Io): Promise<number> {
   const isNamed = given.length > 0 || options.id !== undefined;
@@ -38,13 +38,13 @@ async function projectServices(options: RemoveOptions, io: Io): Promise<string[]
   if (!project?.services.size) {
     throw new UsageError("remove what? Give a name, or run this in a project directory");
   }
-  await resolveApplication(undefined, { options, io }); // throws for a stranger's files
+  await resolveApplication(undefined, { options, io }); // throws if the files name an application not deployed from here
   return [...new Set(project.activeServices ?? project.services.values())].map((service) =>
     `${project.name}/${service}`
   );
 }
 
-/** Returns the selected services that have replicas, unless one runs without `--stop`. */
+/** Returns the selected services that have replicas. Running services are removable only with `--stop`. */
 async function removableServices(
   { selections, api, io }: Targets,
   { stop }: RemoveOptions,

@@ -1,4 +1,7 @@
-/** Deletes the volumes of services that have no replicas. While an application is removed, its controller does that. */
+/**
+ * Deletes the volumes of services that have no replicas. When a whole application is removed, its controller
+ * deletes the volumes instead.
+ */
 
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -17,7 +20,10 @@ export interface MountingService {
   mounts: readonly Mount[];
 }
 
-/** Deletes what `down --volumes` would have deleted of a project that is down already, except for the `kept` volumes. */
+/**
+ * Deletes the volumes that `down --volumes` would have deleted, for a project that is already down. Skips the
+ * volumes in `kept`.
+ */
 export async function deleteProjectVolumes(
   application: string,
   { kept = [], ...command }: Command & { kept?: readonly string[] },
@@ -45,7 +51,10 @@ export async function deleteProjectVolumes(
   );
 }
 
-/** Reports whether a service has a volume for a path at which neither its file nor its image names one. */
+/**
+ * Whether `volume` is an anonymous volume of the service, declared either by the Compose file or by the
+ * image.
+ */
 export function isAnonymousOf(service: MountingService, volume: string): boolean {
   return isSlotVolumeOf(service, volume) ||
     service.mounts.some(({ source, target }) =>
@@ -53,7 +62,7 @@ export function isAnonymousOf(service: MountingService, volume: string): boolean
     );
 }
 
-/** Deletes the existing volumes whose names pass a test. Throws `CommandError` for one that is in use. */
+/** Deletes the existing volumes whose names satisfy `isWanted`. Throws `CommandError` if one is in use. */
 export async function deleteVolumes(
   isWanted: (name: string) => boolean,
   { api, io }: Command,

@@ -14,7 +14,10 @@ import { renewVolumes, volumesToRenew } from "./renewed_volumes.ts";
 import { deleteProjectVolumes } from "./service_volumes.ts";
 import { findTargets, perform, type TargetOptions, type Targets } from "./targets.ts";
 
-/** Runs `hypercore stop`. Services and replicas keep everything; single workloads are removed. */
+/**
+ * Runs `hypercore stop`. Services and replicas are only stopped, and keep their data. Standalone workloads
+ * are also removed.
+ */
 export async function stop(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "stop", options, io });
   const { api, selections, ids } = targets;
@@ -35,7 +38,11 @@ export async function stop(given: readonly string[], options: TargetOptions, io:
   });
 }
 
-/** Runs `hypercore down`: `remove`, by default of the project's active services, and of its application if it has no others. As in Compose, that need not exist. */
+/**
+ * Runs `hypercore down`. With arguments, it is the same as `remove`. Without, it removes the project's active
+ * services, and the whole application if it has no others. As in Compose, it succeeds if the application does
+ * not exist.
+ */
 export async function down(
   given: readonly string[],
   options: TargetOptions & { removeOrphans?: true },
@@ -60,17 +67,22 @@ export async function down(
   return exitCode.ok;
 }
 
-/** Takes down an application that differs from its files. Only volumes that these name for active services are deleted. */
+/**
+ * Runs `down` for an application that differs from its Compose files. Deletes only the volumes that the files
+ * name for active services.
+ */
 async function removePart(
   { name: application, revision, status }: AppState,
   { own, others, ...command }: ProjectPart & Pick<Targets, "api" | "options" | "io">,
 ): Promise<number> {
   const { api, options, io } = command;
-  // Until a rollout has succeeded, a removal of some services would try the others again.
+  // If no rollout has succeeded yet, remove the whole application. Removing only some services would retry
+  // the rollout of the others.
   const staying = revision === 0n ? [] : others;
   const services = staying.length === 0 ? [] : own.map(({ name }) => name);
   if (services.length > 0 && ["running", "partly stopped"].includes(status)) {
-    // Unlike a removal of replicas, this follows depends_on.
+    // Stop the services first, because stopping follows the order of `depends_on`, and removing replicas does
+    // not.
     const stops = api.client(AppService).stop({ application, services, graceMs: options.grace });
     await Array.fromAsync(stops).catch(api.failure(`Cannot stop "${application}"`));
   }
@@ -108,7 +120,10 @@ async function remove(given: readonly string[], options: TargetOptions, io: Io):
   return await removeTargets(targets);
 }
 
-/** Like {@linkcode findTargets}, but refuses a name that an application shares with its service. */
+/**
+ * Like {@linkcode findTargets}, but rejects a name that could mean either an application or its service of
+ * the same name.
+ */
 export async function findRemovable(
   given: readonly string[],
   options: TargetOptions,
@@ -124,8 +139,8 @@ export async function findRemovable(
 }
 
 /**
- * Removes applications and workloads. A service loses its replicas until the next deployment. Unless volumes are deleted, the anonymous
- * ones inside bind mounts are renewed. Returns the exit code.
+ * Removes applications, services and workloads. A service loses its replicas until the next deployment.
+ * Unless volumes are deleted, anonymous volumes inside bind mounts are renewed. Returns the exit code.
  */
 export async function removeTargets(
   targets: Targets,
@@ -148,7 +163,8 @@ export async function removeTargets(
         ? apps.scale({ application, replicas }, call)
         : apps.remove({ application, removeVolumes: options.volumes }, call);
       for await (const message of messages) {
-        // The agent reports the renewed volumes as kept, under names that they are about to lose.
+        // Hide the volumes to renew from the agent's list of kept volumes, because they are about to be
+        // renamed.
         if (message.event.case === "outcome") {
           const { value } = message.event;
           value.volumes = value.volumes.filter(({ name }) => !renewed.includes(name));
@@ -163,7 +179,10 @@ export async function removeTargets(
   return code;
 }
 
-/** Returns the timeout of a call that ends a process. Without `--grace`, the workload's own grace period applies. */
+/**
+ * Returns the timeout of an API call that stops a process, in milliseconds. Without `--grace`, allows for the
+ * longest grace period that a workload can have.
+ */
 export function stopTimeoutMs({ grace = MAX_GRACE_MS }: TargetOptions): number {
   return CALL_TIMEOUT_MS + grace;
 }
@@ -173,7 +192,7 @@ async function removeWorkload(id: string, { api, options, io }: Targets): Promis
   const node = await api.client(ClusterService).stop(request, {
     timeoutMs: options.volumes ? 0 : stopTimeoutMs(options),
   });
-  // Standard output has only ids, for scripts.
+  // Print the volumes on standard error, so that standard output has only ids, for scripts.
   if (!options.json) await io.err(volumesText(node.volumes));
   return {
     node: node.name || node.id,

@@ -12,10 +12,10 @@ import { printDone } from "../../output/done.ts";
 /** Maximum number of workloads that are changed at the same time. */
 const MAX_PARALLEL = 16;
 
-/** Options of the commands in this folder. `grace` is in milliseconds. */
+/** Options of the lifecycle commands, such as `stop` and `restart`. `grace` is in milliseconds. */
 export type TargetOptions = ClientOptions & { id?: string; grace?: number; volumes?: true; json?: true };
 
-/** Services of an application; none for all of it. */
+/** Selected services of an application. An empty list means the whole application. */
 export interface Selection {
   application: string;
   services: string[];
@@ -27,19 +27,22 @@ interface Part {
   service?: string;
 }
 
-/** What a command's arguments name. */
+/** The applications, services and workloads that a command's arguments name. */
 export interface Targets {
   selections: Selection[];
-  /** Single workloads and replicas. */
+  /** Ids or names of individually selected workloads and replicas. */
   ids: string[];
-  /** What the command does, for messages. */
+  /** The command's verb, such as "stop", for messages. */
   verb: string;
   api: Api;
   io: Io;
   options: TargetOptions;
 }
 
-/** Sorts a command's arguments by their kind. Without any, it is about the project's active services. Throws `UsageError`. */
+/**
+ * Classifies a command's arguments as applications, services or workloads. Without arguments, selects the
+ * project's active services. Throws `UsageError`.
+ */
 export async function findTargets(
   given: readonly string[],
   { verb, options, io }: Pick<Targets, "verb" | "options" | "io">,
@@ -67,7 +70,10 @@ export async function findTargets(
   return { selections, ids, verb, api, io, options };
 }
 
-/** Returns what has replicas of the project, or of one of its services. As in Compose, only `start` fails if that is nothing. */
+/**
+ * Returns the parts of a project, or of one of its services, that have replicas. As in Compose, only `start`
+ * fails if there are none.
+ */
 async function deployedParts(
   { application, service }: Part,
   { verb, api, options, io }: Omit<Targets, "selections" | "ids">,
@@ -88,13 +94,13 @@ async function deployedParts(
 }
 
 /**
- * Performs a command on all its targets, also if some fail, and prints the id of each workload. `onWorkload` can return further fields
- * for `--json`. Returns the exit code.
+ * Runs a command on all its targets, continuing after failures, and prints the id of each workload.
+ * `onWorkload` can return extra fields for `--json`. Returns the exit code.
  */
 export async function perform(
   { selections, ids, verb, api, io, options: { json } }: Targets,
   { done, onServices, onWorkload }: {
-    /** Begins the sentence about the workloads for which the command succeeded, such as "Restarted". */
+    /** Past-tense verb for the success message, such as "Restarted". */
     done: string;
     onServices(selection: Selection, ...call: Parameters<Rollout["call"]>): ReturnType<Rollout["call"]>;
     onWorkload(id: string): Promise<object | void>;

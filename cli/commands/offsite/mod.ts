@@ -1,7 +1,7 @@
 /**
- * `hypercore offsite`, for backups of the whole cluster in a target outside it,
- * and `recover`, which brings a lost cluster back from there.
- * Secrets of the target come from files or the terminal, never from arguments.
+ * `hypercore backup offsite`, which backs up the whole cluster to an external target, and `backup recover`,
+ * which rebuilds a lost cluster from that target. The target's secrets come from files or the terminal, never
+ * from arguments.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";

@@ -24,7 +24,10 @@ type Options = ClientOptions & { json?: true };
 /** Maximum length of a printed target or problem. */
 const MAX_TEXT_LENGTH = 2_000;
 
-/** Runs `hypercore offsite set [TARGET]`. Prints a new recovery key, and nothing else, to standard output. */
+/**
+ * Runs `hypercore backup offsite set [TARGET]`. Prints a new recovery key, and nothing else, to standard
+ * output.
+ */
 export async function offsiteSet(
   url: string | undefined,
   options: Options & TargetFlags & { every?: number; keep?: number; keepDaily?: number; takeOver?: boolean },
@@ -52,7 +55,10 @@ export async function offsiteSet(
   return exitCode.ok;
 }
 
-/** Runs `hypercore offsite status`. Fails without a target, and if the latest backup has a problem, is late or lacks a path, or the target is damaged. */
+/**
+ * Runs `hypercore backup offsite status`. Fails if no target is set, if the target is damaged, or if the
+ * latest backup has a problem, is overdue or lacks a path.
+ */
 export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -88,7 +94,7 @@ async function warnOfUnprotected({ unprotected }: OffsiteStatusResponse, io: Io)
   }
 }
 
-/** Runs `hypercore offsite backup`. */
+/** Runs `hypercore backup offsite backup`. */
 export async function offsiteBackup(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -101,7 +107,7 @@ export async function offsiteBackup(options: Options, io: Io): Promise<number> {
   return exitCode.ok;
 }
 
-/** Runs `hypercore offsite restore NAME`. Prints the name of the new volume. */
+/** Runs `hypercore backup offsite restore NAME`. Prints the name of the new volume. */
 export async function offsiteRestore(
   given: string,
   options: Options & { at?: number; as?: string },
@@ -123,7 +129,7 @@ export async function offsiteRestore(
   return exitCode.ok;
 }
 
-/** Runs `hypercore offsite key`. */
+/** Runs `hypercore backup offsite key`. */
 export async function offsiteKey(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -133,7 +139,7 @@ export async function offsiteKey(options: Options, io: Io): Promise<number> {
   return exitCode.ok;
 }
 
-/** Runs `hypercore offsite remove`. */
+/** Runs `hypercore backup offsite remove`. */
 export async function offsiteRemove(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -163,7 +169,7 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
   };
 }
 
-/** Runs `hypercore recover TARGET`. Fails if anything has not come back. */
+/** Runs `hypercore backup recover TARGET`. Fails if any part of the cluster could not be recovered. */
 export async function recover(
   url: string,
   options: ClientOptions & TargetFlags & { at?: number; readOnly?: boolean; json?: true },
@@ -207,15 +213,21 @@ export async function recover(
   return problems.length === 0 ? exitCode.ok : exitCode.failed;
 }
 
-/** Flags that name the files with the secrets of a target. No secret is an argument, because other users can see those. */
+/**
+ * Flags that name the files with an offsite target's secrets. Secrets are never passed as arguments, because
+ * other users can see those.
+ */
 interface TargetFlags {
   credentials?: string;
   sshKey?: string;
-  /** "-" for the terminal or standard input. */
+  /** Path of the file with the recovery key, or "-" for the terminal or standard input. */
   keyFile?: string;
 }
 
-/** Reads the secrets of a target. What is not given stays empty. Throws {@linkcode UsageError}, which repeats no secret. */
+/**
+ * Reads the secrets of an offsite target. Secrets that are not given stay empty. Throws {@linkcode
+ * UsageError}, whose message never contains a secret.
+ */
 async function readTarget(url: string | undefined, flags: TargetFlags, io: Io): Promise<Target> {
   try {
     if (url !== undefined) parseTargetAddress(url);

@@ -1,6 +1,7 @@
 /**
- * What a migration has left in Docker: the stopped containers of the project, its volumes with the data of that day, and the placeholders
- * that block it. The containers and volumes are deleted only if Docker has provably not used them since the migration.
+ * What a migration has left in Docker: the project's stopped containers, its volumes with the data from
+ * before the migration, and the placeholders that block it. The containers and volumes are deleted only if
+ * Docker has provably not used them since the migration.
  *
  * @module
  */
@@ -14,7 +15,7 @@ import type { DockerContainer, DockerEngine, DockerState, DockerVolume } from ".
 import { isOfApplication, labelOf, nameOf } from "../migration/docker/project.ts";
 import { normalizedName } from "../../compose/model/project_files.ts";
 
-/** What Docker on this machine has of an application's project. */
+/** What remains of an application's project in this machine's Docker. */
 export interface DockerLeftovers {
   /** Whether placeholders block the project. They are always deleted. */
   isBlocked: boolean;
@@ -28,7 +29,10 @@ export interface DockerLeftovers {
 const NOT_MIGRATED = "it was not part of a migration from Docker on this node";
 const USED_SINCE = "Docker may have run the project since the migration";
 
-/** Sorts Docker's containers and volumes. `migration` is absent unless it took place on this node. */
+/**
+ * Divides the project's Docker containers and volumes into those to delete and those to keep. `migration` is
+ * set only if the migration took place on this node.
+ */
 export async function findDockerLeftovers(
   application: string,
   { state, hasDockerBlock, migration }: {
@@ -81,7 +85,10 @@ export function containersUsing(
     .map(nameOf);
 }
 
-/** Deletes the result of {@linkcode findDockerLeftovers}. The block goes last, because it shows that Docker has not run the project. */
+/**
+ * Deletes the result of {@linkcode findDockerLeftovers}. The Docker block is removed last, because it is the
+ * evidence that Docker has not run the project.
+ */
 export async function deleteDockerLeftovers(
   application: string,
   { engine, leftovers: { containers, volumes } }: { engine: DockerEngine; leftovers: DockerLeftovers },
@@ -91,7 +98,10 @@ export async function deleteDockerLeftovers(
   await removeDockerBlock(application, engine);
 }
 
-/** Returns why a volume of a blocked project stays; undefined if it can be deleted. `deleted` are the containers that will be gone. */
+/**
+ * Returns why a Docker volume of a blocked project must be kept, or undefined if it can be deleted. `deleted`
+ * are the containers that will be deleted.
+ */
 async function reasonToKeep(
   volume: DockerVolume,
   { migration, deleted, all }: {
@@ -108,13 +118,17 @@ async function reasonToKeep(
   if (volume.Driver !== "local" || Object.keys(volume.Options ?? {}).length > 0) {
     return "its data is not in Docker's own directory";
   }
-  // `docker run --rm` leaves no container behind, and the block does not stop it.
+  // Check the files too, because `docker run --rm` leaves no container behind, and the Docker block does not
+  // prevent it.
   return await mayHaveChanged(volume.Mountpoint, migration.migratedAtMs)
     ? "its files may have changed since the migration"
     : undefined;
 }
 
-/** Reports whether a file in a directory has changed since a time, in milliseconds since the epoch. True if that cannot be told. */
+/**
+ * Whether any file in a directory has changed since `sinceMs`, in milliseconds since the epoch. Also true if
+ * that cannot be determined.
+ */
 async function mayHaveChanged(directory: string, sinceMs: number): Promise<boolean> {
   const { code, stdout } = await runCommand({
     program: "find",

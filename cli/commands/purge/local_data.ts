@@ -30,26 +30,35 @@ import {
 /** A run of `remove --purge`. */
 export interface PurgeCommand {
   application: string;
-  /** Start of its error messages. */
+  /** Prefix of error messages. */
   action: string;
   api: Api;
   options: ClientOptions;
   io: Io;
 }
 
-/** What this machine has of an application. */
+/** The data of an application that is on this machine. */
 export interface LocalData {
-  /** Its managed directories, also on a former home node, each with the names of Docker's containers that depend on it. */
+  /**
+   * The application's managed directories on this machine, even if it is a former home node. Each lists the
+   * Docker containers that depend on it.
+   */
   mounts: (ManagedDirectory & { containers: string[] })[];
-  /** `isMounted` is set if a workload or a container of Docker has a bind mount there. */
+  /**
+   * The old directories that were set aside when they became managed directories. `isMounted` is set if a
+   * workload or Docker container bind-mounts one.
+   */
   oldDirectories: { path: string; sizeBytes: number; isMounted: boolean }[];
-  /** Absent if this machine has no Docker, or if that does not respond. */
+  /** What remains of the project in Docker. Absent if Docker is not installed or does not respond. */
   docker?: DockerLeftovers;
   /** Why Docker does not respond. */
   dockerProblem?: string;
 }
 
-/** Searches this machine. The caller must be root on the called node. */
+/**
+ * Finds the application's data on this machine. The caller must be root on the node that the CLI is connected
+ * to.
+ */
 export async function findLocalData(inventory: Inventory, command: PurgeCommand): Promise<LocalData> {
   const { application, options, io } = command;
   const root = new RootAccess(options.dataDir, application);
@@ -71,7 +80,10 @@ export async function findLocalData(inventory: Inventory, command: PurgeCommand)
   return { mounts, oldDirectories, ...inDocker };
 }
 
-/** Asks Docker's engine. `containers` are those of all projects, and are absent if there is no answer. */
+/**
+ * Queries Docker for the project's leftovers. `containers` lists the containers of all projects, and is
+ * absent if Docker does not respond.
+ */
 async function searchDocker(
   { calledNode, docker }: Inventory,
   { application, io }: PurgeCommand,
@@ -103,7 +115,7 @@ export async function deleteLocalData(
   }
   for (const { path } of oldDirectories) await attempt(deleteOldDirectory(path));
   if (mounts.length === 0) return problems;
-  // A process whose working directory has gone cannot start programs.
+  // Leave the directory first, because a process whose working directory is gone cannot start programs.
   if (mounts.some(({ path, movedTo }) => isWithin(Deno.cwd(), movedTo ?? path))) Deno.chdir("/");
   const root = new RootAccess(options.dataDir, application);
   for (const { path } of mounts) await attempt(root.endManagedDirectory(path));

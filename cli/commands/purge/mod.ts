@@ -1,7 +1,8 @@
 /**
- * `hypercore remove --purge`: deletes an application with everything in its inventory. plan.ts decides what goes and what stays.
- * local_data.ts and docker_leftovers.ts do what needs root on a node, and agent/operations/purge does the rest. Each step can be repeated,
- * and the records that name the data go last.
+ * `hypercore remove --purge`: deletes an application with everything in its inventory. plan.ts decides what
+ * is deleted and what is kept. local_data.ts and docker_leftovers.ts do the parts that need root on a node,
+ * and agent/operations/purge does the rest. Each step is idempotent, and the records that list the data are
+ * deleted last.
  */
 
 import { resolve } from "node:path";
@@ -90,7 +91,10 @@ async function awaitDeployments(command: PurgeCommand): Promise<void> {
   }
 }
 
-/** Makes the called node learn who uses the data now. Throws if that node is cut off from the others. */
+/**
+ * Has the connected node fetch the latest records, so that it knows who uses the data now. Throws if the node
+ * is cut off from the others.
+ */
 async function fetchRecords({ application, action, api }: PurgeCommand): Promise<void> {
   await api.client(PurgeService).prepare({ application }, { timeoutMs: 0 }).catch(api.failure(action));
 }
@@ -119,7 +123,10 @@ async function findLastUsers(
   return lastUsers;
 }
 
-/** Lists what will be deleted and what stays, and asks. Returns false, without a question, if there is nothing to delete. */
+/**
+ * Lists what will be deleted and what will be kept, and asks for confirmation. Returns false without asking
+ * if there is nothing to delete.
+ */
 async function confirm(found: Survey, command: PurgeCommand & { options: PurgeOptions }): Promise<boolean> {
   const { application, action, api, options, io } = command;
   const sized = [];
@@ -161,7 +168,10 @@ async function removeDeployment(
   await Array.fromAsync(apps.remove({ application }, interrupt.callOptions)).catch(fail);
 }
 
-/** Deletes what the user has agreed to, as far as a new plan still allows it. The question may have been open for a long time. */
+/**
+ * Deletes what the user has agreed to. Plans again first, because the prompt may have been open for a long
+ * time, and throws if the new plan would delete more.
+ */
 async function deleteAgreed(
   agreed: Survey,
   command: PurgeCommand & { options: PurgeOptions },
@@ -190,7 +200,7 @@ async function deleteAgreed(
   return { problems: [...problems, ...response.problems], plan };
 }
 
-/** Returns a key for each thing with data that a plan deletes. */
+/** Returns a key for each piece of data that a plan deletes, so that two plans can be compared. */
 function partsOf({ inventory, plan }: Survey): Set<string> {
   const { oldDirectories = [], docker } = plan.local ?? {};
   return new Set([

@@ -13,23 +13,28 @@ import type { LocalData } from "./local_data.ts";
 
 /** What one run deletes and leaves. All texts are whole sentences. */
 export interface PurgePlan {
-  /** These are deleted with their backups. */
+  /** The volumes to delete, together with their backups. */
   volumes: InventoryVolume[];
   secrets: string[];
   /** What root deletes on this machine; absent for other users. */
   local?: LocalData;
-  /** What stays for good, because it does not belong to the application alone. */
+  /** Messages about what is kept permanently, because it does not belong to the application alone. */
   kept: string[];
-  /** What belongs to the application and cannot be deleted now, with the way to delete it. */
+  /**
+   * Messages about what belongs to the application but cannot be deleted now, each saying how to delete it.
+   */
   postponed: string[];
-  /** Whether the called node has no old directories or leftovers in Docker afterwards that a later run must find. */
+  /**
+   * Whether this run leaves no old directories or Docker leftovers on the connected node for a later run to
+   * find.
+   */
   clearsNode: boolean;
 }
 
-/** What a purge is planned from. */
+/** The inputs for planning a purge. */
 export interface PurgeFacts {
   inventory: Inventory;
-  /** Absent unless root runs the command on the called node. */
+  /** The application's data on this machine. Absent unless root runs the command on the connected node. */
   local?: LocalData;
   /** The application that last mounted each volume, by the volume's id. Version 0.4.0 left no other record of who uses a volume. */
   lastUsers?: ReadonlyMap<string, string>;
@@ -51,7 +56,10 @@ export function planPurge(
   return planner.plan;
 }
 
-/** Adds the containers of Docker that mount the volume's managed directory to its users. Only root on the node can see them. */
+/**
+ * Adds the Docker containers that mount a volume's managed directory to the volume's users. Only root on the
+ * node can see those containers.
+ */
 function withDockerUsers(
   volume: InventoryVolume,
   { inventory, local }: { inventory: Inventory; local?: LocalData },
@@ -89,7 +97,8 @@ class Planner {
     const directory = node && mount;
     const subject = directory ? `The managed directory ${directory.path}` : `The volume ${name}`;
     const lastUser = this.#lastUsers?.get(volume.id) ?? this.#application;
-    // The records name the users of managed directories, and the applications that have declared a volume as external.
+    // Whether the volume's last user is unknown to the records. They list only the users of managed
+    // directories, and the applications that declare a volume as external.
     const hasUnrecordedUser = !directory && ![this.#application, ...volume.externalIn].includes(lastUser);
     if (!isPurgeable(volume)) {
       const reason = isOwned
@@ -136,7 +145,7 @@ class Planner {
     }
   }
 
-  /** Lists what needs root on a node where this command does not run as root. */
+  /** Adds messages about the data on other nodes that only root on those nodes can delete. */
   addOtherNodes(): void {
     const { managedDirectories, convertedPaths, docker } = this.#inventory;
     const { kept, postponed } = this.plan;

@@ -71,7 +71,7 @@ export async function migrateFromDocker(
 async function execute(plans: readonly Moving[], journal: CommandJournal): Promise<number> {
   await using execution = new Execution(plans, { journal, undo: undoMigration });
   const code = await execution.runOrRollBack(async (attempts) => {
-    // This is released after the rollouts, and before a rollback restarts Docker's containers.
+    // Disposed after the rollouts, but before a rollback restarts Docker's containers.
     await using afterDowntime = new AsyncDisposableStack();
     await prepareImagesAndData(execution, {
       afterLocking: () => noteDockerBlocks(attempts),
