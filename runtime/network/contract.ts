@@ -2,8 +2,9 @@ import type { NetworkRules } from "./rules.ts";
 import type { HostAccess } from "./ruleset.ts";
 
 /**
- * Id of the container with which a node tries whether it can run one; not a valid id of a workload. Its network leaves no trace in the
- * pool of prepared ones, and has no address if the subnets are nearly full.
+ * Id of the test container with which a node checks that it can run containers. No workload can have this id.
+ * The container's network does not affect the pool of prepared networks, and gets no address if the subnets
+ * are nearly full.
  */
 export const TRIAL_ID = "runtime_trial";
 
@@ -11,10 +12,13 @@ export const TRIAL_ID = "runtime_trial";
 export interface ContainerNetwork {
   /** Path of the container's network namespace. */
   netnsPath: string;
-  /** IPv4 address without prefix length; empty if it has only a loopback interface. */
+  /** IPv4 address without prefix length; empty if the container has only a loopback interface. */
   address: string;
   gateway: string;
-  /** Whether the node routes the container's IPv6 address (ipv6/addresses.ts). This can become true later. */
+  /**
+   * Whether the node routes the container's IPv6 address (ipv6/addresses.ts). This can become true after the
+   * network was created.
+   */
   hasIpv6?: boolean;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;
@@ -31,9 +35,15 @@ export interface NetworkAttachOptions {
   connectionsLimit?: number;
   /** Whether to create a user namespace that owns the network namespace and has its own id range. */
   hasUserNamespace?: boolean;
-  /** Name of the containers with which it shares that id range; none by default. */
+  /**
+   * Name of the group of containers that share the same range of host ids. By default, the range is not
+   * shared.
+   */
   idGroup?: string;
-  /** Whether that range is one for containers with the setuid filter. A network with the other kind is replaced. */
+  /**
+   * Whether the range of host ids must come from the pool for containers with the setuid filter. An existing
+   * network with a range from the other pool is replaced.
+   */
   isFiltered?: boolean;
   signal?: AbortSignal;
   /**
@@ -59,13 +69,14 @@ export interface Network {
    */
   ensureHost(signal?: AbortSignal): Promise<boolean>;
   /**
-   * Sets the ports of this host that are open to containers, and the ports that containers cannot reach on any machine. If the nft
-   * table is missing, throws an error, and the next {@linkcode ensureHost} applies the ports. Absent fields keep their values,
-   * at first those of an earlier agent.
+   * Sets the host ports that are open to containers, and the ports that containers cannot reach on any
+   * machine. Absent fields keep their values, which initially are the values of the previous agent. If the
+   * nft table is missing, throws an error, and the next {@linkcode ensureHost} applies the ports.
    */
   setHostAccess(access: Partial<HostAccess>): Promise<void>;
   /**
-   * Creates the container's network. If it exists already, replaces its rules and returns it. If the creation fails, rolls it back.
+   * Creates the container's network, and rolls it back on failure. If the network already exists, replaces
+   * its rules and returns it.
    */
   attach(id: string, options?: NetworkAttachOptions): Promise<ContainerNetwork>;
   /**
@@ -74,12 +85,13 @@ export interface Network {
    */
   pause(): Disposable;
   /**
-   * Replaces a container's network rules immediately; open connections are kept. Throws `not-found` if it has
-   * no network.
+   * Replaces a container's network rules immediately. Open connections are kept. Throws `not-found` if the
+   * container has no network.
    */
   setRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
-   * Removes a container's network, even if it was created only partially. The container's processes must have ended. Idempotent.
+   * Removes a container's network, even if it was created only partially. The container's processes must have
+   * exited. Idempotent.
    */
   detach(id: string): Promise<void>;
   /** Returns the network of a container; undefined if it is missing or incomplete. */
@@ -90,9 +102,10 @@ export interface Network {
    */
   check(id: string, signal?: AbortSignal): Promise<void>;
   /**
-   * Removes the networks of containers that no longer exist. Skips networks that are being attached or detached. `live` returns the
-   * ids of existing containers, including those being created. It is called after the networks are listed, so that the network of a
-   * new container is not removed. Aborting `signal` leaves the remaining networks.
+   * Removes the networks of containers that no longer exist. Skips networks that are being attached or
+   * detached. `live` returns the ids of existing containers, including those being created. It is called
+   * after the networks are listed, so that the network of a new container is not removed. Aborting `signal`
+   * skips the remaining networks.
    */
   collectGarbage(live: () => Promise<ReadonlySet<string>>, signal?: AbortSignal): Promise<NetworkGarbage>;
 }

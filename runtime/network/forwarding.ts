@@ -7,18 +7,22 @@ import { cidrsOf, type Subnet } from "./subnet.ts";
 import { PUBLISHED_BIT } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
-/** Maximum size of a listing of conntrack that is read whole, bytes. A connection takes up to about 300. */
+/**
+ * Maximum size of a conntrack listing that is read into memory, in bytes. Each connection takes up to about
+ * 300 bytes.
+ */
 const MAX_FLOWS_BYTES = 256 << 20;
 /** Timeout for acquiring the lock of iptables, in seconds. */
 const LOCK_WAIT_S = "20";
 
 /**
- * Adds iptables rules that accept packets from containers: all forwarded packets and their replies (chain FORWARD), and packets to
- * the node's name server (chain INPUT). They also accept what comes out of the tunnel, which the nft table has filtered.
- * The rules are necessary because Docker, ufw and other programs set the policy of
- * these chains to DROP, which discards packets even if the agent's nft table accepts them.
+ * Adds iptables rules that accept packets from containers: all forwarded packets and their replies (chain
+ * FORWARD), and packets to the node's name server (chain INPUT). The rules also accept packets from the
+ * tunnel, which the nft table has already filtered. They are necessary because Docker, ufw and other programs
+ * set the policy of these chains to DROP, which discards packets even if the agent's nft table accepts them.
  *
- * With `isIpv6`, the rules are those of ip6tables. They accept neighbor discovery in place of the name server and the tunnel.
+ * With `isIpv6`, the rules are for ip6tables, and accept neighbor discovery instead of packets for the name
+ * server and from the tunnel.
  */
 export class Forwarding {
   readonly #run: RunCommand;
@@ -33,7 +37,7 @@ export class Forwarding {
     this.#program = isIpv6 ? "ip6tables" : "iptables";
   }
 
-  /** Networks of the containers in this IP version, CIDR. */
+  /** The containers' networks for this IP version, in CIDR notation. */
   get #cidrs(): string[] {
     return cidrsOf(this.#subnet).map((cidr) => this.#isIpv6 ? ipv6Of(cidr) : cidr);
   }
@@ -52,7 +56,8 @@ export class Forwarding {
           `-s ${cidr} -j ACCEPT`,
         ]),
         ...isIpv6 ? [] : [fromTunnel],
-        // The chain INPUT has accepted the first packet of these connections (published_ports.ts).
+        // Accept connections to published ports. The chain INPUT has already accepted their first packet
+        // (published_ports.ts).
         `-m connmark --mark ${published}/${published} -j ACCEPT`,
       ],
       OUTPUT: [`-o ${portLoopNames(subnet).entry} -j ACCEPT`, ...isIpv6 ? [`-o ${icmp}`] : []],
@@ -79,12 +84,18 @@ export class Forwarding {
     return (await this.#find()).present.length > 0;
   }
 
-  /** Removes the rules, including copies that a restored dump of the firewall has added. Throws `failed`. */
+  /**
+   * Removes the rules, including duplicates that were added by restoring a dump of the firewall. Throws
+   * `failed`.
+   */
   async remove(): Promise<void> {
     await this.#commit((await this.#find()).present.map((rule) => `-D ${rule}`));
   }
 
-  /** Returns the rules that exist, once per copy, and the missing ones. Each begins with its chain. */
+  /**
+   * Returns the rules that exist, once per duplicate, and the rules that are missing. Each rule begins with
+   * its chain's name.
+   */
   async #find(signal?: AbortSignal): Promise<{ present: string[]; missing: string[] }> {
     const [present, missing]: string[][] = [[], []];
     for (const [chain, rules] of Object.entries(this.#rules)) {
@@ -100,7 +111,10 @@ export class Forwarding {
     return { present, missing };
   }
 
-  /** Runs commands in one transaction, because each takes about as long as that of all rules. */
+  /**
+   * Runs iptables commands in one transaction, because a single command takes about as long as a transaction
+   * with all rules.
+   */
   async #commit(commands: readonly string[], signal?: AbortSignal): Promise<void> {
     if (commands.length === 0) return;
     const stdin = `*filter\n${commands.join("\n")}\nCOMMIT\n`;
@@ -153,8 +167,9 @@ function unmaskedFlows(listing: string): Set<string> {
 const FLOW = /^(udp|icmp|icmpv6|tcp) .*? src=(\S+) dst=.*? src=\S+ dst=(\S+) .*$/gm;
 
 /**
- * Runs `conntrack` and returns its output. Ignores the exit code, which is 1 if no connection matches. Returns an empty string if
- * the program is not installed. With `onFlow`, passes it each line instead, so that the output has no limit.
+ * Runs `conntrack` and returns its output. Ignores the exit code, which is 1 if no connection matches.
+ * Returns an empty string if the program is not installed. With `onFlow`, calls it for each line instead of
+ * collecting the output, so that the output has no size limit.
  */
 export async function conntrack(
   run: RunCommand,

@@ -3,11 +3,14 @@ import { everyTick } from "../lib/ticks.ts";
 import { type LinkEvent, LinkEvents } from "./link_events.ts";
 import { type RuleEvent, RuleEvents } from "./rule_events.ts";
 
-/** Interval for reading the kernel's change events, milliseconds. */
+/** Interval for reading the kernel's change events, in milliseconds. */
 const POLL_MS = 500;
-/** Maximum backoff between two restorations of links, milliseconds. A network manager may damage one after the other. */
+/**
+ * Maximum backoff between two repairs of the containers' links, in milliseconds. It is short because a
+ * network manager may damage one link after another.
+ */
 const MAX_LINK_PAUSE_MS = 1_500;
-/** Maximum number of restored objects that a line of the log names. */
+/** Maximum number of restored objects that one log line names. */
 const MAX_LOGGED = 10;
 /**
  * Matches the names of chains that contain the rules of a single container. {@linkcode HostWatch} ignores changes of these chains,
@@ -24,9 +27,12 @@ export interface HostWatchOptions {
   restoreLinks: () => Promise<string[]>;
   /** Reports whether an event may have damaged what `restoreLinks` restores. */
   harmsLinks: (event: LinkEvent) => boolean;
-  /** Reports whether containers have IPv6. Until then, `ensure` is called for each new route to the IPv6 internet. */
+  /**
+   * Returns whether containers have IPv6. While they do not, `ensure` is called for each new route to the
+   * IPv6 internet.
+   */
   hasIpv6: () => boolean;
-  /** Called at every poll, unless its previous call still runs. */
+  /** Called at every poll, unless the previous call is still running. */
   poll: () => Promise<void>;
   log: Log;
 }
@@ -39,7 +45,7 @@ export class HostWatch implements AsyncDisposable {
   readonly #options: HostWatchOptions;
   readonly #ruleEvents: RuleEvents | undefined;
   readonly #linkEvents: LinkEvents | undefined;
-  /** A socket of its own, because reading an event removes it. */
+  /** A separate socket for events about IP forwarding, because reading an event consumes it. */
   readonly #forwardingEvents: LinkEvents | undefined;
   readonly #rules: CheckSchedule;
   readonly #links: CheckSchedule;
@@ -60,7 +66,7 @@ export class HostWatch implements AsyncDisposable {
     const nowMs = performance.now();
     this.#rules = new CheckSchedule(nowMs, this.#ruleEvents ? IDLE_CHECK_MS : BLIND_CHECK_MS);
     this.#links = new CheckSchedule(nowMs, this.#linkEvents ? Infinity : BLIND_CHECK_MS, MAX_LINK_PAUSE_MS);
-    // Links may have been damaged while no agent ran.
+    // Check the links at once, because they may have been damaged while no agent was running.
     this.#links.changed(nowMs);
     this.#ticks = everyTick(POLL_MS, () => {
       this.#start(this.#rules, () => this.#pollRules());
@@ -77,7 +83,7 @@ export class HostWatch implements AsyncDisposable {
     this.#forwardingEvents?.[Symbol.dispose]();
   }
 
-  /** Starts a poll, unless the previous one of its schedule still runs. */
+  /** Starts a poll, unless the previous poll for the same schedule is still running. */
   #start(schedule: CheckSchedule | undefined, poll: () => Promise<void>): void {
     if (this.#running.has(schedule)) return;
     const polled = poll().catch((error) => {
@@ -128,14 +134,17 @@ function matters({ kind, family, table, chain }: RuleEvent, own: string): boolea
     return table === "filter" &&
       (kind === "table-removed" || ["FORWARD", "INPUT", "OUTPUT"].includes(chain!));
   }
-  // The agent itself keeps changing the rules of its other tables.
+  // For the agent's other tables, only a removal matters, because the agent itself keeps changing their
+  // rules.
   if (table.startsWith(`${own}_`)) return kind === "table-removed";
   return table === own && !CONTAINER_CHAIN.test(chain ?? "");
 }
 
-/** Interval for checking the firewall rules while the kernel reports no change, milliseconds. */
+/** Interval for checking the firewall rules while the kernel reports no change, in milliseconds. */
 export const IDLE_CHECK_MS = 60_000;
-/** Interval for checking the firewall rules if the kernel's change events are not available, milliseconds. */
+/**
+ * Interval for checking the firewall rules if the kernel's change events are not available, in milliseconds.
+ */
 export const BLIND_CHECK_MS = 1_500;
 /**
  * Initial backoff between two restorations of the firewall rules, in milliseconds. The backoff doubles if the restored rules

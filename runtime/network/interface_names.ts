@@ -1,6 +1,9 @@
 import { ipv4Bytes } from "../lib/ipv4.ts";
 
-/** Name prefix of all interfaces that the agent creates on its node. By it, network managers are told to leave them alone. */
+/**
+ * Name prefix of all interfaces that the agent creates on its node. Network managers are configured to ignore
+ * interfaces with this prefix.
+ */
 export const INTERFACE_PREFIX = "hc-";
 
 /** Name of the container's interface in its network namespace. */
@@ -17,7 +20,7 @@ export const TUNNEL_INTERFACE = `${INTERFACE_PREFIX}tunnel`;
 /** Name prefix of the veth pairs through which the first packets to published ports pass (published_ports.ts). */
 export const PORT_LOOP_PREFIX = `${INTERFACE_PREFIX}p`;
 
-/** Returns the names of that pair's ends for a subnet, such as `hc-pc0a87f01a`. */
+/** Returns the names of both ends of a subnet's veth loop for published ports, such as `hc-pc0a87f01a`. */
 export function portLoopNames({ gateway }: { gateway: string }): { entry: string; exit: string } {
   const name = PORT_LOOP_PREFIX + Uint8Array.from(ipv4Bytes(gateway)!).toHex();
   return { entry: `${name}a`, exit: `${name}b` };

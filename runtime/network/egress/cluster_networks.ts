@@ -1,13 +1,22 @@
-/** The firewall's sets of the public networks in which the cluster's machines are. Containers that may reach only the internet cannot reach them. */
+/**
+ * The nft sets with the public networks of the cluster's machines. Internet-only containers cannot reach
+ * these networks.
+ */
 
 import ipaddr from "ipaddr.js";
 import { formatAddress, parseAddress } from "../../lib/ip_address.ts";
 import { nat64Of } from "../ipv6/addresses.ts";
 
-/** What is closed while the networks are unknown, as after a boot. */
+/**
+ * The networks that are blocked while the cluster's networks are unknown, for example after a boot: all
+ * addresses.
+ */
 export const ALL_NETWORKS: readonly string[] = ["0.0.0.0/0", "::/0"];
 
-/** Returns the network of an IP address with an optional prefix length, in canonical form; undefined if the text is neither. */
+/**
+ * Parses an IP address with an optional prefix length, and returns its network in canonical CIDR form.
+ * Returns undefined for invalid text.
+ */
 export function networkOf(text: string): string | undefined {
   const [, address = "", length] = /^([^/]+)(?:\/(\d{1,3}))?$/.exec(text) ?? [];
   const bytes = parseAddress(address);
@@ -16,13 +25,16 @@ export function networkOf(text: string): string | undefined {
   const base = formatAddress(
     bytes.map((byte, i) => byte & 0xff00 >> Math.max(0, Math.min(8, prefix - 8 * i))),
   );
-  // An IPv4-mapped address is formatted as IPv4.
+  // Reject IPv4-mapped IPv6 addresses, which `formatAddress` turns into IPv4.
   return prefix > 8 * bytes.length || base.includes(":") !== address.includes(":")
     ? undefined
     : `${base}/${prefix}`;
 }
 
-/** Returns the elements of both sets for networks in canonical form: also their NAT64 forms, and none within another, which nft refuses. */
+/**
+ * Returns the elements of the IPv4 and IPv6 sets for networks in canonical form. Adds the NAT64 form of each
+ * IPv4 network, and omits networks that are contained in another, which nft would reject.
+ */
 export function setElements(networks: readonly string[]): string[] {
   const all = [...networks, ...networks.filter((cidr) => !cidr.includes(":")).map(nat64Of)];
   const parsed = all.map((cidr) => {

@@ -3,16 +3,23 @@ import { NAT64_NETWORK, nat64Of } from "../ipv6/addresses.ts";
 import { PRIVATE_IPV4_NETWORKS } from "../private_address.ts";
 import { IS_ADMITTED } from "../tables.ts";
 
-/** IPv4 networks that are not globally reachable (RFC 6890), without those for documentation, and Azure's wire server. */
+/**
+ * IPv4 networks that internet-only containers cannot reach: Azure's wire server, and the networks that are
+ * not globally reachable (RFC 6890), except for the documentation ranges.
+ */
 const CLOSED_IPV4 = [...PRIVATE_IPV4_NETWORKS, "192.0.0.0/24", "198.18.0.0/15", "168.63.129.16/32"];
 /** The IPv6 networks that lead to the internet: global unicast (RFC 4291), and NAT64. */
 const OPEN_IPV6 = ["2000::/3", NAT64_NETWORK];
-/** Those parts of them that stand for IPv4 addresses which cannot be told, or are closed: Teredo, 6to4 and NAT64. */
+/**
+ * The parts of the open IPv6 networks that are blocked: Teredo and 6to4, whose embedded IPv4 address cannot
+ * be checked, and the NAT64 forms of the blocked IPv4 networks.
+ */
 const CLOSED_IPV6 = ["2001::/32", "2002::/16", ...CLOSED_IPV4.map(nat64Of)];
 
 /**
- * Returns the chain of ../ruleset.ts that rejects all connections but those to the internet and to the node's name server. It sees the
- * destination before any translation. `toDns` and `toWorkloads` are nft conditions.
+ * Returns the nft chain for ../ruleset.ts that rejects all connections except to the internet and to the
+ * node's name server. The chain sees the destination before any address translation. `toDns` and
+ * `toWorkloads` are nft conditions.
  */
 export function internetOnlyChain({ toDns, toWorkloads }: { toDns: string; toWorkloads: string[] }): string {
   const rejected = [
@@ -29,7 +36,8 @@ export function internetOnlyChain({ toDns, toWorkloads }: { toDns: string; toWor
   const rules = [
     `${toDns} return`,
     ...rejected.map((condition) => `${condition} goto rejected`),
-    // Dropped, so that a client tries again if these sets still have all addresses.
+    // Drop instead of reject, so that a client retries. Shortly after a boot, these sets still contain all
+    // addresses.
     "ip daddr @cluster_networks drop",
     "ip6 daddr @cluster_networks6 drop",
   ];

@@ -1,6 +1,7 @@
 /**
- * Workloads ask the name server on port 53 of their gateway, but its sockets have another port. A socket on port 53 would keep every other
- * program from listening on that port at all addresses, as Docker does for Pi-hole.
+ * Workloads query the name server on port 53 of their gateway, but the server's sockets use another port. A
+ * socket on port 53 would keep every other program from listening on that port at all addresses, as Docker
+ * does for Pi-hole.
  *
  * @module
  */
@@ -8,8 +9,9 @@
 import { NAME_SERVER_PORT } from "../../lib/hosts.ts";
 
 /**
- * Returns the nft chains that connect port 53 of the gateway with {@linkcode NAME_SERVER_PORT}. They rewrite queries after all firewalls,
- * and responses before connection tracking. So the machine's own firewall sees only port 53, which address translation would not achieve.
+ * Returns the nft chains that redirect port 53 of the gateway to {@linkcode NAME_SERVER_PORT}. They rewrite
+ * queries after all firewalls, and responses before connection tracking. So the machine's own firewall sees
+ * only port 53, which NAT would not achieve.
  */
 export function nameServerChains(gateway: string): string {
   const forBoth = (rule: (protocol: string) => string) => ["udp", "tcp"].map(rule).join("\n    ");

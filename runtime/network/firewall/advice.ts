@@ -4,23 +4,32 @@ import { PORT_NEEDS, type Ports, WORKLOAD_NEEDS } from "./needs.ts";
 import { isForVisitors } from "./visitors.ts";
 
 export const NFTABLES_CONF = "/etc/nftables.conf";
-/** Matches the names that need no quotes in nft and in a shell. A block may come from another node, and its commands are run as root. */
+/**
+ * Matches names that need no quoting in nft or in a shell. Other names are unsafe, because a firewall report
+ * may come from another node, and the suggested commands are run as root.
+ */
 const PLAIN = /^[\w./-]*$/;
 
-/** What to tell an operator about a firewall. */
+/** Advice for an operator on how to fix a firewall that drops traffic which the node needs. */
 export interface Advice {
   blocks: Block[];
-  /** The chains, such as `chain "input" of table "inet filter"`. */
+  /** The chains that drop the traffic, such as `chain "input" of table "inet filter"`. */
   where: string;
-  /** What they drop, such as `TCP port 7946 (gossip)`. */
+  /** The dropped traffic, such as `TCP port 7946 (gossip)`. */
   what: string;
-  /** What the commands leave to do; empty if their effect outlasts a reboot. */
+  /**
+   * What the operator must still do after running the commands. Empty if the commands' effect survives a
+   * reboot.
+   */
   rest: string;
   /** Shell commands for root that let the traffic through. */
   commands: string[];
 }
 
-/** Returns one advice for ufw or firewalld, and one for each other chain. Changes nothing. */
+/**
+ * Groups the blocking chains, and returns one piece of advice for ufw or firewalld, and one for each other
+ * chain. Does not change the firewall.
+ */
 export function adviceFor(blocks: readonly Block[]): Advice[] {
   const isManaged = ({ manager }: Block) => manager === "ufw" || manager === "firewalld";
   const groups = Map.groupBy(blocks, (block) => isManaged(block) ? block.manager : chainText(block));
@@ -72,13 +81,19 @@ function portsText(block: Block): string {
   return `${isServer ? "" : "outgoing "}${protocol.toUpperCase()} ${ports}`;
 }
 
-/** Returns the directions in which a block needs the interfaces of workloads opened. Forwarded connections always need both. */
+/**
+ * Returns the directions in which the workloads' interfaces must be opened to remove a block. Forwarded
+ * connections always need both directions.
+ */
 function directionsOf({ opening, hook }: Block): ("in" | "out")[] {
   if (!opening.endsWith("-workloads")) return [];
   return hook === "forward" ? ["in", "out"] : [opening === "from-workloads" ? "in" : "out"];
 }
 
-/** The rules go to the top of the chain, before any that drops. They match interfaces by name, because at boot none of them exists. */
+/**
+ * Returns the nft commands that remove the blocks. The rules are inserted at the top of the chain, before any
+ * rule that drops. They match interfaces by name, because the interfaces do not exist yet at boot.
+ */
 function nftCommands(blocks: readonly Block[]): string[] {
   if (blocks.length === 0) return [];
   const [{ family, table, chain, manager }] = blocks;
@@ -91,7 +106,8 @@ function nftCommands(blocks: readonly Block[]): string[] {
       return `${protocol} dport ${ranges.length === 1 ? ranges[0] : `{ ${ranges.join(", ")} }`}`;
     }),
   ]).map((match) => `'insert rule ${family} ${table} ${chain} ${match} accept'`);
-  // Not a dump of the ruleset, which would include the agent's tables. The first line break ends a last line that has none.
+  // Append the rules to nftables.conf, because a dump of the ruleset would include the agent's tables. The
+  // leading newline handles a file that does not end with one.
   const saved = manager === "" ? [] : [`printf '\\n%s\\n' ${rules.join(" ")} >>${NFTABLES_CONF}`];
   return [...rules.map((rule) => `nft ${rule}`), ...saved];
 }
@@ -114,7 +130,8 @@ function ufwCommands(blocks: readonly Block[]): string[] {
     const rules = opening === "port"
       ? [`allow ${hook === "output" ? "out " : ""}${rangeOf(block, ":")}/${protocol}`]
       : directionsOf(block).map((direction) => `allow ${direction} on ${INTERFACE_PREFIX}+`);
-    // The rule must precede the one that denies. But ufw prepends none for which it has a twin, whatever the action of that is.
+    // The rule must precede the user's deny rule. ufw does not prepend a rule if an equivalent rule exists,
+    // whatever its action, so the rule is first added and deleted.
     const steps = zone === "user" ? ["", "delete ", "prepend "] : [""];
     return rules.map((rule) => steps.map((step) => `${ufw} ${step}${rule}`).join(" && "));
   });

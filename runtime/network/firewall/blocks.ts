@@ -3,10 +3,16 @@ import { type BaseChain, type Packet, type PredictedOutcome, predictedOutcomeIn 
 import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type Site } from "./needs.ts";
 import { forwardedVisitOf, visitOf, visitorsOf } from "./visitors.ts";
 
-/** How sure it is that a chain drops a connection, the least first: perhaps; for some real addresses; for all. */
+/**
+ * How certain it is that a chain drops a connection, least certain first: possibly, for some actual
+ * addresses, or for all.
+ */
 export const CERTAINTIES = ["possible", "some", "all"] as const;
 
-/** A chain of another program that drops a connection which the node needs. See the message `FirewallBlock` for the fields. */
+/**
+ * A firewall chain of another program that drops a connection which the node needs. See the protobuf message
+ * `FirewallBlock` for the fields.
+ */
 export interface Block extends Ports {
   need: string;
   isServer: boolean;
@@ -21,16 +27,19 @@ export interface Block extends Ports {
   opening: string;
 }
 
-/** The filters of other programs on a machine. */
+/** The firewall rules that other programs have installed on a machine. */
 export interface Firewall {
   chains: readonly BaseChain[];
   /** Content of /etc/nftables.conf; empty if it is missing. */
   nftablesConf: string;
-  /** Names of the interfaces with a default route for IPv4, by which visitors from the internet arrive; none if absent. */
+  /**
+   * Names of the interfaces with an IPv4 default route, through which visitors from the internet arrive. None
+   * if absent.
+   */
   uplinks?: readonly string[];
 }
 
-/** Returns what the firewall of a node drops, or may drop. */
+/** Returns the chains of a node's firewall that drop, or may drop, connections which the node needs. */
 export function blocksOf(firewall: Firewall, site: Site): Block[] {
   const filters = { ...firewall, chains: firewall.chains.filter(mayDrop) };
   const general = connectionsOf(site).flatMap((connection) => blocksOfConnection(connection, filters));
@@ -49,13 +58,19 @@ export function blocksOf(firewall: Firewall, site: Site): Block[] {
   return [...new Map([...general, ...partial].map((block) => [JSON.stringify(block), block])).values()];
 }
 
-/** Returns the chains that surely drop the connection of one client. Their certainty is `some`, since other clients may pass. */
+/**
+ * Returns the chains that certainly drop the connection of one specific client. The results have the
+ * certainty `some`, because other clients may pass.
+ */
 export function blocksOfClient(connection: Connection, firewall: Firewall): Block[] {
   return blocksOfConnection(connection, firewall).filter(({ certainty }) => certainty === "all")
     .map((block) => ({ ...block, certainty: "some" }));
 }
 
-/** Returns the chains that surely drop a visit while the node forwards it. Rules for Docker, as in DOCKER-USER, can match it too. */
+/**
+ * Returns the chains that certainly drop a visitor's connection while the node forwards it to a workload.
+ * Rules meant for Docker, such as those in DOCKER-USER, can match that connection too.
+ */
 export function blocksOfForwarding(
   visit: Connection,
   { firewall, workload }: { firewall: Firewall; workload: { address?: string; port: number } },
@@ -130,7 +145,7 @@ function managerOf(
     return { manager: "firewalld", zone: zones.size === 1 ? [...zones][0] : "" };
   }
   if (tool !== "nft") {
-    // A disabled ufw leaves its chains empty.
+    // Check for rules, because a disabled ufw leaves its empty chains in place.
     const isActive = rules.entries().some(([chain, { length }]) =>
       /^ufw6?-before-/.test(chain) && length > 0
     );
@@ -138,7 +153,8 @@ function managerOf(
     const isDenied = droppers.some((chain) => /^ufw6?-user-/.test(chain));
     return isUfw ? { manager: "ufw", zone: isDenied ? "user" : "" } : { manager: "", zone: "" };
   }
-  // A rule for a chain that the file does not define would keep the whole file from loading.
+  // Suggest nftables.conf only if that file defines the chain. A rule for an undefined chain would keep the
+  // whole file from loading.
   const words = nftablesConf.replace(/#.*/g, "").split(/\btable\s+/).map((part) => part.split(/[\s{]+/));
   const isDefined = words.some((part) =>
     (part[0] === family && part[1] === table || family === "ip" && part[0] === table) &&

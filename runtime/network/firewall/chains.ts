@@ -1,31 +1,41 @@
 import ipaddr from "ipaddr.js";
 
-/** Result of a comparison; undefined if it depends on something that is not known. */
+/** Result of testing a packet against a rule. Undefined if the result depends on something unknown. */
 export type Truth = boolean | undefined;
 
-/** What is known of a packet in a hook. An absent field can have any value. */
+/** What is known about a packet in a netfilter hook. An absent field can have any value. */
 export interface Packet {
   family: "ip" | "ip6";
   protocol: "tcp" | "udp" | "icmp";
   state: "new" | "established";
-  /** Set if it goes from the server to the client. */
+  /** Set if the packet goes from the server to the client. */
   isReply?: true;
-  /** Names of the interfaces by one of which it arrives, and leaves; only the empty name if the hook has none. */
+  /**
+   * Names of the interfaces through which the packet may arrive (`iif`) and leave (`oif`). Only the empty
+   * name if the hook has no such interface.
+   */
   iif: readonly string[];
   oif: readonly string[];
   saddr?: string;
   daddr?: string;
   sport?: number;
   dport?: number;
-  /** Whether its destination is this machine. */
+  /** Whether the packet's destination is this machine. */
   isLocal: boolean;
-  /** Whether its connection came to a published port, so that it is translated and marked. */
+  /**
+   * Whether the packet belongs to a connection to a published port, and is therefore translated and marked.
+   */
   isPublished: boolean;
-  /** The port to which the client has connected; set only if the destination was translated, also by Docker. */
+  /**
+   * The port to which the client connected. Set only if the destination was translated, by us or by Docker.
+   */
   originalPort?: number;
 }
 
-/** A rule of nftables or iptables. `unknown` is a verdict of another program, or from a map that was not listed. */
+/**
+ * A rule of nftables or iptables. The verdict is `unknown` if a userspace program decides it, or if it comes
+ * from a map that was not listed.
+ */
 export interface Rule {
   tests: readonly ((packet: Packet) => Truth)[];
   verdict: "accept" | "drop" | "return" | "unknown" | { kind: "jump" | "goto"; chain: string };
@@ -33,7 +43,7 @@ export interface Rule {
 
 /** A chain of another program that filters the packets of a hook. */
 export interface BaseChain {
-  /** The program that lists and changes it. */
+  /** The program that lists and changes this chain. */
   tool: "nft" | "iptables-nft" | "iptables-legacy";
   /** `ip`, `ip6` or `inet`. */
   family: string;
@@ -42,23 +52,28 @@ export interface BaseChain {
   /** `prerouting`, `input`, `forward`, `output` or `postrouting`. */
   hook: string;
   dropsByPolicy: boolean;
-  /** Rules of all chains of its table, by the chain's name. */
+  /** The rules of all chains in this chain's table, by chain name. */
   rules: ReadonlyMap<string, readonly Rule[]>;
 }
 
 /** What a chain may do with a packet. */
 export interface PredictedOutcome {
   mayPass: boolean;
-  /** Names of the chains whose rules may drop or reject it; the empty name for the policy. */
+  /**
+   * Names of the chains whose rules may drop or reject the packet. The empty name stands for the base chain's
+   * policy.
+   */
   droppers: ReadonlySet<string>;
 }
 
-/** Follows a packet through a base chain. Where a rule may or may not match, follows both ways. */
+/**
+ * Simulates a packet's path through a base chain. If a rule may or may not match, follows both possibilities.
+ */
 export function predictedOutcomeIn(base: BaseChain, packet: Packet): PredictedOutcome {
   const droppers = new Set<string>();
   if (base.family !== "inet" && base.family !== packet.family) return { mayPass: true, droppers };
   let mayPass = false;
-  /** Whether the packet may return from each chain that it has entered. */
+  /** For each chain that the packet has entered, whether the packet may return from that chain. */
   const visited = new Map<string, boolean>();
   const walk = (name: string): boolean => {
     if (visited.has(name)) return visited.get(name)!;
@@ -105,17 +120,20 @@ export function not(truth: Truth): Truth {
   return truth === undefined ? undefined : !truth;
 }
 
-/** Returns the result of a test if it is the same for all alternatives. */
+/** Returns the common result of a test for all alternatives, or undefined if the results differ. */
 export function unanimous(truths: readonly Truth[]): Truth {
   return truths.every((truth) => truth === truths[0]) ? truths[0] : undefined;
 }
 
-/** Reports whether an interface has a name, which may end with a wildcard character. */
+/** Returns whether an interface name matches a pattern, which may end with a wildcard character. */
 export function hasName(name: string, pattern: string, wildcard: "*" | "+"): boolean {
   return pattern.endsWith(wildcard) ? name.startsWith(pattern.slice(0, -1)) : name === pattern;
 }
 
-/** Reports whether an IP address is in a network in CIDR notation, or equal to another one. */
+/**
+ * Returns whether an IP address is in `network`, which is a CIDR or a single address. Returns undefined if
+ * that cannot be determined.
+ */
 export function isIn(address: string | undefined, network: string): Truth {
   const [base, bits] = network.split("/");
   if (address === undefined || !ipaddr.isValid(base) || bits?.includes(".")) return undefined;

@@ -1,4 +1,7 @@
-/** Compares what a firewall lets through for a container of Docker with what it will let through for the workload that replaces it. */
+/**
+ * Compares the traffic that a firewall lets through for a Docker container with the traffic that it will let
+ * through for the workload that replaces the container.
+ */
 
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { type Block, blocksOfClient, blocksOfForwarding, type Firewall } from "./blocks.ts";
@@ -6,32 +9,41 @@ import { type Packet, predictedOutcomeIn } from "./chains.ts";
 import { type Connection, packetsOf, type Ports, type Site } from "./needs.ts";
 import { visitOf, type Visitor, visitorsOf } from "./visitors.ts";
 
-/** The place of a running container in one of Docker's networks. */
+/** A running container's attachment to one of Docker's networks. */
 export interface DockerLink {
-  /** Name of the network's interface on the machine. */
+  /** Name of the network's bridge interface on the host. */
   bridge: string;
   /** IPv4 address of the container. */
   address: string;
 }
 
-/** Published ports that the firewall closes to some visitors only by its rules for the packets that Docker forwards. */
+/**
+ * Published ports that the migration will open to some visitors, because the firewall blocks these visitors
+ * only with rules for the packets that Docker forwards.
+ */
 export interface OpenedPort extends Ports {
   origin: Visitor["origin"];
 }
 
-/** Ports that are published before and after a migration. */
+/** Ports that are published both before and after a migration from Docker. */
 interface MigratedPorts extends Ports {
-  /** The address on which they are published; absent for all addresses. */
+  /** The host address on which the ports are published; absent for all addresses. */
   hostAddress?: string;
-  /** Where Docker forwards the first of the ports; absent if no container runs. The ports then count as open in Docker. */
+  /**
+   * The container and port to which Docker forwards the first of the ports. Absent if no container is
+   * running, in which case the ports count as open in Docker.
+   */
   target?: DockerLink & { port: number };
 }
 
 /**
- * Returns the chains that will drop visitors whom Docker serves, and the visitors whom only Docker's path drops. Docker's packets pass
- * only the hook `forward`, with chains such as DOCKER-USER. Those of a workload pass the hook `input` first. Whether they then pass
- * DOCKER-USER depends on who has last inserted rules, so a port that only such a chain closes counts as opened. `workload` is an IPv4 address
- * that a workload could have.
+ * Predicts how the migration changes who can reach published ports. `closed` has the chains that will drop
+ * visitors whom Docker serves today. `opened` has the visitors who are dropped only on Docker's path.
+ * `workload` is an IPv4 address that a workload could have.
+ *
+ * Docker's packets pass only the hook `forward`, with chains such as DOCKER-USER. A workload's packets pass
+ * the hook `input` first. Whether they then pass DOCKER-USER depends on which program last inserted rules, so
+ * a port that only such a chain closes counts as opened.
  */
 export function comparePublishedPort(
   ports: MigratedPorts,
@@ -59,8 +71,9 @@ export function comparePublishedPort(
 }
 
 /**
- * Reports whether a container can connect to a port of a program on the machine, and returns the chains that would drop the same connection
- * from the IPv4 address `workload`. Without `link`, no container runs, and the port counts as open in Docker.
+ * Returns whether a Docker container can connect to a port of a program on the host, and the chains that
+ * would drop the same connection from the IPv4 address `workload`. Without `link`, no container is running,
+ * and the port counts as open in Docker.
  */
 export function compareHostPort(
   { protocol, port, address }: { protocol: string; port: number; address?: string },

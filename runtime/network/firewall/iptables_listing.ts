@@ -1,5 +1,6 @@
 /**
- * Reads the output of `iptables-save`. nft cannot list the extensions of iptables, and does not see the legacy tables at all.
+ * Parses the output of `iptables-save`. This is needed because nft cannot list the extensions of iptables,
+ * and does not see the legacy tables at all.
  *
  * @module
  */
@@ -37,7 +38,7 @@ export function parseIptables(listing: string, origin: Pick<BaseChain, "tool" | 
   });
 }
 
-/** Returns a rule; none if its target, such as LOG, decides nothing. */
+/** Parses one iptables rule. Returns an empty list if the rule's target, such as LOG, has no verdict. */
 function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
   const tests: Rule["tests"][number][] = [];
   let module = "";
@@ -88,7 +89,7 @@ function compare(packet: Packet, { name, value }: { name: string; value: string 
     case "--ctdir":
       return value === (packet.isReply ? "REPLY" : "ORIGINAL");
     case "--tcp-flags": {
-      // The first packet has no flag but SYN.
+      // The first packet of a TCP connection has only the flag SYN.
       const [examined, expected] = value.split(" ");
       return packet.state === "new" ? expected === (examined.includes("SYN") ? "SYN" : "NONE") : undefined;
     }

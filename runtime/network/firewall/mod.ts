@@ -1,8 +1,12 @@
 /**
- * Finds out what the firewalls of other programs drop of a node's traffic. Never changes them (docs/explanations/network.md).
- * nft_listing.ts and iptables_listing.ts read their rules, needs.ts and visitors.ts list the traffic, and blocks.ts sends it through
- * chains.ts on paper. advice.ts words the result, and the commands that open the firewall.
- * docker_comparison.ts tells what changes when a container migrates from Docker.
+ * Finds out which of a node's traffic the firewalls of other programs drop. Never changes these firewalls;
+ * see docs/explanations/network.md.
+ *
+ * - nft_listing.ts and iptables_listing.ts parse the rules.
+ * - needs.ts and visitors.ts list the traffic that the node needs.
+ * - blocks.ts simulates that traffic with chains.ts, without sending any packet.
+ * - advice.ts describes the result, with the commands that open the firewall.
+ * - docker_comparison.ts predicts what changes when a container migrates from Docker.
  */
 
 import { type RunCommand, runCommand } from "../../lib/command.ts";
@@ -29,19 +33,29 @@ export { clusterPorts, type Ports, type Site } from "./needs.ts";
 const TIMEOUT_MS = 30_000;
 
 export interface ReadOptions {
-  /** Whether to leave out named sets if they all contain addresses. A list of banned ones can take seconds. */
+  /**
+   * Whether to skip the elements of named sets if all of these sets contain addresses. Listing a set of
+   * banned addresses can take seconds.
+   */
   isQuick?: boolean;
   run?: RunCommand;
-  /** Gets the failures of `iptables-save`. Its rules are then missing from the result, or lack their extensions. */
+  /**
+   * Log for failures of `iptables-save`. After such a failure, the iptables rules are missing from the
+   * result, or lack their extensions.
+   */
   log?: Log;
 }
 
-/** Reads the filters of other programs. A program that is not installed has none. Needs root. Throws `failed`. */
+/**
+ * Reads the firewall rules of other programs. If nft or iptables is not installed, it is assumed to have no
+ * rules. Needs root. Throws `failed`.
+ */
 export async function readFirewall(
   { isQuick = false, run = runCommand, log = silentLog }: ReadOptions = {},
 ): Promise<Firewall> {
   const [listed, legacy, nftablesConf = "", routes] = await Promise.all([
-    // Not the whole ruleset, because the agent's own tables grow with the cluster.
+    // List only the chains instead of the whole ruleset, because the agent's own tables grow with the
+    // cluster.
     output(run, "nft", "-j", "list", "chains"),
     iptablesChains({ run, log }, { tool: "iptables-legacy", families: ["ip", "ip6"] }),
     readIfExists(NFTABLES_CONF),
@@ -70,7 +84,8 @@ async function nftChains(
   const what = ["list", "table", family, table];
   const terse = await output(run, "nft", "--terse", "-j", ...what);
   const items: Record<string, { type?: unknown; flags?: unknown }>[] = JSON.parse(terse).nftables;
-  // The JSON of nft 1.0.6 has a wrong name for a table's flag.
+  // Check for `dormant` in the text listing, because the JSON of nft 1.0.6 has a wrong name for a table's
+  // flag.
   const hasFlags = items.some(({ table }) => table?.flags !== undefined);
   if (hasFlags && /^\tflags .*dormant/m.test(await output(run, "nft", "--terse", ...what))) return [];
   const isNeeded = ({ type }: { type?: unknown }) => !isQuick || !/^ipv[46]_addr$/.test(`${type}`);
@@ -84,7 +99,8 @@ async function iptablesChains(
 ): Promise<BaseChain[]> {
   const chains = families.map(async (family) => {
     const program = `${tool.replace("ip", family)}-save`;
-    // It fails for a table with rules that only nft understands, and without the kernel's modules.
+    // The listing fails for a table with rules that only nft understands, and if the kernel modules are
+    // missing.
     const listing = await output(run, program).catch((error) => {
       log.warn("cannot list the rules of iptables", { program, reason: reasonOf(error) });
       return "";

@@ -5,7 +5,10 @@ import { ipv6Of } from "../ipv6/addresses.ts";
 import { PROBE_PORT } from "../probe/probe_network.ts";
 import type { Packet } from "./chains.ts";
 
-/** What the workloads of a node need of its firewall, each with the words that complete "the firewall drops …". */
+/**
+ * The kinds of workload traffic that a node's firewall must allow. Each value completes the sentence "the
+ * firewall drops …".
+ */
 export const WORKLOAD_NEEDS = {
   names: "the DNS queries of workloads",
   services: "connections between workloads",
@@ -23,7 +26,7 @@ export const VISITOR_NEEDS = {
   lan: "published, for visitors from the LAN",
 } as const;
 
-/** What a port of a node is needed for. */
+/** The purposes for which a node needs an open port, with their descriptions. */
 export const PORT_NEEDS = {
   gossip: "gossip",
   hop: "forwarded requests",
@@ -42,33 +45,42 @@ export interface Ports {
   lastPort: number;
 }
 
-/** What determines the traffic of a node. All addresses are IP addresses. */
+/** The addresses and ports that determine which traffic a node needs. All addresses are IP addresses. */
 export interface Site {
   /** Addresses of the machine's interfaces. `cidr` is the address with the length of its network's prefix. */
   interfaces: readonly { name: string; address: string; cidr?: string }[];
   /** The address that the node announces; absent if it is not known yet. */
   host?: string;
-  /** Gateway of its workloads, and an address that one of them could have; absent if not known yet. */
+  /**
+   * Gateway address of the node's workloads. `workload` is an address that a workload could have. Both are
+   * absent if not known yet.
+   */
   gateway?: string;
   workload?: string;
-  /** Whether its workloads have IPv6; if absent, they have it where the machine has. */
+  /** Whether the node's workloads have IPv6. If absent, they are assumed to have it if the machine does. */
   hasIpv6?: boolean;
-  /** Some other nodes, and some addresses in their subnets. */
+  /** Sample addresses of other nodes. `remoteWorkloads` has sample addresses in those nodes' subnets. */
   peers: readonly string[];
   remoteWorkloads: readonly string[];
   nameServers: readonly string[];
-  /** Its ports for other nodes, which are assumed to have the same, and for clients. */
+  /**
+   * The ports on which this node listens for other nodes and for clients. Other nodes are assumed to use the
+   * same ports.
+   */
   ports: readonly (Ports & { need: keyof typeof PORT_NEEDS })[];
 }
 
 /** One end of a connection. */
 interface End {
-  /** Interfaces of the machine, one of which leads to it; none for the machine itself. */
+  /**
+   * Interfaces of this machine, one of which leads to this end of the connection. Absent if the end is this
+   * machine itself.
+   */
   via?: readonly string[];
-  /** Interfaces by which replies go to it, if those are others. */
+  /** Interfaces through which replies go to this end, if they differ from `via`. */
   replyVia?: readonly string[];
   address?: string;
-  /** Some real values, if it stands for many machines. */
+  /** Sample ends with actual addresses, if this end stands for many machines. */
   examples?: readonly End[];
 }
 
@@ -79,19 +91,25 @@ export interface Connection extends Ports, Pick<Packet, "family" | "isPublished"
   server: End;
 }
 
-/** Interfaces that lead to no other machine: ours, and those of Docker, Podman and libvirt. */
+/**
+ * Matches interfaces that lead to no other machine: loopback, and the interfaces of Hypercore, Docker, Podman
+ * and libvirt.
+ */
 const INNER = new RegExp(`^(lo$|${INTERFACE_PREFIX}|docker\\d|br-[\\da-f]{12}$|veth|podman\\d|virbr\\d)`);
 const CLIENT_PORT = 50_000;
 const ALL_PORTS = { protocol: "tcp", port: 0, lastPort: 0 }, DNS = { port: 53, lastPort: 53 };
 const BETWEEN_PROBES = { port: PROBE_PORT, lastPort: PROBE_PORT };
-/** The ports with which `check` probes the needs that concern all ports. */
+/** The ports that `check` probes for those needs that apply to all ports. */
 const PROBES: Partial<Record<Need, Partial<Ports>>> = {
   services: BETWEEN_PROBES,
   remote: BETWEEN_PROBES,
   outside: { ...DNS, protocol: "udp" },
 };
 
-/** Returns the ports that a node needs for the other nodes. The tunnel has the number of the port for hops. */
+/**
+ * Returns the ports that a node must open for the other nodes. The tunnel uses the same port number as the
+ * requests between proxies (`hop`), but with UDP.
+ */
 export function clusterPorts({ gossip, hop = gossip + 1 }: { gossip: number; hop?: number }): Site["ports"] {
   return [
     { need: "gossip", protocol: "tcp", port: gossip, lastPort: gossip },
@@ -127,20 +145,26 @@ export function connectionsOf(site: Site): Connection[] {
     ...inward,
     { ...base, need: "remote", client: workload, server: remote },
     { ...base, need: "remote", client: remote, server: workload },
-    // The probes of the paths.
+    // The pings that test the paths through the tunnel.
     { ...echo, client: remote, server: gateway },
     { ...echo, client: gateway, server: remote },
     ...outward,
   ];
 }
 
-/** Returns the addresses at which other machines can reach this one. Removes the labels of aliases from the names. */
+/**
+ * Returns the addresses at which other machines can reach this one. Removes alias labels such as `:1` from
+ * the interface names.
+ */
 export function outerInterfaces(interfaces: Site["interfaces"]): Site["interfaces"] {
   return interfaces.map((each) => ({ ...each, name: each.name.replace(/:.*/, "") }))
     .filter(({ name, address }) => !INNER.test(name) && !address.startsWith("fe80:"));
 }
 
-/** Returns the connections with other machines over one IP version. `site` has only the interfaces that lead there. */
+/**
+ * Returns the connections with other machines over one IP version. `site` must contain only the interfaces
+ * that lead to other machines.
+ */
 function outwardConnections(site: Site & { host: string }, family: Packet["family"]): Connection[] {
   const ofFamily = (addresses: readonly string[]) =>
     addresses.filter((address) => familyOf(address) === family);
@@ -166,7 +190,7 @@ function outwardConnections(site: Site & { host: string }, family: Packet["famil
     const server = { via, examples: servers };
     connections.push({ ...base, ...DNS, need: "resolver", protocol: "udp", client: node, server });
   }
-  // Many operators close IPv6 on purpose.
+  // Require IPv6 ports only if the cluster uses IPv6, because many operators block IPv6 on purpose.
   const isOfCluster = familyOf(site.host) === family;
   for (
     const ports of site.ports.filter(({ need }) => isOfCluster || need === "published" && family === "ip")
@@ -185,7 +209,7 @@ function outwardConnections(site: Site & { host: string }, family: Packet["famil
   return connections;
 }
 
-/** Returns the first packet of a connection and its reply, in each hook that they pass. */
+/** Returns the first packet of a connection and its reply, once for each netfilter hook that they pass. */
 export function packetsOf(connection: Connection): { hook: string; packet: Packet }[] {
   const { family, isPublished, originalPort, client, server } = connection;
   const protocol = connection.protocol as Packet["protocol"];
@@ -220,7 +244,8 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
       sport: port || undefined,
       dport: CLIENT_PORT,
     }),
-    // Only the first packet of a connection to a published port passes the loop.
+    // Add a later packet of the client, which arrives directly. Only the first packet of a connection to a
+    // published port passes through the veth loop.
     ...client.replyVia === undefined ? [] : passing({ ...client, via: client.replyVia }, server, {
       state: "established",
       sport: CLIENT_PORT,
@@ -229,7 +254,10 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
   ]);
 }
 
-/** Returns a connection once for each example of its ends, as a probe would make it. */
+/**
+ * Returns one concrete connection for each combination of sample clients and servers, with the ports that a
+ * probe would use.
+ */
 export function examplesOf(connection: Connection): Connection[] {
   const [clients, servers] = [connection.client, connection.server].map((end) =>
     end.examples?.length ? end.examples.map((example) => ({ ...end, ...example })) : [end]

@@ -1,5 +1,6 @@
 /**
- * Reads the output of `nft -j list`; see libnftables-json(5). What it does not understand may or may not match.
+ * Parses the output of `nft -j list`; see libnftables-json(5). An expression that this parser does not
+ * understand is treated as possibly matching.
  *
  * @module
  */
@@ -22,19 +23,25 @@ import {
 // deno-lint-ignore no-explicit-any
 type Json = any;
 
-/** Compares a part of a packet with one value. Null if the packet has no such part, so that no operator matches. */
+/**
+ * Compares a field of a packet with one value. Null if the packet has no such field, so that no operator
+ * matches.
+ */
 type Comparison = ((value: Json) => Truth) | null;
-/** Elements of a table's named sets and maps by `@name`; absent for those that were listed without them. */
+/**
+ * Elements of a table's named sets and maps, by `@name`. Sets that were listed without their elements are
+ * absent.
+ */
 type Sets = ReadonlyMap<string, Json[]>;
 
 const HOOKS = ["prerouting", "input", "forward", "output", "postrouting"];
-/** Statements that neither select packets nor decide on them. */
+/** nft statements that neither match packets nor have a verdict. */
 const WITHOUT_EFFECT = ["counter", "log", "mangle", "notrack", "flow", "ct helper", "ct timeout"];
 const UNKNOWN = () => undefined;
 
 /**
- * Returns the base chains of the type `filter` in a listing of chains or of one table. `isTerse` says that it lacks the elements of named
- * sets. Throws a SyntaxError.
+ * Returns the base chains of the type `filter` in a listing of chains or of one table. Set `isTerse` if the
+ * listing omits the elements of named sets. Throws a SyntaxError.
  */
 export function parseNft(listing: string, { isTerse = false } = {}): BaseChain[] {
   const items: Json[] = JSON.parse(listing).nftables;
@@ -53,7 +60,10 @@ export function parseNft(listing: string, { isTerse = false } = {}): BaseChain[]
   ));
 }
 
-/** Returns the rules that a list of statements amounts to: none without a verdict, and one per element of a verdict map. */
+/**
+ * Converts a list of nft statements to rules. Returns no rule if there is no verdict, and one rule per
+ * element for a verdict map.
+ */
 function rulesOf(statements: Json[], sets: Sets): Rule[] {
   const tests: Rule["tests"][number][] = [];
   for (const statement of statements) {

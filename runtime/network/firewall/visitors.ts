@@ -1,4 +1,7 @@
-/** The clients of published ports that stand for all visitors when a firewall's rules are evaluated. No packet is sent to them. */
+/**
+ * Sample clients of published ports, which represent all visitors when a firewall's rules are evaluated. No
+ * packet is sent to them.
+ */
 
 import { isIPv4 } from "node:net";
 import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
@@ -7,9 +10,12 @@ import { PRIVATE_IPV4_NETWORKS } from "../private_address.ts";
 import { isIn } from "./chains.ts";
 import { type Connection, outerInterfaces, type Ports, type Site, VISITOR_NEEDS } from "./needs.ts";
 
-/** An ordinary public address. The ranges for documentation would not do, because many firewalls drop them as bogons. */
+/**
+ * An ordinary public address. The documentation ranges are unsuitable, because many firewalls drop them as
+ * bogons.
+ */
 const PUBLIC_ADDRESS = "93.104.99.1";
-/** Longest prefix of a network that has addresses for other machines, bits. */
+/** Maximum prefix length of a network that still has addresses for other machines, in bits. */
 const MAX_LAN_PREFIX = 30;
 
 /** An IPv4 client on another machine. */
@@ -57,7 +63,10 @@ export function visitOf(
   };
 }
 
-/** Returns the same connection while the node forwards it to a workload. `port` is that of the workload; 0 if it is unknown. */
+/**
+ * Returns a visitor's connection as the firewall sees it while the node forwards it to a workload. `port` is
+ * the workload's port, or 0 if it is unknown.
+ */
 export function forwardedVisitOf(
   visit: Connection,
   workload: { address?: string; port: number },
@@ -82,7 +91,10 @@ function isPrivate(address: string): boolean {
   return PRIVATE_IPV4_NETWORKS.some((network) => isIn(address, network));
 }
 
-/** Returns another address of a network. It is in the middle, because routers at the ends often have rules of their own. */
+/**
+ * Returns another address in the same network. It is taken from the middle, because the addresses at both
+ * ends usually belong to routers, which often have their own firewall rules.
+ */
 function neighborOf(address: string, prefixBits: number): string {
   const size = 2 ** (32 - prefixBits);
   const own = ipv4Number(address);

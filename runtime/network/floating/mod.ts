@@ -1,6 +1,7 @@
 /**
- * Floating addresses: addresses of a LAN that one machine after another has. networks.ts finds their interface, neighbor_socket.ts
- * speaks ARP and Neighbor Discovery, and router.ts probes the router. See docs/explanations/network.md.
+ * Floating addresses: LAN addresses that move from one machine to another. networks.ts finds the interface
+ * for an address, neighbor_socket.ts implements ARP and Neighbor Discovery, and router.ts probes the router.
+ * See docs/explanations/network.md.
  */
 
 import { isIPv6 } from "node:net";
@@ -19,7 +20,10 @@ interface ListedInterface {
   addr_info: { local?: string; prefixlen?: number; dynamic?: boolean; deprecated?: boolean }[];
 }
 
-/** A {@linkcode FloatingAddress} of the real machine. Disposal leaves the address until it expires. */
+/**
+ * A {@linkcode FloatingAddress} on the real machine. After disposal, the address stays assigned until it
+ * expires.
+ */
 export class LanAddress implements FloatingAddress {
   readonly #address: string;
   readonly #cidr: string;
@@ -63,7 +67,10 @@ export class LanAddress implements FloatingAddress {
     return (await this.#holdingInterfaces({ isFloating: true })).length > 0;
   }
 
-  /** Reports whether another program, or the machine's configuration, has given it the address. Throws `failed`. */
+  /**
+   * Returns whether another program, or the machine's configuration, has assigned the address to this
+   * machine. Throws `failed`.
+   */
   async isConfigured(): Promise<boolean> {
     return (await this.#holdingInterfaces({ isFloating: false })).length > 0;
   }
@@ -100,7 +107,7 @@ export class LanAddress implements FloatingAddress {
     try {
       return this.#router?.probe() ?? "none";
     } catch {
-      return "silent"; // a machine that lacks descriptors or memory for long cannot serve clients either
+      return "silent"; // a machine that stays short of descriptors or memory cannot serve clients either
     }
   }
 
@@ -118,7 +125,10 @@ export class LanAddress implements FloatingAddress {
     return this.#socket ??= new NeighborSocket(this.#address, link);
   }
 
-  /** Returns the names of the interfaces that have the address as {@linkcode assign} adds it, or else in another way. */
+  /**
+   * Returns the names of the interfaces that have the address. With `isFloating`, counts only addresses that
+   * look as if {@linkcode assign} added them, and otherwise only all others.
+   */
   async #holdingInterfaces({ isFloating }: { isFloating: boolean }): Promise<string[]> {
     const listed: ListedInterface[] = JSON.parse(
       await this.#ip("-json", "address", "show", "to", this.#cidr),

@@ -15,7 +15,7 @@ const [SOL_SOCKET, SO_BINDTODEVICE] = [1, 25];
 const [IPPROTO_IPV6, IPV6_MULTICAST_HOPS, IPV6_MULTICAST_LOOP] = [41, 18, 19];
 const [IPPROTO_ICMPV6, ICMP6_FILTER] = [58, 1];
 const [SIOCGIFFLAGS, IFF_RUNNING, IFF_NOARP] = [0x8913, 0x40, 0x80];
-/** Size of `struct ifreq`, and offset of its flags, bytes. */
+/** Size of `struct ifreq`, and offset of its flags, in bytes. */
 const [IFREQ_BYTES, FLAGS_AT] = [40, 16];
 
 /** The start of an ARP packet for IPv4 on Ethernet, up to its operation (RFC 826). */
@@ -36,7 +36,10 @@ export interface Link {
   mac: string;
 }
 
-/** Speaks ARP (RFC 5227) or Neighbor Discovery (RFC 4861) about one address on one interface. It never blocks. */
+/**
+ * Sends and receives ARP (RFC 5227) or Neighbor Discovery (RFC 4861) packets about one address on one
+ * interface. Never blocks.
+ */
 export class NeighborSocket implements Disposable {
   readonly link: Link;
   readonly #address: number[];
@@ -45,7 +48,7 @@ export class NeighborSocket implements Disposable {
   readonly #index: number;
   readonly #socket: number;
 
-  /** Throws `failed`, for example without root. */
+  /** Opens a raw socket. Throws `failed`, for example without root. */
   constructor(address: string, link: Link) {
     const { socket, if_nametoindex } = libc;
     const flags = SOCK_NONBLOCK | SOCK_CLOEXEC;
@@ -62,7 +65,10 @@ export class NeighborSocket implements Disposable {
     throw new RuntimeError("failed", `a raw socket on ${link.name} fails with error ${errno}`);
   }
 
-  /** Returns the state of the interface. `replaced` means that its name no longer belongs to the one of this socket. */
+  /**
+   * Returns the state of the interface. `replaced` means that the interface name now refers to a different
+   * interface than the one this socket is bound to.
+   */
   state(): "up" | "down" | "without-neighbors" | "replaced" {
     const { ioctl, if_nametoindex } = libc;
     const request = this.#name.slice();
@@ -79,8 +85,8 @@ export class NeighborSocket implements Disposable {
   }
 
   /**
-   * Sends an ARP request from the address `source` to `mac`, or a neighbor solicitation, which only machines with a similar address
-   * receive.
+   * For IPv4, sends an ARP request from the address `source` to `mac`. For IPv6, sends a neighbor
+   * solicitation to the address's solicited-node multicast group.
    */
   ask(mac = BROADCAST, source = "0.0.0.0"): void {
     if (this.#isIpv4) return this.#sendArp([...parseAddress(source)!], mac);
@@ -129,7 +135,7 @@ export class NeighborSocket implements Disposable {
     );
   }
 
-  /** Returns the MAC address that a packet gives for the address; undefined if it gives none. */
+  /** Returns the MAC address that a packet claims for the address, or undefined if the packet claims none. */
   #ownerIn(packet: Uint8Array): Uint8Array | undefined {
     const has = (at: number, bytes: number[]) => bytes.every((byte, index) => packet[at + index] === byte);
     if (this.#isIpv4) return has(0, ARP_HEADER) && has(14, this.#address) ? packet.slice(8, 14) : undefined;
@@ -145,7 +151,7 @@ export class NeighborSocket implements Disposable {
     this.#send([...ARP_HEADER, ...ARP_REQUEST, ...sender, ...target], this.#linkAddress(to));
   }
 
-  /** The kernel adds the checksum. */
+  /** Sends a Neighbor Discovery message. The kernel adds the checksum. */
   #sendIcmp({ type, flags, option }: { type: number; flags: number; option: number }, to: number[]): void {
     this.#send(
       [type, 0, 0, 0, flags, 0, 0, 0, ...this.#address, option, 1, ...macBytes(this.link.mac)],

@@ -7,7 +7,10 @@ export interface InterfaceNetwork {
   cidr: string;
 }
 
-/** Returns the address of a machine whose network contains the floating `address`, or why it cannot hold that address. */
+/**
+ * Returns the interface whose network contains the floating `address`, or the reason why this machine cannot
+ * take that address.
+ */
 export function networkOf<T extends InterfaceNetwork>(
   address: string,
   interfaces: readonly T[],

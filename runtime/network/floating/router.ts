@@ -6,17 +6,26 @@ import { type Link, NeighborSocket } from "./neighbor_socket.ts";
 /** The kernel's routing tables, with the indexes of their columns, and the radix of their metrics. */
 const IPV4_TABLE = { file: "/proc/net/route", name: 0, gateway: 2, metric: 6, mask: 7, radix: 10 };
 const IPV6_TABLE = { file: "/proc/net/ipv6_route", name: 9, gateway: 4, metric: 5, mask: 1, radix: 16 };
-/** Number of packets of a probe that follows an unanswered one, so that a lossy link does not look like a dead router. */
+/**
+ * Number of packets to send for a probe after an unanswered probe, so that a lossy link does not look like a
+ * dead router.
+ */
 const RETRY_COPIES = 3;
 
-/** Asks the router of one interface for its MAC address. Unlike a ping, no router can ignore that. */
+/**
+ * Probes the router of one interface by asking for its MAC address. A router can ignore a ping, but not this
+ * request.
+ */
 export class RouterProbe implements Disposable {
   #asked: { router: string; socket: NeighborSocket } | undefined;
 
   /** `source` is the machine's own address on the link. It selects the IP version. */
   constructor(private readonly link: Link, readonly source: string) {}
 
-  /** Sends a probe, and returns the result of the one before. Throws if the machine cannot read its routes or open a socket. */
+  /**
+   * Sends a probe, and returns the result of the previous probe. Throws if the machine cannot read its routes
+   * or open a socket.
+   */
   probe(): RouterAnswer {
     const router = this.#findRouter();
     if (router !== this.#asked?.router) this[Symbol.dispose]();
