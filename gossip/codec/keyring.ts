@@ -145,7 +145,7 @@ export class Keyring {
     try {
       decipher.final();
     } catch {
-      return undefined; // Encrypted with another key.
+      return undefined; // The message was encrypted with another key.
     }
     // Converts the Buffer to a plain Uint8Array, whose `slice` copies.
     return new Uint8Array(body.buffer, body.byteOffset, body.length);

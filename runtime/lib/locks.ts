@@ -1,6 +1,6 @@
 /**
- * Locks that `async-mutex` lacks: it has no keys and no shared mode, and cannot cancel the wait of a single caller. Where none of
- * that is needed, use its `Mutex`.
+ * Locks for needs that `async-mutex` does not meet: one lock per key, a shared mode, and canceling the wait
+ * of a single caller. If you need none of these, use the `Mutex` of `async-mutex`.
  */
 
 import { RuntimeError } from "./errors.ts";
@@ -32,9 +32,10 @@ export class KeyedLock {
   }
 
   /**
-   * Runs `work` while holding the key's lock. Throws `exhausted` immediately if the key's queue is full, and `canceled` if the
-   * signal aborts before the lock is acquired. The signal does not interrupt a running `work`. To exclude this operation from a
-   * recording by {@linkcode watch}, pass the recording as `unseenBy`; `"all"` excludes it from every one.
+   * Runs `work` while holding the key's lock. Throws `exhausted` immediately if the key's queue is full, and
+   * `canceled` if the signal aborts before the lock is acquired. The signal does not interrupt a running
+   * `work`. To hide this operation from a recording made by {@linkcode watch}, pass that recording as
+   * `unseenBy`. `"all"` hides it from every recording.
    */
   async run<T>(
     key: string,
@@ -90,25 +91,28 @@ async function settledOrAborted(before: Promise<void>, key: string, signal?: Abo
   }
 }
 
-/** A lock that several operations can share, or that one holds alone. Waiting operations get it in FIFO order. */
+/**
+ * A readers-writer lock: either several operations share it, or one holds it exclusively. Waiting operations
+ * get the lock in FIFO order.
+ */
 export class SharedLock {
-  /** End of the last operation that holds the lock alone. */
+  /** Resolves when the most recently queued exclusive operation has finished. */
   #alone: Promise<unknown> = Promise.resolve();
-  /** Ends of the operations that share the lock since then. */
+  /** Promises that resolve when the pending shared operations have finished. */
   readonly #sharing = new Set<Promise<unknown>>();
 
-  /** Runs `work` while others may share the lock. */
+  /** Runs `work` with the lock in shared mode, so that other shared operations can run at the same time. */
   share<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#alone.then(work);
-    const ended = done.catch(() => {}).finally(() => this.#sharing.delete(ended)); // reported to the caller
+    const ended = done.catch(() => {}).finally(() => this.#sharing.delete(ended)); // the caller gets the error through `done`
     this.#sharing.add(ended);
     return done;
   }
 
-  /** Runs `work` while no other operation holds the lock. */
+  /** Runs `work` with the lock held exclusively. */
   run<T>(work: () => Promise<T>): Promise<T> {
     const done = Promise.all([this.#alone, ...this.#sharing]).then(work);
-    this.#alone = done.catch(() => {}); // reported to the caller
+    this.#alone = done.catch(() => {}); // the caller gets the error through `done`
     return done;
   }
 }
@@ -161,13 +165,16 @@ export class Semaphore {
   }
 }
 
-/** A holder gets another slot only while it has fewer than this many for each free one. */
+/**
+ * Fairness limit of {@linkcode Slots}: a client gets another slot only while it holds fewer than this many
+ * slots per free slot.
+ */
 const HELD_PER_FREE = 4;
 
 /** Counting semaphore that fails immediately instead of waiting for a free slot. */
 export class Slots {
   #used = 0;
-  /** Number of slots by holder. */
+  /** Number of slots that each client holds. */
   readonly #held = new Map<string | undefined, number>();
 
   /** `what` names the slots in the error message, such as "exec sessions". */
@@ -178,8 +185,9 @@ export class Slots {
   }
 
   /**
-   * Acquires a slot; disposing of the result releases it. Throws `exhausted` if none is free, or if `holder` has its share: each
-   * holder leaves about a fifth of the slots that it could take to others. Without a holder, all slots can be taken.
+   * Acquires a slot; disposing of the result releases it. Throws `exhausted` if no slot is free, or if the
+   * client `holder` has reached its fair share: each client must leave about a fifth of the slots available
+   * to it for others. Without `holder`, all slots can be taken.
    */
   take(holder?: string): Disposable {
     if (this.#used >= this.max) {

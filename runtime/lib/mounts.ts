@@ -1,6 +1,9 @@
-/** Where the hierarchy of cgroups v2 is mounted, or those of v1. */
+/** Mount point of the cgroup v2 hierarchy, or the parent directory of the cgroup v1 hierarchies. */
 export const CGROUP_ROOT = "/sys/fs/cgroup";
-/** Name of the cgroup of backup programs and other helpers, beside those of the containers. It is no valid id of a container. */
+/**
+ * Name of the cgroup for backup programs and other helpers, which is a sibling of the containers' cgroups.
+ * The name is not a valid container id, so it cannot collide with one.
+ */
 export const BACKUP_CGROUP = "_backups";
 
 /** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */
@@ -11,7 +14,10 @@ export interface MountEntry {
   path: string;
 }
 
-/** Returns the mounts of this process, the oldest first. Touches none of them, so it never waits for a disk. */
+/**
+ * Returns the mounts of this process, oldest first. Only reads /proc and never accesses a mount, so it cannot
+ * block on a disk.
+ */
 export function readMounts(): MountEntry[] {
   return Deno.readTextFileSync("/proc/self/mountinfo").trimEnd().split("\n").map((line) => {
     const [, , device, , path] = line.split(" ");

@@ -1,39 +1,56 @@
-/** User and group id of the proxy's process. It needs no account: neither useradd nor systemd assigns ids from 65520 to 65533. */
+/**
+ * User and group id under which the proxy process runs. No account is needed, because neither useradd nor
+ * systemd assigns ids from 65520 to 65533.
+ */
 export const PROXY_USER = 65_521;
 
-/** Parses /proc/PID/stat; see proc_pid_stat(5). `startedAt` tells a process from a later one with its pid, and is absent for an empty text. */
+/**
+ * Parses /proc/PID/stat; see proc_pid_stat(5). `startedAt` distinguishes a process from a later process with
+ * the same pid, and is absent if `text` is empty.
+ */
 export function parseStat(text: string): { state: string; threads: number; startedAt?: string } {
   const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
   return { state: fields[0], threads: Number(fields[17]), startedAt: fields[19] };
 }
 
-/** Stands in for a working directory that cannot be entered. Nobody can create a file there. tools/launcher.sh uses it too. */
+/**
+ * Fallback working directory for when the real one cannot be entered. Nobody can create files in it.
+ * tools/launcher.sh uses the same path.
+ */
 const NOWHERE = "/proc/fs";
 
 /**
- * Returns the path of this process's working directory; undefined if it has lost that, as when a folder is covered or its volume leaves.
- * Deno then neither starts, nor starts other programs.
+ * Returns the path of this process's working directory, or undefined if that directory is gone. That happens
+ * when it is converted to a managed directory, or its volume moves to another node. Without a working
+ * directory, Deno can neither start up nor spawn programs.
  */
 export function presentDirectory(): string | undefined {
   try {
     return Deno.cwd() === NOWHERE ? undefined : Deno.cwd();
   } catch {
-    return undefined; // it was deleted or unmounted
+    return undefined; // the working directory was deleted or unmounted
   }
 }
 
-/** Enters what is at a path now. If that fails, so does each later use of a relative path. */
+/**
+ * Changes the working directory to whatever is at `path` now, for example after something was mounted there.
+ * If that fails, every later use of a relative path fails too.
+ */
 export function enterAnew(path: string): void {
   try {
     Deno.chdir(path);
   } catch (error) {
-    // As in another user's home, after `sudo -u`.
+    // Stay in the current directory if it is still the right one and only permission is lacking, as in
+    // another user's home directory after `sudo -u`.
     const isOnlyClosed = error instanceof Deno.errors.PermissionDenied && presentDirectory() === path;
     if (!isOnlyClosed && Deno.build.os === "linux") Deno.chdir(NOWHERE);
   }
 }
 
-/** Returns the `cwd` with which a program can start; undefined if it can inherit that of this process. */
+/**
+ * Returns a fallback `cwd` for a child process if this process's working directory is unusable. Returns
+ * undefined if the child can inherit the working directory.
+ */
 export function directoryForChild(): string | undefined {
   try {
     Deno.statSync(Deno.cwd());

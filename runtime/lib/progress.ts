@@ -1,13 +1,19 @@
 import { AbortScope, sleep, untilAborted } from "./async.ts";
 import { RuntimeError } from "./errors.ts";
 
-/** Number of readings of the counter within one timeout. Counting them, and not the time, ignores stalls of this process. */
+/**
+ * How many times the progress counter is read within one idle timeout. Counting readings instead of elapsed
+ * time keeps a stall of this process from causing a timeout.
+ */
 const READINGS = 30;
 
-/** How far some work has come. */
+/** The progress of an operation, in bytes. */
 export interface Progress {
   doneBytes: number;
-  /** Zero if it is unknown; absent if it is as expected, or as reported before. */
+  /**
+   * Total number of bytes; zero if unknown. Absent if the total is unchanged from the expected or previously
+   * reported value.
+   */
   totalBytes?: number;
 }
 
@@ -28,14 +34,14 @@ export async function* counted<Chunk extends Uint8Array>(
 export interface ProgressOptions {
   /** Returns a value that changes whenever the work advances. */
   counter: () => Promise<string | number>;
-  /** Time without a change after which the work is given up, milliseconds. */
+  /** How long the counter may stay unchanged before the work is aborted, in milliseconds. */
   idleMs: number;
   signal?: AbortSignal;
 }
 
 /**
- * Runs work whose duration grows with data, for as long as it advances. Otherwise aborts the signal of `work` and throws `timeout`,
- * without waiting for its end.
+ * Runs work of unbounded duration, as long as it makes progress. If the counter stays unchanged for `idleMs`,
+ * aborts the signal of `work` and throws `timeout`, without waiting for `work` to finish.
  */
 export async function whileProgressing<T>(
   work: (signal: AbortSignal) => Promise<T>,

@@ -1,19 +1,25 @@
-/** When and for how long {@linkcode retry} tries again. By default it does so after every error, at once and without end. */
+/**
+ * When and for how long {@linkcode retry} tries again. By default it retries after every error, immediately
+ * and indefinitely.
+ */
 export interface RetryPolicy {
   isRetryable?: (error: unknown) => boolean;
   /** Maximum number of attempts, including the first. */
   maxAttempts?: number;
-  /** Time after which a failure is final, milliseconds. It interrupts no attempt. */
+  /**
+   * Time after which a failure is no longer retried, in milliseconds. A running attempt is not interrupted.
+   */
   giveUpAfterMs?: number;
-  /** Waits before the next attempt; `retries` counts the earlier pauses. It can throw to end the retries. */
+  /** Waits before the next attempt. `retries` is the number of earlier retries. Throwing ends the retries. */
   pause?: (retries: number, error: unknown) => Promise<unknown>;
 }
 
 /**
- * Calls `attempt` until it succeeds, and returns its result. Throws its last error, or that of `pause`.
+ * Calls `attempt` until it succeeds, and returns the result. When giving up, throws the last error of
+ * `attempt`, or the error of `pause`.
  *
- * `p-retry` does not fit: it takes no timer, and it discards the result of an attempt during which its signal aborted, such as a
- * started process that the caller must end.
+ * `p-retry` does not fit: its timer cannot be replaced, and it discards the result of an attempt during which
+ * the signal aborted, such as a started process that the caller must stop.
  */
 export async function retry<T>(attempt: () => T | Promise<T>, policy: RetryPolicy): Promise<T> {
   const { isRetryable = () => true, maxAttempts = Infinity, giveUpAfterMs = Infinity, pause } = policy;

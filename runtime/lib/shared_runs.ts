@@ -27,7 +27,10 @@ export class SharedRuns<T = void> {
     return this.#next;
   }
 
-  /** Waits for the runs that have been requested so far. Their errors go only to those who requested them. */
+  /**
+   * Waits for all runs that have been requested so far. Never throws: a run's error goes only to the callers
+   * that requested the run.
+   */
   settled(): Promise<void> {
     return this.#mutex.runExclusive(() => {});
   }

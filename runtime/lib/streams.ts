@@ -3,7 +3,10 @@ export async function writeAll(target: Pick<Deno.Conn, "write">, bytes: Uint8Arr
   for (let at = 0; at < bytes.length;) at += await target.write(at === 0 ? bytes : bytes.subarray(at));
 }
 
-/** Yields the messages of a stream. If that fails, throws what `translate` makes of its error. */
+/**
+ * Yields the messages of a stream. If the stream fails, converts the error with `translate` and throws the
+ * result.
+ */
 export async function* mapError<T>(
   messages: AsyncIterable<T>,
   translate: (error: unknown) => Error,

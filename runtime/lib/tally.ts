@@ -1,4 +1,7 @@
-/** The union of the items of many owners. Replacing the items of one owner costs only as much as it has items. */
+/**
+ * Maintains the union of many owners' sets of items, by reference counting. Replacing one owner's items takes
+ * time proportional to that owner's items only.
+ */
 export class Tally<T> {
   readonly #items = new Map<string, ReadonlySet<T>>();
   readonly #counts = new Map<T, number>();

@@ -1,8 +1,9 @@
 import { AbortScope } from "./async.ts";
 
 /**
- * Like `Deno.connect`, and rejects with the reason of `signal` if that aborts. If it aborts just as the connection is established,
- * Deno 2.9 rejects too, but keeps the socket open for ever. That is likely with a short timeout on a busy machine.
+ * Like `Deno.connect`, but rejects with the signal's reason on abort, and does not leak the socket. If the
+ * signal aborts just as the connection is established, Deno 2.9 rejects but keeps the socket open forever.
+ * That is likely with a short timeout on a busy machine.
  *
  * Remove when findings/deno-connect-timeout-keeps-socket.sh fails.
  */
@@ -11,7 +12,8 @@ export async function connectTcp(
 ): Promise<Deno.TcpConn> {
   signal.throwIfAborted();
   using attempt = new AbortScope([signal]);
-  // Deno calls this when it has the connection, and would drop it.
+  // Disable this check. Deno calls it once the connection is established, and would leak the connection if it
+  // threw.
   attempt.signal.throwIfAborted = () => {};
   const connection = await Deno.connect({ ...options, signal: attempt.signal }).catch((error) => {
     signal.throwIfAborted();

@@ -1,6 +1,8 @@
 import type net from "node:net";
 
-/** Formats whole seconds exactly, as the options of commands take them: `90s`, `15m`, `36h`. */
+/**
+ * Formats a number of seconds without rounding, in the syntax of command-line options: `90s`, `15m`, `36h`.
+ */
 export function intervalText(seconds: number): string {
   if (seconds % 3600 === 0) return `${seconds / 3600}h`;
   return seconds % 60 === 0 ? `${seconds / 60}m` : `${seconds}s`;
@@ -33,7 +35,7 @@ export function excerpt(text: string, maxLength: number): string {
   return text.slice(0, maxLength).replace(/\p{Cc}/gu, "?");
 }
 
-/** Orders texts by their UTF-16 code units, and therefore alike on all nodes, whatever their locale. */
+/** Compares strings by UTF-16 code units, so that the order is the same on all nodes regardless of locale. */
 export function compareTexts(a: string, b: string): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }

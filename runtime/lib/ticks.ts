@@ -1,12 +1,16 @@
 /**
- * Timers for polls that run as long as the agent does. Waking the thread costs more than most of these polls, so they are due at the
- * multiples of their intervals on the process's monotonic clock, and share wake-ups. Use multiples of 250 ms.
+ * Aligned timers for polling loops that run for the agent's whole lifetime. Waking the thread costs more than
+ * most of these polls. So each timer fires at multiples of its interval on the process's monotonic clock, and
+ * the timers share wake-ups. Use intervals that are multiples of 250 ms.
  *
  * @module
  */
 import { sleep } from "./async.ts";
 
-/** Time by which a timer may fire early, milliseconds. Its tick must not count as the next one then. */
+/**
+ * How much too early a timer may fire, in milliseconds. Within this margin, a tick counts as having passed,
+ * so that it does not fire twice.
+ */
 const EARLY_MS = 2;
 
 /** Returns the time until the next multiple of `intervalMs`, in whole milliseconds. */
@@ -14,12 +18,18 @@ export function untilTickMs(intervalMs: number, nowMs = performance.now()): numb
   return intervalMs + EARLY_MS - (Math.floor(nowMs) + EARLY_MS) % intervalMs;
 }
 
-/** Waits for the next multiple of `intervalMs`. Returns false, at once, if `signal` aborts. */
+/**
+ * Waits for the next multiple of `intervalMs`, and returns true. Returns false immediately if `signal`
+ * aborts.
+ */
 export function nextTick(intervalMs: number, signal: AbortSignal): Promise<boolean> {
   return sleep(untilTickMs(intervalMs), signal).then(() => true, () => false);
 }
 
-/** Calls `poll` at each multiple of `intervalMs` until disposal, with the milliseconds by which it is late. Missed ticks are skipped. */
+/**
+ * Calls `poll` at each multiple of `intervalMs` until disposal, and passes how late the call is, in
+ * milliseconds. Missed ticks are skipped.
+ */
 export function everyTick(intervalMs: number, poll: (lateMs: number) => void): Disposable {
   let timer: ReturnType<typeof setTimeout>;
   const arm = () => {

@@ -17,7 +17,10 @@ export interface EngineUnderTest extends AsyncDisposable {
   restartContainerd(): Promise<void>;
 }
 
-/** Registers the tests that every {@linkcode ContainerEngine} must pass. All use the same engine. */
+/**
+ * Registers the tests that every {@linkcode ContainerEngine} must pass. All the tests share one engine
+ * instance.
+ */
 export function engineContract(
   name: string,
   open: () => Promise<EngineUnderTest>,
@@ -205,7 +208,7 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     assert.deepEqual([status, address, labels], ["no-task", undefined, { k: "v" }]);
     assert.ok((await engine.metrics(a)).isLast);
     const ended = { follow: true, writerEnded: AbortSignal.abort() };
-    for await (const _ of engine.logs(a, ended)); // ends by itself
+    for await (const _ of engine.logs(a, ended)); // following the log must end without an abort
     assert.deepEqual(Object.values(await engine.collectGarbage()).filter((count) => count > 0), []);
     const again = await engine.restart(a);
     assert.ok(again.status === "running" && again.address !== undefined);

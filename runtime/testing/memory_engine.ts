@@ -38,7 +38,7 @@ export interface MemoryEngineOptions {
   nowMs?: () => number;
 }
 
-/** Exit codes of a process ended by SIGKILL and SIGTERM. */
+/** Exit codes of a process that was terminated by SIGKILL and by SIGTERM. */
 const [EXIT_KILLED, EXIT_TERMINATED] = [137, 143];
 /** Maximum length of an id, as in {@linkcode ContainerEngine}'s implementation for containerd. */
 const MAX_ID_LENGTH = 76;
@@ -66,7 +66,10 @@ interface Entry {
  * ```
  */
 export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
-  /** A machine on which only the containers in `used` take memory, in bytes by their ids. */
+  /**
+   * Simulates the memory of a machine on which only containers use memory. `used` has the bytes that each
+   * container uses, by id.
+   */
   readonly memory = {
     sizeBytes: 24 * 2 ** 30,
     used: new Map<string, number>(),
@@ -77,13 +80,13 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       return { usedBytes, freeBytes: this.memory.sizeBytes - usedBytes };
     },
   };
-  /** Images that `create` accepts; all if absent. */
+  /** The images that `create` accepts. If absent, all images are accepted. */
   images?: Set<string>;
   /** Digests by image reference; may change between calls, as after a push of the same tag. */
   readonly digests = new Map<string, string>();
   /** Health checks of images, by image reference. */
   readonly healthchecks = new Map<string, ImageHealthcheck>();
-  /** Lowest ports that images expose, by image reference. */
+  /** The lowest port that each image exposes, by image reference. */
   readonly exposedPorts = new Map<string, number>();
   /** Names of the keys that signed images, by image reference. */
   readonly signers = new Map<string, string>();
@@ -91,7 +94,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   readonly declared = new Map<string, readonly string[]>();
   /** First three bytes of the containers' addresses. */
   network = "192.168.127";
-  /** What runs virtual machines; absent if this machine cannot. */
+  /** The accelerator that runs virtual machines; absent if the simulated machine cannot run any. */
   accelerator?: Accelerator;
   runtimes = () => Promise.resolve(["runc", ...this.accelerator ? [VM_RUNTIME, `${VM_RUNTIME}/qemu`] : []]);
   /** Handles `exec`; by default prints the arguments and exits with 0. */
@@ -412,7 +415,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
 
   // ---- Simulated events.
 
-  /** Ends the container's init process and notifies watchers. */
+  /** Simulates the exit of a container's init process, and notifies watchers. */
   exit(id: string, exitCode: number): void {
     const { info } = this.#entry("end", id);
     if (info.status !== "running" && info.status !== "paused" && info.status !== "suspended") {
@@ -423,7 +426,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     this.#emit({ type: "exit", id, pid, exitCode, atMs: info.exitedAtMs! });
   }
 
-  /** Overrides metrics of the task, which by default uses half of a CPU. */
+  /** Overrides the metrics of a container's task. By default a task uses half of a CPU. */
   use(id: string, metrics: Partial<ContainerMetrics>): void {
     this.#used.set(id, metrics);
   }
@@ -569,7 +572,7 @@ export class MemoryEvents {
     }
   }
 
-  /** Resolves with the exit code of a container once it ends. */
+  /** Resolves with the exit code of a container once it exits. */
   async exitOf(id: string): Promise<number> {
     const end = new AbortController();
     for await (const event of this.watch(end.signal)) {
@@ -638,10 +641,13 @@ class MemoryLog {
   }
 }
 
-/** Memory use of a simulated container, bytes. */
+/** Memory use of a simulated container, in bytes. */
 const MEMORY_BYTES = 1 << 20;
 
-/** Returns the metrics of a task that uses half of a CPU and writes one byte per millisecond, after it has waited for its start. */
+/**
+ * Returns simulated metrics for a task that uses half of a CPU and writes one byte per millisecond. The task
+ * is idle for the first `waitedMs` after its start.
+ */
 function memoryMetrics(
   { pid, exitCode, exitedAtMs }: ContainerInfo,
   times: { startedAtMs: number; waitedMs?: number; nowMs: number },
@@ -716,7 +722,7 @@ function memorySession(options: {
   };
 }
 
-/** Creates the session of a process that has printed `output` and ended. */
+/** Creates the session of a process that has printed `output` and exited. */
 function memoryProcess(
   { output, exitCode }: { output: string; exitCode: number },
   { pid, tty = false, stdin = false }: Pick<ExecOptions, "tty" | "stdin"> & { pid: number },

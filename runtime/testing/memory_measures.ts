@@ -7,7 +7,7 @@ import { MemoryFiles } from "./memory_engine.ts";
 export abstract class MemoryMeasures {
   /** Disk usage of the containers, by id; none by default. */
   readonly diskUsages = new Map<string, Partial<DiskUsage>>();
-  /** Levels of the containers' own file systems, by id. */
+  /** Free and total space of the containers that have their own file system, by container id. */
   readonly ownDiskLevels = new Map<string, DiskLevel>();
   diskTotal: DiskAmount = { bytes: 2 ** 40, inodes: 2 ** 26 };
   readonly files = new MemoryFiles();

@@ -4,26 +4,29 @@ import { randomBytes } from "node:crypto";
 import { until } from "../../tests/support/until.ts";
 import { type FileAccess, MAX_FILE_BYTES } from "../files/file_access.ts";
 
-/** A running container of BusyBox. */
+/** A running BusyBox container, and the file access that is tested against it. */
 export interface FilesUnderTest {
   files: FileAccess;
   id: string;
   /** Runs a script as root of the container, and returns its output. */
   shell(script: string): Promise<string>;
-  /** The user of the container's process, as `UID:GID`. */
+  /** The user of the container's process, in the form `UID:GID`. */
   owner: string;
   /** A directory of the container that is read-only. */
   readOnly: string;
 }
 
-/** Checks `get` and `put`, which use other programs on the node than in a guest. Each call takes a second under emulation. */
+/**
+ * Tests `FileAccess.get` and `put`, whose implementations differ between containers and virtual machines.
+ * Each call takes a second in an emulated virtual machine.
+ */
 export async function checkSingleFiles({ files, id, shell, owner, readOnly }: FilesUnderTest): Promise<void> {
   const get = async (path: string) =>
     Buffer.concat(await Array.fromAsync(files.get(id, path), ({ data }) => data));
   const put = (path: string, data: Uint8Array, sizeBytes = data.length) =>
     files.put(id, path, { sizeBytes, data: ReadableStream.from([data]) });
   const [odd, content] = ["/tmp/one/-a $b\\n", randomBytes(300_000)];
-  // A guest cannot set the setuid bit.
+  // Set the setuid bit in a separate command, because that fails in a virtual machine.
   await shell(
     `busybox mkdir /tmp/one; cd /tmp/one; echo old >old
     busybox chmod 750 old; busybox chown 7:8 old; busybox chmod u+s old

@@ -1,5 +1,5 @@
 /**
- * Counts and ages in full words, for sentences. Also runs in browsers.
+ * Formats counts and ages in full words, for use in sentences. Also runs in browsers.
  *
  * @module
  */

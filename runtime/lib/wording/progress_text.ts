@@ -1,6 +1,6 @@
-/** The wording of long operations on volumes, for commands and the dashboard. */
+/** Formats the progress of long-running volume operations, for the CLI and the dashboard. */
 
-/** What each kind of operation does. The name of a node follows. */
+/** The phrase that describes each kind of volume operation. A node's name is appended to the phrase. */
 const ACTIONS = {
   "backup": "backing up on",
   "backup-copy": "copying backups to",
@@ -17,7 +17,7 @@ const ACTIONS = {
 
 export type OperationKind = keyof typeof ACTIONS;
 
-/** See the message `VolumeOperation`. */
+/** Progress of a running volume operation. The fields are those of the protobuf message `VolumeOperation`. */
 export interface OperationState {
   kind: string;
   node: string;
@@ -38,7 +38,10 @@ export function operationText(state: OperationState): string {
   ].join(", ");
 }
 
-/** Returns the time that the rest takes at the current rate; undefined without a rate, or without a known rest. */
+/**
+ * Estimates the remaining time of an operation from the current rate, in seconds. Returns undefined if the
+ * rate is zero or the remaining amount is unknown.
+ */
 export function remainingSeconds(
   { doneBytes, totalBytes, bytesPerSecond }: OperationState,
 ): number | undefined {

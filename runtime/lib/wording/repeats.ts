@@ -1,22 +1,29 @@
 /**
- * Wording for what is true of many subjects, so that a screen says it once. Also runs in browsers.
+ * Merges messages that say the same thing about many subjects, so that the output says it only once. Also
+ * runs in browsers.
  *
  * @module
  */
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;
-/** Number of like statements from which they become one. Two are still easier to read apart. */
+/**
+ * Minimum number of similar statements that are merged into one. Two statements are easier to read
+ * separately.
+ */
 export const MIN_MERGED = 3;
 
-/** Formats the first few of some names: `a, b, c and 7 more`. */
+/** Formats a list of names, abbreviated after the first few: `a, b, c and 7 more`. */
 export function someOf(names: Iterable<string>): string {
   const all = [...new Set(names)].sort();
   const more = all.length - MAX_NAMES;
   return all.slice(0, MAX_NAMES).join(", ") + (more > 0 ? ` and ${more} more` : "");
 }
 
-/** Groups the items that have the same key, in the order of their first ones. Fewer than {@linkcode MIN_MERGED} stay alone. */
+/**
+ * Groups items by key, in order of first appearance. Groups with fewer than {@linkcode MIN_MERGED} items are
+ * split into single items.
+ */
 export function likeGroups<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
   const keys = items.map(keyOf);
   const groups = Map.groupBy(items.keys(), (at) => keys[at]);
@@ -26,7 +33,10 @@ export function likeGroups<T>(items: readonly T[], keyOf: (item: T) => string): 
   });
 }
 
-/** Returns a text with `NAME` in place of each mention of its subject. */
+/**
+ * Replaces each mention of `subject` in a text with `NAME`, so that texts about different subjects can be
+ * compared.
+ */
 export function withoutSubject(text: string, subject: string): string {
   return text.replace(
     /[^\s"]+/g,
@@ -34,7 +44,10 @@ export function withoutSubject(text: string, subject: string): string {
   );
 }
 
-/** Returns a reason without the names of volumes, in which alone the effects of one cause differ. */
+/**
+ * Replaces the volume names in an error text with "a volume", so that errors with the same cause on different
+ * volumes compare equal.
+ */
 export function withoutVolumes(reason: string): string {
   return reason.replace(/\bvolume (?:"[^"]+"|\S+(?= (?:has|requires)\b)|(?<=of volume )\S+$)/g, "a volume");
 }
