@@ -26,10 +26,13 @@ export interface Rotation {
 }
 
 /**
- * Rotates the gossip key in three steps: installs the new key on all members, makes it the primary, and removes all other keys. A
- * step starts only after every alive member has completed the previous one, so that alive members can always decrypt each other's
- * messages. To resume an incomplete rotation, call this function again with the same key. Absent members do not get the new key, and
- * everyone with the old one can read it. Throws an Error if gossip is not encrypted.
+ * Rotates the gossip key in three steps: installs the new key on all members, makes it the primary, and
+ * removes all other keys. A step starts only after every alive member has completed the previous step, so
+ * that alive members can always decrypt each other's messages. To resume an incomplete rotation, call this
+ * function again with the same key.
+ *
+ * Members that are down do not get the new key. Anyone who has the old key can read the new key in transit.
+ * Throws an Error if gossip is not encrypted.
  */
 export async function rotateKey(
   member: KeyHolder,

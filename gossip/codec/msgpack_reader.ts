@@ -4,7 +4,7 @@ import { fromUtf8, NO_BYTES, sameBytes } from "./text.ts";
 
 /** Number of slots in the string cache; a power of two. */
 const STRING_SLOTS = 4_096;
-/** Maximum length of a cached string, bytes. */
+/** Maximum length of a cached string, in bytes. */
 const REMEMBERED_BYTES = 64;
 
 /** Interning cache for short strings. Several readers can share one cache. */

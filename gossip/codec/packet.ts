@@ -153,9 +153,9 @@ function join(messages: readonly Uint8Array[]): Uint8Array {
 
 /** Maximum number of parts of a compound message, which packs several messages into one packet. */
 const MAX_COMPOUND_PARTS = 255;
-/** Overhead per part of a compound message (its length field), bytes. */
+/** Overhead per part of a compound message (the part's length field), in bytes. */
 const COMPOUND_PART_OVERHEAD = 2;
-/** Size of a compound message's header (type and number of parts), bytes. */
+/** Size of a compound message's header (type and number of parts), in bytes. */
 export const COMPOUND_HEAD = 2;
 
 /** Encodes up to 255 non-empty messages as one compound message. */

@@ -22,9 +22,9 @@ export interface PushPullHeader {
   userStateBytes: number;
 }
 
-/** Estimated size of the header, bytes. */
+/** Estimated size of a push/pull's header, in bytes. */
 const HEADER_BYTES = 64;
-/** Estimated size of a node's entry if its encoded form is not cached, bytes. */
+/** Estimated size in bytes of a node's push/pull entry, if the encoded entry is not cached. */
 const ENTRY_BYTES = 160;
 
 /** Encodes a push/pull, with its type byte. */
@@ -67,7 +67,7 @@ export function decodePushPullHeader(reader: MsgpackReader): PushPullHeader {
  */
 export function decodePushPull(reader: MsgpackReader, aliveCache?: AliveCache): PushPull {
   const header = decodePushPullHeader(reader);
-  // An entry takes at least one byte.
+  // Reject an impossible node count early: each entry takes at least one byte.
   if (header.nodes > reader.end - reader.at) throw new DecodeError("push/pull", "the input ends inside it");
   const nodes: PushPullNode[] = [];
   for (let i = 0; i < header.nodes; i++) {

@@ -16,7 +16,10 @@ export const SerfType = {
   keyRequest: 7,
   keyResponse: 8,
   relay: 9,
-  /** Our extension: a payload for one member, which is not passed on. Stock Serf logs and drops it. */
+  /**
+   * Hypercore's extension: a payload for one member, which is not gossiped further. Stock Serf logs and drops
+   * such messages.
+   */
   direct: 128,
 } as const;
 

@@ -44,9 +44,9 @@ export function emptySerfPushPull(): SerfPushPull {
   };
 }
 
-/** Estimated size of the fixed fields in Serf's part of a push/pull, bytes. */
+/** Estimated size of the fixed fields in Serf's part of a push/pull, in bytes. */
 const HEADS_BYTES = 512;
-/** Estimated size of a member's name and Lamport time, bytes. */
+/** Estimated size of a member's name and Lamport time, in bytes. */
 const TIME_BYTES = 24;
 
 /** Encodes Serf's part of a push/pull, with its type byte. */

@@ -175,7 +175,7 @@ export class StreamReader {
     const limit = LIMITS.streamBytes;
     if (this.#length + chunk.length > limit) throw new DecodeError("stream", `it exceeds ${limit} bytes`);
     if (this.#length === 0) {
-      // Most messages arrive in one chunk, which is not copied.
+      // Try to decode the chunk directly. Most messages arrive in one chunk, which then need not be copied.
       const message = this.#tryOpen(chunk);
       if (message !== undefined) return message;
     }

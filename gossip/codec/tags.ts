@@ -30,7 +30,7 @@ export function decodeTags(meta: Uint8Array): Map<string, string> {
   try {
     for (let entries = reader.map(); entries > 0; entries--) tags.set(reader.string(), reader.string());
   } catch (error) {
-    // Tags before a malformed one are kept, as in Serf.
+    // As in Serf, keep the tags that were decoded before the malformed one.
     if (!(error instanceof DecodeError)) throw error;
   }
   return tags;

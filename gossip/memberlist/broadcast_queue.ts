@@ -1,7 +1,10 @@
 /** Reason why a broadcast left the queue. */
 export type BroadcastEnd = "sent" | "replaced" | "dropped";
 
-/** Compaction threshold: a {@linkcode Stack} is compacted when more than half of its broadcasts, plus this number, have ended. */
+/**
+ * Compaction threshold. A {@linkcode Stack} is compacted when the number of ended broadcasts in it exceeds
+ * half of its size plus this number.
+ */
 const SPARE_REMOVED = 16;
 
 /** Subject of a broadcast, such as a node. A new broadcast replaces the queued one with the same subject. */
@@ -28,7 +31,10 @@ export interface QueueOptions {
   subject?: Subject;
   /** Maximum number of transmissions; the queue's limit by default. */
   sends?: number;
-  /** Whether it counts as transmitted once, so that it is not sent immediately. */
+  /**
+   * Whether the broadcast starts with one transmission already counted, so that it is not sent immediately
+   * like a new broadcast.
+   */
   isRepeat?: boolean;
   /** Called when the broadcast leaves the queue. */
   onEnd?(end: BroadcastEnd): void;
@@ -36,9 +42,9 @@ export interface QueueOptions {
 
 /** Options for selecting the broadcasts of a packet. */
 export interface PickOptions {
-  /** Overhead of each message in the packet, bytes. */
+  /** Overhead of each message in the packet, in bytes. */
   overhead: number;
-  /** Maximum total size of the messages with their overhead, bytes. */
+  /** Maximum total size of the selected messages including their overhead, in bytes. */
   limit: number;
   /** Whether to select only broadcasts that have not been transmitted yet. */
   freshOnly?: boolean;

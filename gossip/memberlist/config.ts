@@ -1,6 +1,6 @@
 /** Timing and size settings of memberlist. The profiles `lan`, `wan` and `local` have the defaults of hashicorp/memberlist. */
 export interface MemberlistTiming {
-  /** Timeout of a stream, from dialing to the response, milliseconds. */
+  /** Timeout of a TCP stream, from dialing to the response, in milliseconds. */
   tcpTimeoutMs: number;
   /** Number of nodes that are asked to send an indirect ping to an unresponsive node. */
   indirectChecks: number;
@@ -20,7 +20,7 @@ export interface MemberlistTiming {
   gossipToTheDeadMs: number;
 }
 
-/** Names of the timing profiles. `hypercore` has the values of the original Hypercore, written in Go. */
+/** Names of the timing profiles. `hypercore` has the values of the upstream Go project. */
 export type Profile = "hypercore" | "lan" | "wan" | "local";
 
 const LAN: MemberlistTiming = {
@@ -75,7 +75,7 @@ export interface EagerOptions {
   fanout: number;
   /** Capacity of the token bucket: maximum number of rounds in a burst. */
   burst: number;
-  /** Time to refill one token, milliseconds. */
+  /** Time to refill one token of the bucket, in milliseconds. */
   refillMs: number;
 }
 
@@ -100,8 +100,8 @@ export interface MemberlistConfig extends MemberlistTiming {
    */
   deadNodeReclaimMs?: number;
   /**
-   * Whether to verify a node that announces a known name at another address. Both addresses are pinged, and the new one is accepted
-   * if only that one responds.
+   * Whether to verify a node that announces a known name at a different address. Both addresses are pinged,
+   * and the new address is accepted only if it responds and the old address does not.
    */
   verifyMoves: boolean;
   /** Whether to probe a suspected node once more, by packet and by stream, before it is declared dead. */

@@ -13,7 +13,10 @@ const MAX_KEYS_TRIED = 4;
  */
 export type Merge = (remote: PushPull, options: { answered: boolean }) => string | undefined;
 
-/** Runs the push/pulls that this node starts. A join also tries other installed keys, for a node that lacks the primary one. */
+/**
+ * Runs the push/pulls that this node starts. A join also tries the other installed keys, in case the peer
+ * lacks this node's primary key.
+ */
 export class Exchanges {
   readonly #ctx: Context;
   readonly #streams: Streams;
@@ -38,7 +41,10 @@ export class Exchanges {
     this.#try(to, { ...options, others: others ?? [] }, done);
   }
 
-  /** Dials with `key`, by default the primary one, and after a refusal with each of the `others`. */
+  /**
+   * Dials the peer and encrypts with `key`, by default the primary key. If the peer rejects that key, tries
+   * each key in `others`.
+   */
   #try(
     to: Endpoint,
     { join, key, others }: { join: boolean; key?: Uint8Array; others: Uint8Array[] },

@@ -5,9 +5,9 @@ import { BroadcastQueue, type PickOptions, type QueueOptions, retransmitLimit } 
 import type { Context } from "./context.ts";
 import type { Node } from "./node.ts";
 
-/** Overhead per message in a compound message, bytes. */
+/** Overhead per message in a compound message, in bytes. */
 const PART_OVERHEAD = 2;
-/** Size of a compound message's header, bytes. */
+/** Size of a compound message's header, in bytes. */
 const COMPOUND_HEAD = 2;
 /**
  * Maximum number of queued membership broadcasts. Above it, the broadcasts with the most transmissions are dropped. Their content
@@ -118,7 +118,8 @@ export class Gossiper {
     const fanout = this.#fanout();
     const nodes = table.pick(fanout, (candidate) => this.#hears(candidate));
     if (nodes.length === 0) return;
-    // A small cluster has too few nodes to catch up with a backlog, unless each gets several packets.
+    // With a backlog, send the full number of packets even if a small cluster has fewer nodes. Otherwise the
+    // queue would drain too slowly.
     const packets = fanout > config.gossipNodes ? fanout : nodes.length;
     for (let i = 0; i < packets; i++) {
       const node = nodes[i % nodes.length];
