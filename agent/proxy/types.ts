@@ -8,7 +8,7 @@ import type { AccessLogOptions } from "./telemetry/access_log.ts";
 export interface ProxyOptions {
   /** Addresses that each host port listens on; `::` includes IPv4. */
   bindHosts: readonly string[];
-  /** IPv4 address on which the name server of containers listens; absent for none. */
+  /** IPv4 address on which the name server for containers listens. Absent to run no name server. */
   nameServer?: string;
   /** Number of worker threads, at least 1. No more than 64 are started. */
   workers: number;
@@ -56,10 +56,14 @@ export interface Destination {
    * other workload or service has. The proxy then serves plain HTTP on the port.
    */
   ownsPort?: boolean;
-  /** Whether the workload has no host names of its own, so that only the {@linkcode Service.rules} lead to it. */
+  /**
+   * Whether the workload has no host names of its own, so that it is reachable only through the service's
+   * {@linkcode Service.rules}.
+   */
   isHidden?: boolean;
   /**
-   * Whether the workload or service was serving and is expected back. While it has no route, requests wait for it.
+   * Whether the workload or service was serving and is expected back. While there is no route, requests wait
+   * instead of failing.
    */
   isSwitching?: boolean;
   /**
@@ -69,7 +73,7 @@ export interface Destination {
   isHttp2?: boolean;
 }
 
-/** A workload's host names on a host port, and the upstreams that serve it. */
+/** A workload's host names on a host port, and the upstreams that serve the workload. */
 export interface Route extends Destination {
   /**
    * Time of the workload's last start on this node, milliseconds since the epoch. Within {@linkcode ProxyLimits.startTimeoutMs}
@@ -77,14 +81,15 @@ export interface Route extends Destination {
    */
   startedAtMs?: number;
   /**
-   * Version of the protections of the workload's service, at most 64 hexadecimal digits; absent if it has none. Requests that another
-   * node has admitted under another version are returned to it.
+   * Version of the protections (passwords and allow lists) of the workload's service, at most 64 hexadecimal
+   * digits. Absent if there are no protections. A request that another node has checked against a different
+   * version is sent back to that node.
    */
   protections?: string;
   upstream: Upstream;
   /**
-   * Fallback upstreams, in order of preference. A request is retried on them only if the previous attempts cannot have had side
-   * effects.
+   * Fallback upstreams, in order of preference. A request is retried on a fallback only if the previous
+   * attempts cannot have had side effects.
    */
   fallbacks?: readonly Upstream[];
   /** Overrides {@linkcode ProxyLimits.responseTimeoutMs} for this route. */
@@ -94,21 +99,26 @@ export interface Route extends Destination {
 }
 
 /**
- * A service with any number of replicas. Requests for its host names are distributed among them. The `id` of a service is not a
- * host name. Each replica also has a route of its own.
+ * A service with any number of replicas. Requests for the service's host names are distributed among the
+ * replicas. The `id` of a service is not a host name. Each replica also has a separate route.
  */
 export interface Service extends Destination {
   /** Whether other workloads and services with the same name, domain or port take precedence over the service. */
   isStandby?: boolean;
   /** Whether to use sticky sessions: a cookie binds each client to one replica. */
   isSticky?: boolean;
-  /** If present, these are the only ways to the service: its aliases and domains lead to it only by one of them. */
+  /**
+   * Path rules of the service. If present, the service's aliases and domains reach the service only through
+   * one of these rules.
+   */
   rules?: readonly PathRule[];
   /** Replicas that receive requests. `id` is the workload id, `slot` the index of the replica within the service, from 1. */
   replicas: readonly { id: string; slot: number }[];
 }
 
-/** A workload that is temporarily unavailable: its host names get 503 instead of 404. */
+/**
+ * A workload that is temporarily unavailable. Requests for the workload's host names get 503 instead of 404.
+ */
 export interface Outage extends Destination {
   /** Reason for the outage, visible to clients; completes the sentence "The workload …". */
   reason: string;
@@ -118,14 +128,20 @@ export interface Outage extends Destination {
   isLost?: boolean;
 }
 
-/** The routes that change together: those of an application, or of a single workload. A service has its replicas in its own group. */
+/**
+ * A set of routes that is replaced as a unit: the routes of one application, or of a single workload. A
+ * service and its replicas are always in the same group.
+ */
 export interface RouteGroup {
   routes: readonly Route[];
   outages?: readonly Outage[];
   services?: readonly Service[];
 }
 
-/** The groups that replace those with the same keys. An empty group removes one. */
+/**
+ * Route groups by key, each of which replaces the current group with the same key. An empty group removes the
+ * current group.
+ */
 export type RouteChanges = ReadonlyMap<string, RouteGroup>;
 
 export interface ListenOptions {
@@ -138,8 +154,8 @@ export interface ListenOptions {
 export type ApplyOptions = Omit<RouteGroup, "routes"> & ListenOptions;
 
 /**
- * An upstream that the proxy connects to directly: a container on this node, or a host port of a node that runs the original agent,
- * written in Go.
+ * An upstream that the proxy connects to directly: a container on this node, or a host port of a node that
+ * runs the agent of the upstream Go project.
  */
 export interface LocalUpstream {
   kind: "tcp";
@@ -163,7 +179,7 @@ export interface PortFailure {
   /** Protocol of the port; TCP if absent. */
   protocol?: "tcp" | "udp";
   reason: string;
-  /** Whether the port is open on other addresses. */
+  /** Whether the port failed on only some addresses, and is open on the others. */
   isPartial?: boolean;
 }
 
@@ -182,40 +198,54 @@ export interface RelayedPort extends RelayPort {
   port: number;
   /** Whether each TCP connection to a workload begins with a header of the PROXY protocol, version 2. */
   hasProxyProtocol?: boolean;
-  /** Targets with different ids are replicas and share the load. Those with the same id are instances, in order of preference. */
+  /**
+   * The workloads to relay to. Targets with different ids are replicas, and share the load. Targets with the
+   * same id are instances of one workload, in order of preference.
+   */
   targets: readonly RelayTarget[];
-  /** Set while its service serves or is switching. Until `startsUntilMs` (since the epoch), a target may not listen yet. */
+  /**
+   * Set while the port's service is serving or temporarily unavailable, so that clients may wait for it.
+   * Until `startsUntilMs` (milliseconds since the epoch), a newly started target may not be listening yet.
+   */
   awaited?: { startsUntilMs: number };
 }
 
 /**
- * Configuration of the layer-4 relay. It serves the clients of published ports that the kernel cannot forward: those of ports with
- * the PROXY protocol, and those that use IPv6 or a loopback address.
+ * Configuration of the layer-4 relay. The relay serves the clients of published ports that the kernel cannot
+ * forward: clients of ports with the PROXY protocol, and clients that use IPv6 or a loopback address.
  */
 export interface RelayTable {
   published: readonly RelayedPort[];
   /**
-   * Workloads of this node that accept relayed connections. Removing a workload closes its open connections, so every running
-   * workload must stay in the table, even if it is unhealthy.
+   * Workloads of this node that accept relayed connections. Removing a workload closes the open connections
+   * to it, so every running workload must stay in the table, even if it is unhealthy.
    */
   workloads: readonly { id: string; address: string }[];
-  /** Number of changes of the node's addresses. After each, UDP ports open sockets for the new ones. */
+  /**
+   * Counter that increases whenever the node's addresses change. After each change, the UDP ports open
+   * sockets for the new addresses.
+   */
   addressChanges?: number;
 }
 
-/** The addresses under which the cluster's workloads can reach a proxy. Networks are in CIDR notation. */
+/**
+ * The source addresses from which the cluster's workloads can reach a proxy. Networks are in CIDR notation.
+ */
 export interface ClusterAddresses {
   /** IP addresses of this machine's interfaces. */
   own: readonly string[];
-  /** All members, with their IP addresses and the IPv4 subnets of their workloads. */
+  /** All members, each with the node's IP addresses and the IPv4 subnets of the node's workloads. */
   nodes: readonly { addresses: readonly string[]; subnets: readonly string[] }[];
-  /** The network from which new subnets are taken, and that of all workloads' IPv6 addresses. */
+  /**
+   * The address pools of workloads: the network from which new subnets are allocated, and the network of all
+   * workloads' IPv6 addresses.
+   */
   pools: readonly string[];
 }
 
 /** Certificate for the domains of workloads. */
 export interface DomainCertificate {
-  /** Host names in lower case; `*.example.org` covers one label. */
+  /** Host names in lower case. A wildcard such as `*.example.org` matches one label. */
   names: readonly string[];
   /** Certificate chain and private key, PEM. */
   cert: string;
@@ -224,7 +254,7 @@ export interface DomainCertificate {
   redirectTo?: string;
 }
 
-/** Activity of a workload on this node: its requests and relayed connections. */
+/** Activity of a workload on this node, counting both requests and relayed connections. */
 export interface WorkloadActivity {
   /** Number of requests and connections in progress. */
   inUse: number;
@@ -248,7 +278,10 @@ export interface SleepingWorkloads {
    * unchanged.
    */
   release(address: string, to?: string): Promise<void>;
-  /** Rejects the held requests with 503, and holds new ones again. Without a reason, all are routed anew until the release. */
+  /**
+   * Rejects the held requests with 503, and continues to hold new requests. Without a reason, the workload is
+   * stopping, and all requests are routed again until `release` is called.
+   */
   refuse(address: string, reason?: string): Promise<void>;
 }
 
@@ -258,40 +291,50 @@ export interface SleepingWorkloads {
  */
 export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;
-  /** Whether a proxy of the previous agent was still serving when this one started. */
+  /** Whether the previous agent's proxy was still serving when this agent started. */
   readonly wasAdopted?: boolean;
-  /** Why no process can be started in place of one that has failed; undefined while one runs. */
+  /** Why a failed proxy process cannot be replaced. Undefined while a process is running. */
   readonly failure?: string;
-  /** Time for which it would go on serving if the agent stopped now, milliseconds; may be 0 or infinite. */
+  /**
+   * How long the proxy would keep serving if the agent stopped now, in milliseconds. May be 0 or infinite.
+   */
   readonly unattendedMs?: number;
-  /** Ignores further changes. An agent that stops loses its view of the cluster, and the proxy must keep the last complete one. */
+  /**
+   * Makes the proxy ignore further changes. A stopping agent loses its view of the cluster, and the proxy
+   * must keep the last complete view.
+   */
   freeze?(): void;
   /**
-   * Says that the agent's view is complete. Until then, a proxy that has outlived the last agent serves what that one gave it. `resync` is
-   * called whenever a process has got the whole state, to find and retry the ports that it could not open.
+   * Signals that the agent's view of the cluster is complete. Until then, a proxy that has outlived the
+   * previous agent keeps serving the previous agent's state. `resync` is called whenever a proxy process has
+   * received the whole state, to find and retry the ports that could not be opened.
    */
   commit?(resync: () => Promise<unknown>): Promise<void>;
-  /** Replaces the certificate of {@linkcode ProxyOptions.tls}. No connection is refused or cut. */
+  /** Replaces the certificate from {@linkcode ProxyOptions.tls}. No connection is refused or interrupted. */
   setDefaultCertificate(pair: KeyPair | undefined): Promise<void>;
   /**
-   * Changes the route table, at the cost of the changed groups. Resolves once every worker serves the new table, and the listeners were opened and closed to match
-   * it. Ports of unavailable workloads stay open. Requests in flight complete. Returns the ports that could not be opened; they do
-   * not affect the others.
+   * Changes the route table. The cost depends only on the changed groups. Resolves once every worker serves
+   * the new table, and the listeners were opened and closed to match. Ports of unavailable workloads stay
+   * open, and requests in flight complete. Returns the ports that could not be opened, which do not affect
+   * the other ports.
    */
   update(changes: RouteChanges, options?: ListenOptions): Promise<PortFailure[]>;
   /** Like {@linkcode update}, for a table that consists of one group. */
   apply(routes: readonly Route[], options?: ApplyOptions): Promise<PortFailure[]>;
   /**
-   * Opens the listener of a host port before its first route, so that a port conflict is detected before the container is created.
-   * Throws an Error with port and reason if the port cannot be opened. The reservation ends when it is released or when `update`
-   * receives a route on the port.
+   * Opens the listener of a host port before the port has a route, so that a port conflict is detected before
+   * the container is created. Throws an Error with the port and the reason if the port cannot be opened. The
+   * reservation lasts until it is released, or until `update` receives a route on the port.
    */
   reserve(hostPort: number): Promise<{ release(): Promise<void> }>;
-  /** Throws an Error with port and reason if a port cannot be published. Addresses on which it is open are skipped. */
+  /**
+   * Throws an Error with the port and the reason if a port cannot be published. Addresses on which the proxy
+   * already has the port open are skipped.
+   */
   checkPort(port: RelayPort): Promise<void>;
   /**
-   * Replaces the relay table. Open connections continue, except those to workloads that were removed from `workloads`. Returns the
-   * ports that could not be opened; they do not affect the others.
+   * Replaces the relay table. Open connections continue, unless the workload was removed from `workloads`.
+   * Returns the ports that could not be opened, which do not affect the other ports.
    */
   applyRelays(table: RelayTable): Promise<PortFailure[]>;
   /**
@@ -310,11 +353,17 @@ export interface Proxy extends AsyncDisposable {
    * are challenges. Resolves once all workers use the new responses. Returns the ports that could not be opened.
    */
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]>;
-  /** Replaces the given parts of the name server's table. Its port opens with the first `clients`. */
+  /** Replaces the given parts of the name server's table. The DNS port opens when `clients` is first set. */
   setNames(change: Partial<NameTable>): Promise<void>;
-  /** Replaces the addresses by which allow lists recognize workloads. Resolves once all workers use them. */
+  /**
+   * Replaces the addresses by which allow lists recognize workloads. Resolves once all workers use the new
+   * addresses.
+   */
   setClusterAddresses(addresses: ClusterAddresses): Promise<void>;
-  /** Replaces the settings. Resolves once all workers use them, also for the next request on an open connection. */
+  /**
+   * Replaces the site settings. Resolves once all workers use the new settings, which also apply to the next
+   * request on an open connection.
+   */
   setSiteSettings(settings: SiteSettings): Promise<void>;
   /**
    * Sets or replaces this node's identity for connections between nodes. If the port cannot be opened, throws an Error that
@@ -329,39 +378,60 @@ export interface Proxy extends AsyncDisposable {
   requests(): Promise<WorkloadRequests[]>;
 }
 
-/** A proxy that can pass its ports to another one of the same user without refusing a connection. The methods are in their order. */
+/**
+ * A proxy that can hand its ports over to another proxy process of the same user without refusing a
+ * connection. The methods are listed in the order in which a handover calls them.
+ */
 export interface ReplaceableProxy extends Proxy {
-  /** Lets a successor open the name server's port. Returns the open TCP ports, which it can open too. */
+  /**
+   * Called on the old proxy. Lets the successor open the name server's port, and returns the open TCP ports,
+   * which the successor can open too.
+   */
   offerPorts(): number[];
-  /** Tells the successor which TCP ports are not taken by another program. It gets all new connections to those that it opens. */
+  /**
+   * Called on the successor, with the TCP ports that the old proxy has open, so that they are not mistaken
+   * for another program's ports. The successor gets all new connections to each port that it opens.
+   */
   inheritPorts(ports: readonly number[]): void;
-  /** Closes the published UDP ports, which cannot be shared. */
+  /** Called on the old proxy. Closes the published UDP ports, which cannot be shared. */
   closeUdpPorts(): Promise<void>;
-  /** Closes all other ports, and resolves once no new request is accepted. Requests, WebSockets and relayed connections go on. */
+  /**
+   * Called on the old proxy. Closes all remaining ports, and resolves once no new request is accepted. Open
+   * requests, WebSockets and relayed connections continue.
+   */
   retire(): Promise<void>;
-  /** Tells the successor that it has all ports to itself. */
+  /** Called on the successor, once the old proxy has closed all ports. */
   ownPorts(): void;
-  /** Reports whether a connection is open, or a name query unanswered. */
+  /** Reports whether any connection is open, or any DNS query is unanswered. */
   isBusy(): Promise<boolean>;
 }
 
-/** The settings for all sites, which can change while the proxy runs. A new proxy has none. */
+/**
+ * The settings for all sites, which can change while the proxy runs. A new proxy starts with all settings
+ * unset.
+ */
 export interface SiteSettings {
   /**
-   * Domain of the cluster. Workloads answer at `<id or name>.<baseDomain>`, at the bare id or name, and at the domains of their
-   * routes. If absent, the first label of any host name can be an id or name.
+   * Base domain of the cluster. A workload is reachable at `<id or name>.<baseDomain>`, at the bare id or
+   * name, and at the domains of the workload's routes. If absent, the first label of any host name can be an
+   * id or name.
    */
   baseDomain?: string;
-  /** A base domain that is no longer in force. Its names still lead visitors to their workloads, unless one is a workload's domain. */
+  /**
+   * A base domain whose setting is quarantined. Names below this domain still route to the workloads, unless
+   * a workload has the name as an explicit domain.
+   */
   suspendedBaseDomain?: string;
   /** `max-age` of Strict-Transport-Security (HSTS) for domains with a certificate, in seconds. Absent to disable HSTS. */
   hstsSeconds?: number;
   /**
-   * Networks (CIDR) of trusted proxies, such as load balancers that terminate TLS. Their `X-Forwarded-*` or `Forwarded` headers identify
-   * the client; the same headers from other clients are replaced. None by default.
+   * Networks (CIDR) of trusted proxies, such as load balancers that terminate TLS. The `X-Forwarded-*` or
+   * `Forwarded` headers from these proxies identify the client. The same headers from other clients are
+   * replaced. None by default.
    *
-   * With `unknown`, any peer may be such a proxy, and none is trusted. A request that names a client then passes no list of allowed
-   * addresses, which might contain the proxy's own. Only a claim of HTTPS is believed, so that no visitor is redirected in a circle.
+   * With `unknown`, any peer may be such a proxy, and none is trusted. A request that names a client in these
+   * headers then fails every allow list, because the list might contain the proxy's own address. Only a
+   * reported scheme of HTTPS is believed, to avoid redirect loops.
    */
   trustedProxies?: readonly string[] | "unknown";
 }
@@ -372,11 +442,14 @@ export interface ProxyStats {
   bytesIn: number;
   bytesOut: number;
   openConnections: number;
-  /** Number of requests that could not be delivered, and wait for another attempt or its response. */
+  /**
+   * Number of requests that could not be delivered, and are waiting for a retry or for the response to a
+   * retry.
+   */
   waitingRequests: number;
   /** Number of client connections refused with 503 at the connection limit. */
   refusedConnections: number;
-  /** Number of connections, streams of other nodes and UDP clients that were closed to make room for others. */
+  /** Number of connections, streams from other nodes and UDP clients that were evicted from a full pool. */
   evictedConnections: number;
   /** Number of client connections in a protocol that the port does not serve, such as TLS on a plain HTTP port. */
   unrecognizedConnections: number;
@@ -395,7 +468,7 @@ export interface ProxyStats {
    * `failed` counts failed attempts to connect to a workload.
    */
   relays: { open: number; refused: number; failed: number };
-  /** Number of unexpected exceptions; each ended one connection. */
+  /** Number of unexpected exceptions, each of which aborted one connection. */
   faults: number;
   /**
    * Cumulative histogram of request durations: `counts[i]` requests took at most `bounds[i]` seconds. `count` is the total number
@@ -404,7 +477,10 @@ export interface ProxyStats {
   duration: { bounds: readonly number[]; counts: number[]; count: number; sumSeconds: number };
 }
 
-/** What a proxy shows to the proxies of other nodes. It is good for nothing else. */
+/**
+ * The credentials with which a proxy authenticates to the proxies of other nodes. They are not valid for any
+ * other purpose.
+ */
 export interface HopCredentials {
   /** Id of this node. */
   node: string;
@@ -417,17 +493,24 @@ export interface HopCredentials {
    */
   certificate: { cert: string; key: string };
   /**
-   * Keys that are derived from the gossip keys, hexadecimal, the primary first. Only in a cluster without enrolment, where those alone
-   * make a node a member. If they change, the connections from other nodes are drained, so that these prove their membership again.
+   * Keys that are derived from the gossip keys, in hexadecimal, with the primary key first. Present only in a
+   * cluster without enrolment, where knowing a gossip key is what makes a node a member. If the keys change,
+   * the connections from other nodes are drained, so that those nodes prove their membership again.
    */
   keys?: readonly string[];
 }
 
 /** What a node needs for connections with the proxies of other nodes. */
 export interface HopSettings extends HopCredentials {
-  /** Certificates of the members' proxies by node id, PEM. Connections with other nodes or certificates are closed. */
+  /**
+   * Certificates of the members' proxies by node id, in PEM. Connections with any node or certificate that is
+   * not listed are closed.
+   */
   members: Readonly<Record<string, string>>;
-  /** Address that this node has just lost. Its outgoing connections from there are closed, instead of waiting for their timeout. */
+  /**
+   * An address that this node has just lost. Outgoing connections from this address are closed immediately,
+   * rather than left to time out.
+   */
   lostAddress?: string;
   /** Listen addresses for connections from other nodes; `::` includes IPv4. */
   bindHosts: readonly string[];
@@ -436,8 +519,8 @@ export interface HopSettings extends HopCredentials {
 }
 
 /**
- * Upstream for a workload on another node: the proxy of that node, which forwards to local containers only. A
- * request therefore takes at most one hop.
+ * Upstream for a workload on another node. The upstream is that node's proxy, which forwards only to local
+ * containers, so a request takes at most one hop.
  */
 export interface PeerUpstream {
   kind: "peer";
@@ -445,7 +528,7 @@ export interface PeerUpstream {
   node: string;
   /** Address of the node. */
   hostname: string;
-  /** Hop port of the node. */
+  /** Port on which the node's proxy accepts connections from other nodes (hop port). */
   port: number;
 }
 
@@ -460,7 +543,7 @@ export interface StaleRoute {
    *
    * - `not-here`: the node does not run the workload.
    * - `unreachable`: the node cannot be reached, or cannot reach the workload.
-   * - `refused`: the node does not take this one for a member.
+   * - `refused`: the other node does not accept this node as a member.
    */
   reason: "not-here" | "unreachable" | "refused";
   /** Detail for the log. */

@@ -1,22 +1,32 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 
-/** Number of TCP handshakes with one port that may be under way. The smallest common listen backlog is five. */
+/**
+ * Maximum number of concurrent TCP handshakes with one port of a freshly started workload. The smallest
+ * common listen backlog is five.
+ */
 export const MAX_HANDSHAKES = 4;
-/** Time after which an unanswered handshake begins anew, milliseconds. It doubles each time. The kernel would wait for a second. */
+/**
+ * Initial timeout after which an unanswered TCP handshake is restarted, in milliseconds. The timeout doubles
+ * each time. The kernel alone would wait a full second to retransmit.
+ */
 export const FIRST_HANDSHAKE_MS = 50;
 
 /**
- * The time after a workload's start, in which all requests that have waited for it connect together. If more handshakes are under way
- * than its listen backlog holds, Linux answers with SYN cookies, and can reset a connection on which a POST was already sent.
+ * Paces new connections right after a workload has started, when all waiting requests connect at once. If
+ * more handshakes are in progress than the workload's listen backlog holds, Linux responds with SYN cookies,
+ * and can reset a connection on which a POST was already sent.
  */
 export class Rush {
   readonly #handshakes = new Map<number, Semaphore>();
 
-  /** `untilMs` is its end on a monotonic clock. */
+  /** `untilMs` is the time at which the pacing stops, on a monotonic clock. */
   constructor(readonly untilMs: number) {}
 
-  /** Calls `dial` in its turn, until it answers. Throws its error, also if `signal` aborts. */
+  /**
+   * Waits for a free handshake slot, then calls `dial`, and retries while the handshake times out. Throws any
+   * other error of `dial`, and also throws if `signal` aborts.
+   */
   async connect<T>(
     { port, signal }: { port: number; signal: AbortSignal },
     dial: (signal: AbortSignal) => Promise<T>,

@@ -1,7 +1,10 @@
 import type { SleepingWorkloads, WorkloadActivity } from "../types.ts";
 import type { WorkerHandle } from "../workers/handle.ts";
 
-/** Implements {@linkcode SleepingWorkloads} on the main thread: forwards each change to all workers, and sums their usage counters. */
+/**
+ * Implements {@linkcode SleepingWorkloads} on the main thread: forwards each change to all workers, and sums
+ * the workers' usage counters.
+ */
 export class SleepingInWorkers implements SleepingWorkloads {
   /** Callbacks for requests to sleeping workloads, by address. */
   readonly #sleeping = new Map<string, () => void>();
@@ -38,7 +41,10 @@ export class SleepingInWorkers implements SleepingWorkloads {
   }
 }
 
-/** Sums a workload's activity in all workers. If it is unknown, because a worker has crashed or none has started, the workload is not idle. */
+/**
+ * Sums a workload's activity over all workers. If the activity is unknown, because a worker has crashed or
+ * none has started, the workload does not count as idle.
+ */
 function sum(activities: (WorkloadActivity | undefined)[]): WorkloadActivity {
   const total = { inUse: 0, idleMs: activities.length === 0 ? 0 : Infinity };
   for (const activity of activities) {

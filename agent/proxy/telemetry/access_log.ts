@@ -73,8 +73,8 @@ export function accessLine(
 }
 
 /**
- * Extracts the logged fields of a request head. Leaves `clientAddress` empty: the caller sets it, because behind a proxy the
- * client's address differs from that of the connection.
+ * Extracts the logged fields of a request head. Leaves `clientAddress` empty for the caller to set, because
+ * behind a proxy the client's address differs from the connection's peer address.
  */
 export function loggedRequest(head: RequestHead, buffer: Uint8Array): LoggedRequest {
   const fields = { referer: "", "user-agent": "" };

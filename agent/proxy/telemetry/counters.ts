@@ -43,8 +43,9 @@ export class Counters {
   #durationSeconds = 0;
 
   /**
-   * Counts a finished request. A status above 599 counts as 5xx (RFC 9110 §15). `workload` is the id of the workload for which the
-   * request is counted. It is absent if the request had no route, or if it came from another node's proxy, which counts it itself.
+   * Counts a finished request. A status above 599 counts as 5xx (RFC 9110 §15). `workload` is the id of the
+   * workload for which the request is counted. It is absent if the request had no route, or if the request
+   * came from another node's proxy, which does the counting itself.
    */
   observe(status: number, durationMs: number, workload?: string): void {
     if (workload !== undefined) this.workloads.observe(workload, status, durationMs);
@@ -128,7 +129,7 @@ export class RequestCounters {
     requests.durations[bucketOf(durationMs)]++;
   }
 
-  /** Removes the counters of all workloads except the given ones. */
+  /** Removes the counters of all workloads that are not in `ids`. */
   retain(ids: Pick<ReadonlySet<string>, "has">): void {
     for (const id of this.#workloads.keys()) if (!ids.has(id)) this.#workloads.delete(id);
   }

@@ -1,8 +1,8 @@
 import type { Counters } from "./counters.ts";
 
-/** Maximum number of different notices per worker and minute; further ones are dropped. */
+/** Maximum number of distinct log messages per worker and minute. Further messages are dropped. */
 export const MAX_NOTICES = 64;
-/** Minimum interval between equal notices, milliseconds. */
+/** Minimum interval between identical log messages, in milliseconds. */
 const INTERVAL_MS = 60_000;
 
 /** An entry for the agent's log. */
@@ -31,11 +31,14 @@ export class Notices {
     this.#send(key, { level: "warn", message, fields });
   }
 
-  /** Counts and logs an unexpected exception that has ended a connection. Other connections are not affected. */
+  /**
+   * Counts and logs an unexpected exception that has aborted a connection. Other connections are not
+   * affected.
+   */
   fault(error: unknown): void {
     this.options.counters.faults++;
     const stack = error instanceof Error && error.stack ? error.stack : String(error);
-    // Keyed by code location, because the message may contain data of a client.
+    // Deduplicates by code location, because the message may contain data from a client.
     const key = /\n\s*at .*/.exec(stack)?.[0] ?? "fault";
     this.#send(key, { level: "error", message: "proxy connection failed unexpectedly", fields: { stack } });
   }

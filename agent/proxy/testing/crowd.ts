@@ -1,5 +1,5 @@
-// Sends requests for the workload `app`, each on a connection of its own, and prints how many got status 200. Arguments: the port and
-// the number of requests.
+// Sends requests for the workload `app`, each on a separate connection, and prints how many got status 200.
+// Arguments: the port and the number of requests.
 import { RawConnection } from "./support.ts";
 
 const [port, count] = Deno.args.map(Number), answers: Promise<string>[] = [];

@@ -4,7 +4,7 @@ import { writeAll } from "../../../runtime/lib/streams.ts";
 import { accept, type Accepting, stopAccepting } from "../io/accepting.ts";
 import { closeQuietly } from "../io/conn.ts";
 
-/** Maximum number of pieces that are cut from the start of each direction. */
+/** Maximum number of separate pieces into which the first bytes of each direction are split. */
 const MAX_CUTS = 6;
 /** Maximum pause before a piece, milliseconds. Twice the time for which the proxy waits for the first bytes of a client. */
 const MAX_PAUSE_MS = 40;
@@ -43,7 +43,7 @@ export class CuttingRelay implements AsyncDisposable {
         return forward(from, to, seededRandom(this.#random.int(1 << 30)));
       }));
     } catch {
-      // One side has reset its connection.
+      // One side has reset the connection.
     }
     [near, far].forEach(closeQuietly);
   }

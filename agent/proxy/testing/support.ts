@@ -143,7 +143,7 @@ export async function proxyTo(
   return { proxy, port, log, [Symbol.asyncDispose]: () => proxy[Symbol.asyncDispose]() };
 }
 
-/** Returns the settings among the options of a test's proxy. */
+/** Extracts the site settings from the options of a test proxy. */
 export function siteSettingsIn({ baseDomain, hstsSeconds, trustedProxies }: SiteSettings): SiteSettings {
   return { baseDomain, hstsSeconds, trustedProxies };
 }
@@ -160,8 +160,8 @@ export async function exchangeRaw(port: number, text: string): Promise<string> {
 }
 
 /**
- * Returns the file descriptors of this process's connections that were accepted on a port or opened to it. Excludes those of
- * concurrent tests, which use other ports.
+ * Returns the file descriptors of this process's connections that were accepted on a port or opened to that
+ * port. Connections of concurrent tests are excluded, because they use other ports.
  */
 export function socketsOf(port: number): { accepted: number[]; opened: number[] } {
   const suffix = `:${port.toString(16).toUpperCase().padStart(4, "0")}`;
@@ -198,6 +198,6 @@ function inodeOf(fd: string): string | undefined {
   try {
     return /^socket:\[(\d+)\]$/.exec(Deno.readLinkSync(`/proc/self/fd/${fd}`))?.[1];
   } catch {
-    return undefined; // closed in the meantime
+    return undefined; // the descriptor was closed in the meantime
   }
 }

@@ -1,4 +1,4 @@
-// A client that a test kills while its requests are in flight. Arguments: port, certificate file.
+// A client that a test kills while requests are in flight. Arguments: port, certificate file.
 const [port, certFile] = Deno.args;
 const caCerts = [await Deno.readTextFile(certFile)];
 const request = new TextEncoder().encode("GET /gone HTTP/1.1\r\nHost: app.test\r\n\r\n");

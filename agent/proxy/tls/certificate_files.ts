@@ -3,7 +3,10 @@ import type { Proxy, ProxyOptions } from "../types.ts";
 
 const POLL_MS = 2_000;
 
-/** Gives a proxy the certificate of `tls`, now and after each change until disposal. Throws like {@linkcode CertificateFiles.open}. */
+/**
+ * Installs the certificate from the `tls` files in the proxy, and again after each change of the files, until
+ * the result is disposed. Throws like {@linkcode CertificateFiles.open}.
+ */
 export async function followCertificateFiles(
   proxy: Pick<Proxy, "setDefaultCertificate">,
   { tls, tlsPollMs = POLL_MS, log }: Pick<ProxyOptions, "tls" | "tlsPollMs" | "log">,
@@ -38,8 +41,8 @@ export interface CertificateOptions {
 }
 
 /**
- * Certificate of the proxy, which is reloaded when its files change. The files are polled instead of watched, because polling also
- * detects renamed files, replaced symbolic links and new mounts.
+ * The proxy's certificate, which is reloaded when the files change. The files are polled instead of watched,
+ * because polling also detects renamed files, replaced symbolic links and new mounts.
  */
 export class CertificateFiles implements Disposable {
   #pair: KeyPair;
@@ -70,7 +73,7 @@ export class CertificateFiles implements Disposable {
   }
 
   async #poll(): Promise<void> {
-    // Reads must not overlap, because a slow read could finish after a newer one.
+    // Reads must not overlap, because a slow read could finish after a newer read.
     if (this.#isReading) return;
     this.#isReading = true;
     try {

@@ -15,12 +15,12 @@ export interface HandOversOptions {
 }
 
 /**
- * Graceful replacement of the proxy's TLS listeners. If a listener closes at the moment when a TCP handshake completes, the kernel
- * resets the connection. Therefore, replaced listeners stay open for a while, and `preferNewest` directs new connections
- * to the new ones.
+ * Graceful replacement of the proxy's TLS listeners. If a listener closes at the moment when a TCP handshake
+ * completes, the kernel resets the connection. Therefore the old listeners stay open for a while, and
+ * `preferNewest` directs new connections to the new listeners.
  */
 export class HandOvers implements AsyncDisposable {
-  /** Queued replacement; undefined once it has started. */
+  /** The queued replacement of the listeners. Undefined once the replacement has started. */
   #queued?: Promise<void>;
   /** Resolves once the last replacement is complete. Never rejects. */
   #previous: Promise<void> = Promise.resolve();
@@ -29,7 +29,8 @@ export class HandOvers implements AsyncDisposable {
   constructor(private readonly options: HandOversOptions) {}
 
   /**
-   * Replaces all TLS listeners. Resolves once the new ones receive all new connections. Concurrent calls share a queued replacement.
+   * Replaces all TLS listeners. Resolves once the new listeners receive all new connections. Concurrent calls
+   * share one queued replacement.
    */
   request(): Promise<void> {
     return this.#queued ??= this.#replace();

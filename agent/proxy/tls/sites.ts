@@ -12,7 +12,7 @@ const CHALLENGE_PATH = "/.well-known/acme-challenge/";
 export interface TlsCertificates {
   /** Version number. Workers replace their TLS listeners when it changes, even if the certificates are the same. */
   version: number;
-  /** Content of the operator's certificate files. */
+  /** The certificate and key from the operator's certificate files. */
   files?: KeyPair;
   domains: readonly DomainCertificate[];
 }
@@ -26,8 +26,8 @@ export interface SiteOptions {
 /** The parts of a request that {@linkcode Sites.answer} needs. */
 export interface SiteRequest {
   /**
-   * Scheme of the client's request. It can be `https` on a connection without TLS, if a trusted proxy in front of this one has
-   * terminated TLS.
+   * Scheme of the client's request. It can be `https` on a connection without TLS, if a trusted proxy in
+   * front of this proxy has terminated TLS.
    */
   scheme: "http" | "https";
   host: Pick<Authority, "hostname">;
@@ -100,7 +100,8 @@ export class Sites {
    */
   mayAnswer({ hostPort, secure, hop }: { hostPort: number; secure: boolean; hop?: unknown }): boolean {
     if (hop) return false;
-    // A load balancer in front can redirect the authority's requests for challenges to HTTPS.
+    // ACME challenges are answered over TLS too, because a load balancer in front may redirect the
+    // authority's requests to HTTPS.
     if (secure) return this.#hasRedirects || this.challenges.size > 0;
     return this.#certificates.size + this.challenges.size > 0 && this.#options.plainPorts.includes(hostPort);
   }
@@ -126,8 +127,8 @@ export class Sites {
   }
 
   /**
-   * Returns the value of the field Strict-Transport-Security (RFC 6797) for responses of a host; undefined to omit the field. If
-   * the workload sends this field itself, its value has precedence.
+   * Returns the value of Strict-Transport-Security (RFC 6797) for a host's responses, or undefined to omit
+   * the header. If the workload sends this header itself, the workload's value takes precedence.
    */
   transportSecurity(scheme: "http" | "https", hostname: string): string | undefined {
     const { hstsSeconds } = this;
@@ -140,7 +141,7 @@ export class Sites {
   }
 }
 
-/** Returns the wildcard that covers a name: `*.example.org` for `shop.example.org`. */
+/** Returns the wildcard that matches a name: `*.example.org` for `shop.example.org`. */
 function wildcardFor(name: string): string {
   return `*${name.slice(name.indexOf("."))}`;
 }

@@ -1,35 +1,43 @@
-// The rule that no request with an effect is executed twice; only a safe one may reach a workload again.
-// `Exchange` (exchange.ts) keeps the state, and asks `afterFailure` before each further attempt.
+// Decides when a failed request may be sent again. A request with side effects is never executed twice, and
+// only a safe request may reach a workload a second time. `Exchange` (exchange.ts) keeps the state, and asks
+// `afterFailure` before each retry.
 
 /**
- * How far a request has got on its current connection. A request that is in memory goes from `unsent` through `writing` to
- * `written`; one whose body is still arriving from the client goes from `streaming` to `streamed`. Another node first gets only
- * the head of such a request, which is `writing` until that node asks for the body.
+ * How much of a request has been sent on the current connection. A request that is completely in memory goes
+ * from `unsent` through `writing` to `written`. A request whose body is still arriving from the client goes
+ * from `streaming` to `streamed`. Another node first gets only the head of such a request, and the state is
+ * `writing` until that node asks for the body.
  */
 export type Delivery =
   /** The upstream has certainly received nothing. */
   | "unsent"
   /** The upstream may have a part of the request. */
   | "writing"
-  /** The whole request was written. It is still in memory. */
+  /** The whole request was written, and the proxy still has a copy in memory. */
   | "written"
-  /** The body is being passed on. The proxy keeps no copy, so it cannot repeat the request. */
+  /** The body is being streamed to the upstream. The proxy keeps no copy, so it cannot retry the request. */
   | "streaming"
-  /** The whole body was passed on. */
+  /** The whole body was streamed to the upstream. */
   | "streamed";
 
-/** Reason why an attempt has ended without a response. */
+/** Reason why an attempt to deliver a request failed without a response. */
 export type Failure =
   /**
-   * The workload has not got the request: there was no connection, or another node's proxy says so. That proxy says so also of a safe
-   * request whose connection ended without a response.
+   * The workload has not received the request: either no connection could be opened, or another node's proxy
+   * reports this. That proxy reports the same for a safe request whose connection closed without a response.
    */
   | "undelivered"
-  /** A connection from the pool ended without a byte of a response. The upstream may have closed it while it was idle. */
+  /**
+   * A pooled connection closed before any byte of a response arrived. The upstream may have closed the
+   * connection while it was idle.
+   */
   | "stale-connection"
-  /** A new connection ended without a byte of a response. */
+  /** A newly opened connection closed before any byte of a response arrived. */
   | "closed"
-  /** A node did not answer in time, and it counts as lost or the workload runs on another one by now. */
+  /**
+   * The other node did not respond in time, and meanwhile the node has become unreachable or the workload has
+   * moved to another node.
+   */
   | "moved"
   /** Any other reason, such as a timeout or a malformed response. */
   | "other";
@@ -38,8 +46,9 @@ export type Failure =
 export type NextStep = "reconnect" | "fail-over" | "give-up";
 
 /**
- * Decides whether a request may be sent again. It may if it is still in memory, and either the workload has not got it or it is
- * safe: without a body, and with a method that has no effect (RFC 9110 §9.2.1).
+ * Decides whether a failed request may be sent again. The request must still be in memory. In addition,
+ * either the workload must not have received the request, or the request must be safe: without a body, and
+ * with a method that has no side effects (RFC 9110 §9.2.1).
  */
 export function afterFailure(
   failure: Failure,

@@ -24,11 +24,11 @@ const TUNNEL_OPEN = latin1Bytes(
 export interface ExchangeOptions {
   context: WorkerContext;
   /**
-   * Route of the request. If a retry is safe, a failed request is sent to the route's other upstreams in order, then to the other
-   * replicas of its service, if any.
+   * Route of the request. If a retry is safe, a failed request is sent to the route's other upstreams in
+   * order, and then to any other replicas of the service.
    */
   route: ChosenRoute;
-  /** IP address of the client, for whose shares the request counts. */
+  /** IP address of the client, to which the request is charged in the connection pools. */
   client: string;
   /** Returns the route that the request would get now; absent if it must not be rerouted. */
   currentRoute?: () => ChosenRoute | undefined;
@@ -50,12 +50,16 @@ export interface ExchangeOptions {
    * error, unless the sink has failed.
    */
   sendBody?: (sink: ContentSink) => Promise<void>;
-  /** Called before a request with `sendBody` is sent, from when on it cannot be repeated. */
+  /** Called just before a request with `sendBody` is sent. From then on, the request cannot be retried. */
   onReady?(): Promise<void>;
-  /** Forwards an interim response (1xx), whose fields are in `buffer`; absent to drop it. */
+  /**
+   * Forwards an interim response (1xx) whose fields are in `buffer`. If absent, interim responses are
+   * dropped.
+   */
   onInterim?(response: ResponseHead, buffer: Uint8Array): Promise<void>;
   /**
-   * Client connection or stream of the request; its deadline is set while the upstream response is pending.
+   * The client connection or stream of the request. The exchange sets this object's deadline while the
+   * upstream response is pending.
    */
   owner: { deadlineMs: number };
   /** Object that `respond` fills with the parsed response head. */
@@ -68,25 +72,25 @@ interface Failover {
   fallback: number;
   /** Ids of the replicas that have failed. */
   replicas: Set<string>;
-  /** Set once a failure was of a kind that may pass. */
+  /** Set once an attempt has failed for a reason that may be temporary. */
   reason?: Retry["reason"];
   wasDropped?: boolean;
 }
 
 /**
- * Sends one request, of HTTP/1 or HTTP/2, and receives the head of its response. Retries on other connections and upstreams as long as
- * {@linkcode afterFailure} allows it.
+ * Sends one HTTP/1 or HTTP/2 request to an upstream, and receives the response head. Retries on other
+ * connections and upstreams as long as {@linkcode afterFailure} allows.
  */
 export class Exchange {
   /** The current route; changes if the request is retried on another replica. */
   route: ChosenRoute;
-  /** The upstream of `route` that is being tried, or has answered. */
+  /** The upstream of `route` that is being tried, or that has responded. */
   upstream: Upstream;
   connection?: UpstreamConnection;
   /** Resolves once the request is sent or has failed. Never rejects. */
   sending = SENT;
   #delivery: Delivery = "unsent";
-  /** Number of connections that the request was given to. */
+  /** Number of connections on which the request has been attempted. */
   #attempts = 0;
   /** Absent until the first failover. */
   #failover?: Failover;
@@ -100,11 +104,17 @@ export class Exchange {
   #clientError?: unknown;
   /** Set if the current attempt has timed out. */
   #timeout?: HttpError;
-  /** Whether the node was lost or the route has changed to another one during the current attempt. */
+  /**
+   * Whether the upstream's node became unreachable, or the route moved to another node, during the current
+   * attempt.
+   */
   #hasMoved = false;
   /** Timer after which the client's half-close is forwarded; absent before a half-close. */
   #endTimer?: ReturnType<typeof setTimeout>;
-  /** Whether to forward the client's half-close as soon as the request is sent, because its grace period has expired. */
+  /**
+   * Whether the grace period for the client's half-close has expired, so that the half-close is forwarded as
+   * soon as the request is sent.
+   */
   #isEndDue = false;
 
   constructor(private readonly options: ExchangeOptions) {
@@ -160,7 +170,7 @@ export class Exchange {
     }
   }
 
-  /** Sets the current route, and counts the request as in-flight on its replica. */
+  /** Sets the current route, and counts the request as in flight on the route's replica. */
   #take(route: ChosenRoute): void {
     this.#leave();
     this.route = route;
@@ -183,7 +193,7 @@ export class Exchange {
 
   async #connect(): Promise<UpstreamConnection> {
     const { context, owner, client, route: { isTunnel: isHttp2 } } = this.options;
-    owner.deadlineMs = Infinity; // connect() has its own timeout
+    owner.deadlineMs = Infinity; // connect() has a separate timeout
     const { signal } = this.#connecting = new AbortController();
     const holder = { client, workload: workloadOf(this.route) };
     context.stale.awaiting.add(this);
@@ -216,10 +226,11 @@ export class Exchange {
     }
   }
 
-  /** Sends a request that is completely in memory, or the head of another one. */
+  /** Sends a request that is completely in memory, or just the head of a request whose body follows later. */
   async #write({ conn }: UpstreamConnection, request: Uint8Array): Promise<void> {
     const attempt = this.#attempts;
-    // Only a socket's failed write proves that nothing was sent. Streams to other nodes are buffered.
+    // Only a failed write to a socket proves that nothing was sent. A stream to another node is buffered, so
+    // the request counts as partly sent from the start.
     this.#delivery = this.upstream.kind === "tcp" ? "unsent" : "writing";
     try {
       const written = await conn.write(request);
@@ -231,7 +242,10 @@ export class Exchange {
     }
   }
 
-  /** Starts to send the body for which another node has asked, unless it was sent with the head. See `HOP_READY`. */
+  /**
+   * Starts sending the request body once another node has asked for it, unless the body was already sent with
+   * the head. See `HOP_READY`.
+   */
   async #onPeerReady(connection: UpstreamConnection): Promise<void> {
     const { sendBody } = this.options;
     if (sendBody === undefined || this.#sink !== undefined) return;
@@ -240,7 +254,7 @@ export class Exchange {
     this.touch();
   }
 
-  /** Sends a request whose body is still arriving from the client. No further attempt follows. */
+  /** Sends a request whose body is still arriving from the client. Such a request cannot be retried. */
   async #stream(
     connection: UpstreamConnection,
     requestHead: Uint8Array,
@@ -263,7 +277,7 @@ export class Exchange {
     }
   }
 
-  /** Parses the response head, which ends at `end` or earlier. Returns the offset after it. */
+  /** Parses the response head, which ends at `end` or earlier. Returns the offset after the head. */
   #parseHead(source: Source, end: number): number {
     const { context: { limits }, response, upgrade } = this.options;
     if (end < 0) throw new Error("end of stream before a response");
@@ -282,7 +296,10 @@ export class Exchange {
     this.touch();
   }
 
-  /** Takes the final response head, and returns `headEnd`. Throws {@linkcode Undelivered} if it is another node's refusal. */
+  /**
+   * Accepts the final response head, and returns `headEnd`. Throws {@linkcode Undelivered} if the response is
+   * a refusal from another node's proxy.
+   */
   #accept(connection: UpstreamConnection, headEnd: number): number {
     const { context, response } = this.options;
     const { replica } = this.route;
@@ -315,13 +332,13 @@ export class Exchange {
   }
 
   /**
-   * Ends a failed attempt, and selects the upstream of the next one. Throws the error for the client if there is no next one.
-   * `connection` is undefined if the attempt got none.
+   * Cleans up a failed attempt, and selects the upstream for the next attempt. Throws the error for the
+   * client if no retry is possible. `connection` is undefined if the attempt failed to connect.
    */
   async #prepareRetry(connection: UpstreamConnection | undefined, caught: unknown): Promise<void> {
     const { context: { routes }, isSafe } = this.options;
     const [failure, error] = this.#endAttempt(connection, caught);
-    // A write that is still pending may succeed, so `unsent` is certain only after its end.
+    // A pending write may still succeed, so `unsent` is certain only after the write has finished.
     if (failure === "stale-connection" && !isSafe && this.#delivery === "unsent") await this.sending;
     switch (afterFailure(failure, { delivery: this.#delivery, isSafe })) {
       case "reconnect":
@@ -335,7 +352,10 @@ export class Exchange {
     }
   }
 
-  /** Closes the connection of a failed attempt. Returns why it failed, and the error for the client. Throws if the client is to blame. */
+  /**
+   * Closes the connection of a failed attempt. Returns the kind of failure, and the error for the client.
+   * Throws if the client caused the failure.
+   */
   #endAttempt(connection: UpstreamConnection | undefined, cause: unknown): [Failure, HttpError] {
     if (cause instanceof Undelivered) return ["undelivered", cause];
     if (connection === undefined) throw cause;
@@ -352,7 +372,8 @@ export class Exchange {
     const reason = this.route.isHttp2
       ? "the workload, which speaks HTTP/2, does not respond to HTTP/1.1"
       : "the workload closed the connection before it responded";
-    // A node that has sent a safe request here may try another upstream.
+    // If another node has forwarded a safe request here, this value tells that node that it may try another
+    // upstream.
     const hop = this.upstream.kind === "tcp" ? "dropped" : "unreachable";
     const error = new HttpError(502, reason, {
       cause,
@@ -362,8 +383,8 @@ export class Exchange {
   }
 
   /**
-   * Selects the next upstream: a fallback of the route, then another replica of the service. Throws `error` if there is none, with a
-   * {@linkcode HttpError.retry} if one of the failures may pass.
+   * Selects the next upstream: a fallback of the route, then another replica of the service. Throws `error`
+   * if there is none, with {@linkcode HttpError.retry} set if one of the failures may be temporary.
    */
   #failOver(error: HttpError): void {
     const failover = this.#failover ??= { fallback: 0, replicas: new Set() };
@@ -374,7 +395,8 @@ export class Exchange {
     }
     if (failover.reason !== "switching") failover.reason = reason ?? failover.reason;
     failover.wasDropped ||= error.hop === "dropped";
-    // The other upstreams of a replaced route may be stopping, or have new protections.
+    // If the route was replaced, the request is routed again, because the old route's other upstreams may be
+    // stopping or may have new protections.
     if (reason && !this.options.context.routes.isCurrent(route)) failover.reason = "rerouted";
     else if (this.#takeNext(failover)) return;
     this.#leave();
@@ -384,7 +406,7 @@ export class Exchange {
     throw error;
   }
 
-  /** Returns false if all upstreams were tried. */
+  /** Switches to the next fallback or replica. Returns false if all upstreams were tried. */
   #takeNext(failover: Failover): boolean {
     const { fallbacks, replica } = this.route;
     const fallback = fallbacks?.[failover.fallback++];
@@ -411,8 +433,10 @@ export class Exchange {
   }
 
   /**
-   * Called after each change of the route table, while the request waits for a connection, or is safe and waits for another node. If the
-   * route no longer leads to the upstream, which may be unresponsive, the first wait ends at once and the second one soon.
+   * Called after each change of the route table while the request is connecting, or while a safe request
+   * waits for another node's response. If the route no longer leads to the upstream, which may be
+   * unresponsive, a connection attempt is aborted immediately, and a wait for the response is cut short to a
+   * grace period.
    */
   routesChanged(): void {
     const { context: { deadlines, limits }, owner } = this.options;
@@ -424,7 +448,10 @@ export class Exchange {
     }
   }
 
-  /** Reports whether the upstream must get no new request. A workload of this node that wakes may change its address. */
+  /**
+   * Reports whether the upstream was removed from the routes, and so must get no new request. Local workloads
+   * are compared by id, because a workload that wakes up may change its address.
+   */
   #isWithdrawn(): boolean {
     const { routes, workloads } = this.options.context;
     const { upstream, route: { id, hostPort } } = this;
@@ -435,17 +462,19 @@ export class Exchange {
     return route === undefined || !leadsTo(route, upstream);
   }
 
-  /** Reports whether the upstream's node is lost, or another one serves the request by now. */
+  /** Reports whether the upstream's node is unreachable, or the request is now routed to another node. */
   #isElsewhere(): boolean {
     const { context: { routes }, currentRoute } = this.options;
     const { id, hostPort, replica } = this.route;
-    // A replica that its service no longer uses still completes requests in flight, as long as there is a route to it.
+    // A replica that was removed from the service may still complete requests in flight, as long as there is
+    // a route to the replica.
     const route = (replica && routes.byId(hostPort, id)) ?? currentRoute?.();
     return route === undefined ? routes.isLost(hostPort, id) : !leadsTo(route, this.upstream);
   }
 
   /**
-   * Reports whether the response is an event stream. If so, marks its connection, so that a drain does not wait for the response.
+   * Reports whether the response is an event stream. If so, marks the connection as long-lived, so that a
+   * drain does not wait for the response.
    */
   followsEvents(): boolean {
     const connection = this.connection!;
@@ -471,7 +500,7 @@ export class Exchange {
       this.framing().kind !== "until-close" && response.status !== 101 && !isUncertain;
     if (isReusable) this.connection?.release();
     else this.connection?.close();
-    this.connection = undefined; // a later disconnect of the client must not close it
+    this.connection = undefined; // a later disconnect of the client must not close the pooled connection
     this.#leave();
   }
 
@@ -502,7 +531,7 @@ export class Exchange {
     }, graceMs);
   }
 
-  /** Ends the exchange because the client disconnected or its connection is being closed. */
+  /** Aborts the exchange, because the client has disconnected or the client's connection is being closed. */
   abort(): void {
     this.#clientError ??= CLIENT_GONE;
     this.#connecting?.abort();
@@ -510,7 +539,7 @@ export class Exchange {
     this.#leave();
   }
 
-  /** Ends the exchange because its deadline passed before the response head arrived. */
+  /** Aborts the exchange, because the deadline passed before the response head arrived. */
   timeOut(): void {
     this.#timeout = this.#delivery === "streaming" && !this.#sink!.isBlocked
       ? new HttpError(408, "the request body did not arrive in time")
@@ -545,8 +574,8 @@ function retryReason(error: HttpError, upstream: Upstream): Retry["reason"] | un
 }
 
 /**
- * Returns the error for the value of `Hypercore-Hop` in a response, which is the {@linkcode HttpError.hop} of another node's
- * proxy that could not deliver the request. An unknown value counts as `unreachable`.
+ * Converts the `Hypercore-Hop` header of a response to an error. The header is the {@linkcode HttpError.hop}
+ * of another node's proxy that could not deliver the request. An unknown value counts as `unreachable`.
  */
 function refusalOf(hop: HopRefusal): Undelivered {
   if (hop === "not-here") {
