@@ -1,6 +1,7 @@
 /**
- * The commands and flags of Docker Compose that Hypercore does not have, each with what to do instead.
- * The tables are read only for a word that the parser does not know, so a command or flag that is declared needs no row.
+ * The Docker Compose commands that Hypercore does not support, each with what to do instead. This table and
+ * `FLAGS` are consulted only for words that the parser does not know, so supported commands and flags need no
+ * entry.
  */
 
 const COMMANDS = new Map(Object.entries({
@@ -26,7 +27,10 @@ const COMMANDS = new Map(Object.entries({
 const REPLICA = "write SERVICE.N for a replica";
 const ORPHANS = 'run "hypercore up --remove-orphans"';
 
-/** Advice by command, and by flags that are separated by spaces. "hypercore" has the flags before the command. */
+/**
+ * Advice for unsupported Compose flags, by command and then by flag. A key may list several flags, separated
+ * by spaces. The entry "hypercore" covers the global flags before the command.
+ */
 const FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   hypercore: {
     "--all-resources": "leave it out; networks and volumes exist once a service uses them",
@@ -95,13 +99,16 @@ const FLAGS: Readonly<Record<string, Readonly<Record<string, string>>>> = {
   },
 };
 
-/** Returns the message that refuses a command of Compose; undefined for another word. */
+/** Returns the error message for an unsupported Compose command, or undefined if `word` is not one. */
 export function commandRefusal(word: string): string | undefined {
   const advice = COMMANDS.get(word);
   return advice && `Compose's command "${word}" is not supported: ${advice}`;
 }
 
-/** Returns the message that refuses a flag of Compose; undefined for another flag. `names` are those of the command, with its aliases. */
+/**
+ * Returns the error message for an unsupported Compose flag, or undefined if `flag` is not one. `names` are
+ * the command's name and aliases.
+ */
 export function flagRefusal(names: readonly string[], flag: string): string | undefined {
   const rows = names.flatMap((name) => Object.entries(FLAGS[name] ?? {}));
   const advice = flag === "--dry-run"

@@ -1,11 +1,17 @@
-/** Makes the commands that pass on the agents' sentences show each managed directory by its path, and not by the name of its volume. */
+/**
+ * Rewrites agent messages in the output of some commands, so that each managed directory is shown by its path
+ * instead of its volume name.
+ */
 
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { withDirectoryPaths } from "../../agent/spec/home/directory_names.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
 
-/** Their output is prose, or has volumes only in the last column of a table. Those of version 0.4.0 have no group. */
+/**
+ * The commands whose output is rewritten. Replacing names cannot break their layout, because they print prose
+ * or have volumes only in a table's last column. Includes the top-level spellings of version 0.4.0.
+ */
 const COMMANDS = new Set([
   "apps",
   "backup",
@@ -15,12 +21,15 @@ const COMMANDS = new Set([
   ...["acknowledge", "create", "recover", "restore"].flatMap((name) => [name, `backup ${name}`]),
   ...["drain", "lost", "remove"].map((name) => `node ${name}`),
 ]);
-/** The name of a managed directory's volume, with its application as the first group. */
+/** Matches the volume name of a managed directory, and captures the application's name. */
 const VOLUME = /(?<![\w.-])([a-z0-9-]+)\.[\w.-]+--node/g;
-/** Timeout for looking up the paths of an application, milliseconds. */
+/** Timeout for looking up the paths of an application's managed directories, in milliseconds. */
 const LOOKUP_MS = 2_000;
 
-/** Returns the members of `io` that a command uses instead of the given ones; none for other commands, and with `--json`. */
+/**
+ * Returns overrides for the output functions of `io` that replace volume names with paths. Returns no
+ * overrides for commands outside `COMMANDS`, or with `--json`.
+ */
 export function showingPaths(command: CommandUnknownOpts, io: Io): Partial<Io> {
   const group = command.parent?.parent ? `${command.parent.name()} ` : "";
   const options = () => command.opts() as unknown as ClientOptions & { json?: true };
@@ -34,7 +43,7 @@ export function showingPaths(command: CommandUnknownOpts, io: Io): Partial<Io> {
     );
     return withDirectoryPaths(text, Object.fromEntries((await Promise.all(found)).flat()));
   };
-  // A text that needs a lookup must not be overtaken by a later one.
+  // Serialize the writes, so that a later text cannot overtake one that is waiting for a lookup.
   let previous: Promise<unknown> = Promise.resolve();
   const inTurn = (write: (text: string) => Promise<void>, text: string) => {
     const written = previous.then(() => shown(text)).then(write);
@@ -49,14 +58,17 @@ export function showingPaths(command: CommandUnknownOpts, io: Io): Partial<Io> {
   };
 }
 
-/** Returns pairs of a volume's name and its path. Returns none if the call fails, as for a token with the role `read`: the names work too. */
+/**
+ * Returns pairs of volume name and path for an application's managed directories. Returns none if the call
+ * fails, as it does for a token with the role `read`; the volume names are then shown instead.
+ */
 async function pathsOf(
   application: string,
   { options, io }: { options: ClientOptions; io: Io },
 ): Promise<[string, string][]> {
   const { connectApi } = await import("../client/mod.ts");
   const { AppService } = await import("../../proto/gen/hypercore/v1/app_pb.ts");
-  // A warning of the agent would wait for the text that is being looked up.
+  // Discard the agent's warnings. Printing one would wait for the text that this lookup is holding up.
   const api = connectApi(options, { ...io, err: () => Promise.resolve() });
   const known = await api.client(AppService).getFolders({ application }, { timeoutMs: LOOKUP_MS }).catch(
     () => {},

@@ -3,7 +3,7 @@ import { type CommandUnknownOpts, Option } from "@commander-js/extra-typings";
 import { onlyFlag } from "../options/settings.ts";
 
 const COMMAND_ALIASES = new Map([["list", "ls"], ["remove", "rm"]]);
-/** Docker's names of flags, by ours. */
+/** Maps Hypercore's flags to Docker's names for them, which are accepted as aliases. */
 const FLAG_ALIASES = new Map([
   ["--cpu", "cpus"],
   ["--mem", "memory"],
@@ -12,7 +12,10 @@ const FLAG_ALIASES = new Map([
   ["--no-tty", "no-TTY"],
 ]);
 
-/** Today's spelling of each top-level command of version 0.4.0 that is now a subcommand. The old one works, but is not shown. */
+/**
+ * Maps each top-level command of version 0.4.0 that is now a subcommand to its current spelling. The old
+ * spelling still works, but is hidden.
+ */
 export const MOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ["members", "node list"],
   ...["info", "cordon", "uncordon", "drain", "join", "leave", "join-token", "identity", "attest"]
@@ -21,12 +24,14 @@ export const MOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ...["restore", "acknowledge", "offsite", "recover"].map((name) => [name, `backup ${name}`] as const),
 ]);
 
-/** Returns today's spelling of the subcommand `name` of `parent`. */
+/**
+ * Returns the current spelling of the subcommand `name` of `parent`, which differs only for moved commands.
+ */
 export function currentSpelling(parent: Pick<CommandUnknownOpts, "parent">, name: string): string {
   return parent.parent === null ? MOVED_COMMANDS.get(name) ?? name : name;
 }
 
-/** Gives all commands and flags of a tree their second spellings, so that these work everywhere. */
+/** Adds the standard aliases, such as `ls` for `list` and Docker's flag names, to all commands in a tree. */
 export function addSpellings(command: CommandUnknownOpts): void {
   const alias = COMMAND_ALIASES.get(command.name());
   // At the top level, `ls` lists applications, as in Compose.
@@ -45,7 +50,7 @@ export function addSpellings(command: CommandUnknownOpts): void {
   command.commands.forEach(addSpellings);
 }
 
-/** Commands by the name that users of Docker, Kubernetes or Serf try. */
+/** Maps command names that users know from Docker, Kubernetes or Serf to the Hypercore command to suggest. */
 const OTHER_NAMES = new Map(Object.entries({
   "compose": "the command without 'compose', such as 'hypercore up'",
   "delete": "remove",
@@ -63,7 +68,10 @@ const OTHER_NAMES = new Map(Object.entries({
   ),
 }));
 
-/** Returns what a user probably means by an unknown subcommand of `parent`; undefined if it is no known habit. */
+/**
+ * Returns the command to suggest for an unknown subcommand of `parent`, or undefined if there is no
+ * suggestion.
+ */
 export function meantCommand(parent: CommandUnknownOpts, word: string): string | undefined {
   return OTHER_NAMES.get(parent.parent === null ? word : `${parent.name()} ${word}`);
 }

@@ -3,10 +3,15 @@ import type { Volume } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { formatBytes } from "../../../runtime/lib/wording/progress_text.ts";
 import type { PurgePlan } from "./plan.ts";
 
-/** A line of the list that `remove --purge` shows before it asks. Unknown values are empty. */
+/**
+ * A row of the table that `remove --purge` shows before asking for confirmation. Unknown values are empty.
+ */
 type Row = [what: string, nodes: string, size: string];
 
-/** Returns a row for each thing that a plan deletes. `sized` has the sizes and backups of volumes, as far as they are known. */
+/**
+ * Returns a row for each item that a purge plan deletes. `sized` holds the volumes whose sizes and backups
+ * are known.
+ */
 export function deletedRows(
   { inventory, plan }: { inventory: Inventory; plan: PurgePlan },
   sized: readonly Volume[],

@@ -7,7 +7,7 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { printDone } from "../../output/done.ts";
 import { formatAge, formatTable, formatTime } from "../../output/mod.ts";
 
-/** Maximum size of a password from standard input, bytes. */
+/** Maximum size of a password from standard input, in bytes. */
 const MAX_PASSWORD_BYTES = 16_384;
 
 type LoginOptions = ClientOptions & { username?: string; passwordStdin?: true; json?: true };

@@ -1,6 +1,7 @@
 /**
- * `hypercore settings`, which shows and changes what holds on all nodes of the cluster, without a restart.
- * Each setting has the name and the values of a flag of the agent, which wins on its node.
+ * `hypercore settings`, which shows and changes cluster-wide settings without a restart. Each setting has the
+ * same name and values as an agent flag. If a node's agent is given that flag, the flag takes precedence on
+ * that node.
  */
 
 import type { Command } from "@commander-js/extra-typings";

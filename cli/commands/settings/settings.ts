@@ -9,12 +9,12 @@ import { envName } from "../../options/settings.ts";
 import { formatLines, formatTable } from "../../output/mod.ts";
 import { parseHsts } from "../../parse/hsts.ts";
 
-/** Maximum number of nodes that a line names. */
+/** Maximum number of node names to list in one line. */
 const MAX_NAMED_NODES = 8;
 
 type Options = ClientOptions & { json?: true };
 
-/** A setting's name, and its new values; none to remove it. */
+/** A setting's name and new values. An empty list unsets the setting. */
 interface Change {
   name: string;
   values: string[];
@@ -54,7 +54,7 @@ export async function settingsSet({ name, values }: Change, options: Options, io
   return exitCode.ok;
 }
 
-/** Changes a setting, and warns of the nodes on which it does not hold. */
+/** Changes a cluster setting, and warns about nodes on which the new value is not in effect. */
 export async function changeSetting(
   change: Change,
   { api, io }: { api: Api; io: Io },
@@ -78,7 +78,10 @@ export async function changeSetting(
   return { setting: setting!, pendingNodes };
 }
 
-/** Converts an argument to values of the API. Like the agent's variables, a list can have commas. Throws {@linkcode UsageError}. */
+/**
+ * Converts a command-line argument to a setting's values. As in the agent's environment variables, a list may
+ * be comma-separated. Throws {@linkcode UsageError}.
+ */
 function apiValues(name: string, text: string, io: Io): string[] {
   try {
     if (name === "hsts") return [parseHsts(text)];

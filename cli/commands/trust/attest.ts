@@ -11,7 +11,7 @@ export interface AttestOptions extends ClientOptions {
   workload?: string;
 }
 
-/** Runs `hypercore attest [NODE]`. Exits with 0 only for a verified attestation. */
+/** Runs `hypercore node attest [NODE]`. Exits with 0 only for a verified attestation. */
 export async function attest(node: string | undefined, options: AttestOptions, io: Io): Promise<number> {
   const { type, workload } = options;
   if (node === undefined && workload === undefined) throw new UsageError("which node? give its name or id");

@@ -15,7 +15,7 @@ export interface IdentityOptions extends ClientOptions {
 
 type Shown = Pick<Identity, "nodeName" | "nodeId" | "publicKey" | "rotations">;
 
-/** Runs `hypercore identity show`. Prints the node's id and public key. */
+/** Runs `hypercore node identity show`. Prints the node's id and public key. */
 export async function identityShow(options: IdentityOptions & { pem?: true }, io: Io): Promise<number> {
   const identity = options.offline ? await readFile(options) : await ask(options, io, "show");
   if (!options.pem) return await print(identity, options, io);
@@ -24,7 +24,7 @@ export async function identityShow(options: IdentityOptions & { pem?: true }, io
   return exitCode.ok;
 }
 
-/** Runs `hypercore identity rotate`. Replaces the node's key. The node's id does not change. */
+/** Runs `hypercore node identity rotate`. Replaces the node's key. The node's id does not change. */
 export async function identityRotate(options: IdentityOptions, io: Io): Promise<number> {
   const identity = options.offline ? await rotateFile(options) : await ask(options, io, "rotate");
   await printDone("Replaced this node's identity key. Its node id stays the same.", io, options);

@@ -20,7 +20,7 @@ import { chooseFiles, openRelease, type Release } from "./release_files.ts";
 import { blockersText, rollOut, StopRequest } from "./rollout.ts";
 
 const ACTION = "Cannot upgrade the cluster";
-/** Timeout of each call that checks the cluster, milliseconds. */
+/** Timeout of each API call that checks the cluster, in milliseconds. */
 const CHECK_TIMEOUT_MS = 15_000;
 
 export interface UpgradeAllOptions extends MachineOptions {
@@ -29,12 +29,13 @@ export interface UpgradeAllOptions extends MachineOptions {
   dryRun?: true;
 }
 
-/** A node with its verified file. */
+/** A node to upgrade, with the verified executable or package that it gets. */
 type PlannedNode = ReachedNode & { path: string; file: Candidate };
 
 /**
- * Runs `hypercore upgrade --all`. Checks the cluster, the logins and the files, lets each node try its file, and only then upgrades one after
- * the other. The API is only read: the right to change a machine comes from ssh.
+ * Runs `hypercore upgrade --all`. Checks the cluster, the ssh logins and the release files, and has each node
+ * test its file. Only then upgrades the nodes, one at a time. The API is used only for reading; the right to
+ * change a machine comes from ssh.
  */
 export async function upgradeAll(options: UpgradeAllOptions, io: Io): Promise<number> {
   const release = await openRelease(options);
@@ -73,7 +74,7 @@ export async function upgradeAll(options: UpgradeAllOptions, io: Io): Promise<nu
   return exitCode.ok;
 }
 
-/** Asks the agent for the members and the volumes. Throws the errors of its API. */
+/** Fetches the members, failed nodes and volumes from the agent. API errors are passed on unchanged. */
 export async function readCluster(api: Api, signal?: AbortSignal): Promise<ClusterView> {
   const call = { signal, timeoutMs: CHECK_TIMEOUT_MS };
   const [{ members }, { nodes: down }, { volumes, missing }] = await Promise.all([
@@ -119,7 +120,10 @@ async function printPlan(nodes: readonly PlannedNode[], io: Io): Promise<undefin
   }
 }
 
-/** Has each node try its file. Returns those that lack it, and its version. Throws {@linkcode CommandError}. */
+/**
+ * Uploads each node's release file and has the node test it. Returns the nodes that still need the upgrade,
+ * and the new version. Throws {@linkcode CommandError}.
+ */
 async function prepareNodes(
   nodes: readonly PlannedNode[],
   io: Io,

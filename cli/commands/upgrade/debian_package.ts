@@ -8,8 +8,8 @@ const NAME = "hypercore";
 const APT = { run: runCommand };
 
 /**
- * Unpacks a package into the folder that contains it, and returns the path of its executable. Throws an Error if it is another package, or
- * if apt could not install it here. Changes nothing else.
+ * Unpacks a Debian package into the directory that contains it, and returns the path of its executable.
+ * Throws if it is not the Hypercore package, or if apt could not install it here. Installs nothing.
  */
 export async function unpackPackage(path: string): Promise<string> {
   const name = (await aptOutput(APT, ["dpkg-deb", "--field", path, "Package"])).trim();
@@ -25,13 +25,16 @@ export function installPackage(path: string): Promise<void> {
   return aptInstallFile(path, { ...APT, env: { [NO_RESTART_VARIABLE]: "1" } });
 }
 
-/** Builds the installed package again from its files, because apt keeps no copy of a package that it got as a file. Throws an Error. */
+/**
+ * Rebuilds the installed package from its files, for a rollback. apt keeps no copy of a package that was
+ * installed from a file. Throws on failure.
+ */
 export async function repackInstalled(path: string): Promise<void> {
   const query = (...args: string[]) => aptOutput(APT, ["dpkg-query", ...args]);
   const root = await Deno.makeTempDir({ dir: dirname(path), prefix: ".hypercore-" });
   try {
     for (const file of (await query("--listfiles", NAME)).match(/^\/.*/gm) ?? []) {
-      // dpkg can be set to leave out documentation.
+      // A listed file may be missing, because dpkg can be configured to omit documentation.
       const info = await Deno.stat(file).catch(ignoreMissing);
       if (info?.isDirectory) await makePublicDirectory(root + file);
       else if (info !== undefined) await Deno.copyFile(file, root + file);
@@ -51,5 +54,5 @@ export async function repackInstalled(path: string): Promise<void> {
 
 async function makePublicDirectory(path: string): Promise<void> {
   await Deno.mkdir(path, { recursive: true });
-  await Deno.chmod(path, 0o755); // whatever the umask is
+  await Deno.chmod(path, 0o755); // regardless of the umask
 }

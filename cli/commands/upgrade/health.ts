@@ -11,32 +11,38 @@ export interface ClusterView {
   /** Nodes that have failed or whose agents are stopped. */
   down: readonly DownNode[];
   volumes: readonly Volume[];
-  /** Reasons of the nodes that have not answered a call, by name. */
+  /** The error of each node that did not respond, by node name. */
   missing: Readonly<Record<string, string>>;
 }
 
 /** A reason not to restart another agent now. */
 export interface Blocker {
-  /** Names of the nodes that can be its cause. */
+  /** Names of the nodes that may be causing the blocker. */
   nodes: readonly string[];
   text: string;
-  /** For a copy of a volume: how far it has caught up, from 0 to 1. */
+  /** Resync progress from 0 to 1. Set only if the blocker is a volume copy that is out of sync. */
   progress?: number;
 }
 
-/** Returns the live members that run our agent, in the order of their upgrade. It is the same for all who run the command. */
+/**
+ * Returns the live members that run the Hypercore agent, in upgrade order. They are sorted by name, so that
+ * every run uses the same order.
+ */
 export function liveNodes(members: readonly Member[]): Member[] {
   return members.filter((member) => member.status === "alive" && !isForeign(member))
     .sort((a, b) => a.name < b.name ? -1 : 1);
 }
 
-/** Returns the names of the members whose protocol, and thus whose data, is too old for this build. */
+/**
+ * Returns the names of the members whose protocol version, and therefore data format, is too old for this
+ * build.
+ */
 export function tooOldNodes(members: readonly Member[]): string[] {
   return liveNodes(members).filter(({ tags }) => Number(tags[TAG.protocol]) < OLDEST_FORMATS.protocol)
     .map(({ name }) => name);
 }
 
-/** Returns what is wrong with the nodes, one obstacle for each. `expected` are members that must be among the live ones. */
+/** Returns one blocker for each unhealthy node. `expected` lists members that must be alive. */
 export function nodeBlockers(
   { members, down, missing }: ClusterView,
   expected: readonly Member[] = [],
@@ -51,7 +57,7 @@ export function nodeBlockers(
     if (conditions.length > 0) add(name, `reports a problem with its ${printable(conditions.join(" and "))}`);
   }
   for (const [name, reason] of Object.entries(missing)) add(name, `does not respond: ${printable(reason)}`);
-  // A node that is cut off sees all the others as the faulty ones.
+  // If all other nodes look faulty, this node may be the one that is cut off, so it is a suspect too.
   const self = members.find(({ isSelf }) => isSelf)?.name ?? "";
   const isAlone = live.every(({ name }) => name === self || found.has(name));
   return Array.from(found, ([name, text]) => ({
@@ -60,7 +66,7 @@ export function nodeBlockers(
   }));
 }
 
-/** Returns the copies of mirrored volumes that are not in sync. */
+/** Returns a blocker for each copy of a mirrored volume that is not in sync. */
 export function copyBlockers({ volumes }: ClusterView): Blocker[] {
   return volumes.flatMap(({ name, node: primary, copies }) =>
     copies.filter(({ state }) => state !== "in sync").map(({ node, state, progress }) => ({
@@ -71,29 +77,44 @@ export function copyBlockers({ volumes }: ClusterView): Blocker[] {
   );
 }
 
-/** Reports whether a node can be the cause of obstacles. Copies count only while all nodes are well, because a dead one explains them. */
+/**
+ * Whether a node may be causing the blockers. Out-of-sync copies are considered only if all nodes are
+ * healthy, because a dead node would explain them.
+ */
 export function isCause(name: string, blockers: readonly Blocker[]): boolean {
   const ofNodes = blockers.filter(({ progress }) => progress === undefined);
   return (ofNodes.length > 0 ? ofNodes : blockers).some(({ nodes }) => nodes.includes(name));
 }
 
-/** Time for which the cluster must be well after an agent's restart, milliseconds. A fault takes some seconds to be noticed. */
+/**
+ * How long the cluster must stay healthy after an agent restarts, in milliseconds. Detecting a fault takes
+ * some seconds.
+ */
 export const STABLE_MS = 10_000;
-/** Time in which the nodes must become well, milliseconds. A rollback must fit into the rest of the two minutes before a failover. */
+/**
+ * How long to wait for the nodes to become healthy, in milliseconds. A failover starts after two minutes, and
+ * a rollback must fit into the remaining time.
+ */
 export const NODE_TIMEOUT_MS = 60_000;
-/** Time after which a wait for copies ends if none has made progress, milliseconds. */
+/** How long to wait for volume copies whose resync makes no progress, in milliseconds. */
 export const COPY_TIMEOUT_MS = 300_000;
 
-/** Decides from a series of checks when a wait for the cluster ends. Times are in milliseconds since its start. */
+/**
+ * Decides, from a series of health checks, when to stop waiting for the cluster. Times are in milliseconds
+ * since the wait began.
+ */
 export class HealthWait {
   #wellSinceMs?: number;
   #progressAtMs = 0;
   #progress = 0;
 
-  /** `stableMs` is the time for which all checks must find nothing. */
+  /** `stableMs` is how long the checks must find no blockers, in milliseconds. */
   constructor(private readonly stableMs: number) {}
 
-  /** Takes the result of a check. */
+  /**
+   * Records the result of a health check, and returns whether the wait has succeeded, continues or has
+   * failed.
+   */
   next(blockers: readonly Blocker[], nowMs: number): "well" | "waiting" | "failed" {
     if (blockers.length === 0) {
       return nowMs - (this.#wellSinceMs ??= nowMs) >= this.stableMs ? "well" : "waiting";

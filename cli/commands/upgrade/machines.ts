@@ -13,7 +13,7 @@ import type { SshDestination } from "../../parse/ssh_destination.ts";
 import { localLogin, SshLogin } from "../cluster/ssh_login.ts";
 import { type Description, NodeSession } from "./node_session.ts";
 
-/** The flags that say how the nodes are reached. */
+/** The flags that say how to log in to the nodes. */
 export interface MachineOptions extends ClientOptions {
   prefix: string;
   ssh?: SshDestination[];
@@ -21,19 +21,19 @@ export interface MachineOptions extends ClientOptions {
   sshKey?: string;
 }
 
-/** A member, and a session on the machine whose agent has its id. */
+/** A cluster member, with a login session on the machine that has been verified to run its agent. */
 export interface ReachedNode {
   member: Member;
   description: Description;
   session: Pick<NodeSession, "prepare" | "upgrade" | "restore" | typeof Symbol.asyncDispose>;
 }
 
-/** Logs in to a machine; undefined stands for this one. */
+/** Opens a session on a machine. An undefined destination means this machine. */
 export type Connect = (
   destination: SshDestination | undefined,
 ) => Promise<ReachedNode["session"] & Pick<NodeSession, "describe">>;
 
-/** Returns a function that opens sessions, which end with `stack`. */
+/** Returns a function that opens sessions. Disposing `stack` closes them. */
 export function connector(
   { prefix, sshKey }: MachineOptions,
   { stack, io, signal }: { stack: AsyncDisposableStack; io: Io; signal: AbortSignal },
@@ -52,8 +52,8 @@ export function ownNodeAddresses(): string[] {
 }
 
 /**
- * Logs in to the machine of each member: those of `--ssh` first, which say themselves which nodes they are. Throws
- * {@linkcode CommandError} at the first one that cannot be reached, or is not the node meant.
+ * Logs in to the machine of each member. The machines given with `--ssh` come first, and report which nodes
+ * they are. Throws {@linkcode CommandError} as soon as a machine is unreachable or is not the expected node.
  */
 export async function reachNodes(
   members: readonly Member[],
@@ -92,7 +92,10 @@ export async function reachNodes(
   return members.map(({ id }) => reached.get(id)!);
 }
 
-/** Returns where a member is expected; undefined for this machine. Of what the cluster says, ssh gets only an IP address. */
+/**
+ * Returns the ssh destination of a member, or undefined if it is this machine. For safety, the only value
+ * from the cluster that is passed to ssh is a validated IP address.
+ */
 function destinationOf(
   { name, address, isSelf }: Member,
   { options, ownAddresses }: { options: MachineOptions; ownAddresses: readonly string[] },
@@ -101,7 +104,8 @@ function destinationOf(
   if (isSelf && api !== undefined) return withUser(api, options);
   const host = address.replace(/:\d+$/, "").replace(/^\[(.*)\]$/, "$1");
   const isOwnApi = isSelf && ownAddresses.length > 0 && isLoopback(bareHost(apiUrl(options)));
-  // Addresses on loopback say nothing, and a private one can occur in another network too; the node's id decides in the end.
+  // This is only a guess, which the node id confirms later: a loopback address proves nothing, and a private
+  // address can also exist in another network.
   if (isOwnApi || (ownAddresses.includes(host) && !isLoopback(host))) return undefined;
   if (isIP(host) !== 0 && /^[\da-f.:]+$/i.test(host)) return withUser({ login: host }, options);
   throw new CommandError(
@@ -111,7 +115,10 @@ function destinationOf(
   );
 }
 
-/** Gives a destination without a user that of `--ssh-user`, or else that of `--api ssh://`. */
+/**
+ * Adds a user to an ssh destination that has none. The user comes from `--ssh-user`, or else from `--api
+ * ssh://`.
+ */
 function withUser(destination: SshDestination, options: MachineOptions): SshDestination {
   const user = options.sshUser ?? /^(.*)@/.exec(sshDestination(options)?.login ?? "")?.[1];
   if (user === undefined || destination.login.includes("@")) return destination;

@@ -1,7 +1,8 @@
 /**
- * `upgrade`. this_node.ts replaces the executable or the package (debian_package.ts) of this machine. With `--all`, all_nodes.ts has each
- * node do that: machines.ts logs in to them, node_session.ts runs the steps there, and release_files.ts chooses their files. rollout.ts
- * goes from node to node, and health.ts decides when the next one may begin.
+ * `hypercore upgrade`. this_node.ts replaces the executable or the package (debian_package.ts) on this
+ * machine. With `--all`, all_nodes.ts has each node do that: machines.ts logs in to the nodes,
+ * node_session.ts runs the steps there, and release_files.ts chooses each node's file. rollout.ts goes from
+ * node to node, and health.ts decides when the next may begin.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
@@ -12,7 +13,10 @@ import { onlyFlag } from "../../options/settings.ts";
 import { parseSshDestination, parseSshUser } from "../../parse/ssh_destination.ts";
 import { addLayoutOptions } from "../install/mod.ts";
 
-/** The flags that name other machines. Without `--all`, this machine would be upgraded in their place. */
+/**
+ * The flags that refer to other machines. They require `--all`, because otherwise this machine would be
+ * upgraded by mistake.
+ */
 const CLUSTER_FLAGS = ["--api", "--context", "--ssh", "--ssh-user", "--ssh-key"];
 
 /** Adds `upgrade`, and the hidden commands of `node` that `upgrade --all` runs on each node. */
@@ -57,7 +61,10 @@ export function addUpgradeCommands(program: Command, io: Io, finish: Finish): vo
   addRemoteEnds(program.commands.find((each) => each.name() === "node") as Command, io, finish);
 }
 
-/** Other versions run these commands, so their flags and output may only gain parts. */
+/**
+ * Adds the hidden commands that `upgrade --all` runs over ssh. Other versions call them, so their flags and
+ * output may only be extended.
+ */
 function addRemoteEnds(node: Command, io: Io, finish: Finish): void {
   const describe = node.command("describe-installation", { hidden: true })
     .description(

@@ -9,13 +9,13 @@ import { executablePath, PACKAGE_LAYOUT } from "../install/layout.ts";
 
 /** Number of attempts to learn the outcome of a node's upgrade, and the pause between them in milliseconds. */
 const [MAX_ATTEMPTS, RETRY_MS] = [12, 5_000];
-/** Maximum length of a node's message. */
+/** Maximum length of a message from a node. */
 const MAX_MESSAGE = 1_000;
 
 /** Names under which `node prepare-upgrade` saves the installed version. */
 export const SAVED = { executable: "previous", package: "previous.deb" } as const;
 
-/** Error of a node that somebody else upgrades just now. */
+/** The error message of a node on which another upgrade is already running. */
 export const BUSY = "another upgrade of this node is running; try again when it has finished";
 
 /** Output of `node describe-installation`. */
@@ -24,7 +24,7 @@ export interface Description {
   nodeName: string;
   /** Version and commit of the installed executable. */
   version: string;
-  /** Such as `linux/x86_64`. */
+  /** The node's operating system and CPU, such as `linux/x86_64`. */
   platform: string;
   isPackage: boolean;
   /** Checksum of the installed executable, in hex; empty if the upgrade to it was interrupted. */
@@ -35,18 +35,18 @@ export interface Description {
 export interface Preparation {
   /** Version and commit of the new file. */
   version: string;
-  /** Whether the node has it already. */
+  /** Whether the node already has the new version installed. */
   isDone: boolean;
 }
 
-/** End of an upgrade on a node. The message is its error or its warning, if any. */
+/** The result of an upgrade on a node. `message` is the error or warning, if any. */
 export interface Outcome {
   isOk: boolean;
   message: string;
 }
 
 export interface SessionOptions {
-  /** The machine, for messages. */
+  /** Name of the machine in messages. */
   label: string;
   /** Value of `--prefix`. */
   prefix: string;
@@ -55,22 +55,29 @@ export interface SessionOptions {
 }
 
 /**
- * The steps of an upgrade on one machine, in the order of the methods. They run as root, with the version that is installed there. Nothing
- * that the cluster or the machine has said becomes part of a script. Failures throw an Error with the reason.
+ * Runs the steps of an upgrade on one machine. Call the methods in the order in which they are declared. The
+ * steps run as root, using the Hypercore version that is installed there. No text from the cluster or the
+ * machine ever becomes part of a script. Failures throw an Error.
  */
 export class NodeSession implements AsyncDisposable {
-  /** The command that runs its input as root, and what precedes the script in that input. */
+  /**
+   * The shell command that runs a script from standard input as root, and the sudo password line to send
+   * before the script.
+   */
   #root = { shell: "sh", password: "" };
   #description?: Description;
   #upload?: { folder: { path: string } & AsyncDisposable; fileFlags: string };
 
   constructor(private readonly login: Login, private readonly options: SessionOptions) {}
 
-  /** Logs in, and asks for the password of sudo if it needs one. No other machine gets that password. */
+  /**
+   * Logs in, and returns a description of the installation. Prompts for the sudo password if needed, and
+   * sends that password only to this machine.
+   */
   async describe(): Promise<Description> {
     const { label, io, signal } = this.options;
     if (await this.login.run("id -u", { signal }) !== "0") {
-      // -k ignores a recent password, which would expire during the upgrade.
+      // -k ignores sudo's cached credentials, which could expire during the upgrade.
       this.#root.shell = "sudo -k -n sh";
       await this.login.run("LC_ALL=C sudo -k -n sh -c :", { signal }).catch(async (cause) => {
         if (!reasonOf(cause).includes("password is required") || !io.stdinIsTerminal) {
@@ -86,7 +93,7 @@ export class NodeSession implements AsyncDisposable {
     return this.#description = parseLike(example, line);
   }
 
-  /** Uploads the new file, and has the node try it. Changes nothing outside the folder of the upload. */
+  /** Uploads the new file, and has the node test it. Changes nothing outside the upload directory. */
   async prepare({ bytes, sha256 }: Candidate): Promise<Preparation> {
     const { label, io, signal } = this.options;
     const folder = await makeUploadDirectory(this.login, { io, signal, machine: label });
@@ -102,7 +109,10 @@ export class NodeSession implements AsyncDisposable {
     return this.#runToEnd("upgrade", this.#hypercore(`upgrade ${this.#upload!.fileFlags}`));
   }
 
-  /** Installs the saved version, unless the node has it or it cannot read the data any more. Throws only if the outcome is unknown. */
+  /**
+   * Reinstalls the saved previous version, unless it is still installed or can no longer read the node's
+   * data. Throws only if the outcome is unknown.
+   */
   restore(): Promise<Outcome> {
     const { path } = this.#upload!.folder;
     const saved = SAVED[this.#description!.isPackage ? "package" : "executable"];
@@ -120,8 +130,8 @@ export class NodeSession implements AsyncDisposable {
   }
 
   /**
-   * Runs a script once, in a session of its own, so that neither a lost connection nor Ctrl-C ends it between the replacement and the
-   * rollback. A further attempt only waits for the outcome of the first.
+   * Runs a script exactly once, in its own process session, so that a lost connection or Ctrl-C cannot kill
+   * it between the replacement and the rollback. A retry only waits for the outcome of the first attempt.
    */
   async #runToEnd(name: string, script: string): Promise<Outcome> {
     const { label, io, signal } = this.options;
@@ -147,7 +157,10 @@ export class NodeSession implements AsyncDisposable {
     }
   }
 
-  /** Returns a script that runs the installed executable, or another one, for the agent of its own machine. */
+  /**
+   * Returns a script that runs the installed executable, or `executable` if given, against the agent on the
+   * same machine.
+   */
   #hypercore(args: string, executable = '"$hypercore"'): string {
     const { prefix } = this.options;
     return `unset HYPERCORE_API HYPERCORE_TOKEN; hypercore=${
@@ -159,7 +172,10 @@ export class NodeSession implements AsyncDisposable {
       `${executable} ${args} --prefix ${shellWord(prefix)}`;
   }
 
-  /** The script is input, so that its quotes need not pass the user's login shell. */
+  /**
+   * Runs a script as root. The script is sent on standard input, so that its quotes need not survive the
+   * user's login shell.
+   */
   #asRoot(script: string): Promise<string> {
     const { shell, password } = this.#root;
     return this.login.run(shell, {
@@ -169,7 +185,7 @@ export class NodeSession implements AsyncDisposable {
   }
 }
 
-/** Parses a line of JSON that has the fields of `example`, with their types. Throws an Error for any other. */
+/** Parses a line of JSON, and throws unless it has all fields of `example` with the same types. */
 function parseLike<T extends object>(example: T, line: string): T {
   try {
     const value = JSON.parse(line);

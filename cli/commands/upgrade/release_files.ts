@@ -4,28 +4,31 @@ import { CommandError, UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { isPackageFile, SUMS_FILE } from "../install/executable.ts";
 
-/** Debian's names of the CPUs, which the files of a release have, by Deno's names of the platforms. */
+/** Maps Deno's platform names to the Debian architecture names that release files use. */
 const ARCHITECTURES = new Map([["linux/x86_64", "amd64"], ["linux/aarch64", "arm64"]]);
 /** Matches the name of a release's executable or package, and captures its CPU. */
 const RELEASE_NAME = /^hypercore(?:-linux-(\w+)|_[^_]+_(\w+)\.deb)$/;
 
-/** The value of `--binary`. */
+/** The release file or directory given with `--binary`. */
 export interface Release {
   path: string;
-  /** Names of the files in it; absent unless it is a folder. */
+  /** Names of the files in the release directory. Absent if `path` is a single file. */
   names?: readonly string[];
 }
 
-/** What decides which file a node needs. */
+/** The properties of a node that decide which release file it needs. */
 export interface Need {
   /** Name of the node, for messages. */
   name: string;
-  /** As `hypercore version` prints it, such as `linux/x86_64`. */
+  /** The node's platform as `hypercore version` prints it, such as `linux/x86_64`. */
   platform: string;
   isPackage: boolean;
 }
 
-/** Looks at the value of `--binary`. Throws {@linkcode UsageError} for one checksum of a whole folder. */
+/**
+ * Inspects the file or directory given with `--binary`. Throws {@linkcode UsageError} if `--sha256` is
+ * combined with a directory.
+ */
 export async function openRelease({ binary, sha256 }: { binary: string; sha256?: string }): Promise<Release> {
   if (!await isDirectory(binary)) return { path: binary };
   if (sha256 !== undefined) {
@@ -41,8 +44,9 @@ export async function openRelease({ binary, sha256 }: { binary: string; sha256?:
 }
 
 /**
- * Returns the path of the file for each node, in their order. A single file may have any name, if all nodes have the same CPU. Throws
- * {@linkcode CommandError} unless there is exactly one for each.
+ * Returns the path of the release file for each node, in the order of `needs`. A single file may have any
+ * name if all nodes have the same CPU. Throws {@linkcode CommandError} unless exactly one file fits each
+ * node.
  */
 export function chooseFiles({ path, names }: Release, needs: readonly Need[]): string[] {
   const isUniform = new Set(needs.map(({ platform }) => platform)).size === 1;

@@ -16,21 +16,24 @@ import {
 import type { ReachedNode } from "./machines.ts";
 import { BUSY } from "./node_session.ts";
 
-/** Pause between two checks of the cluster, milliseconds. */
+/** Interval between health checks of the cluster, in milliseconds. */
 const CHECK_INTERVAL_MS = 1_000;
-/** Number of checks between two lines that say what the command waits for. */
+/** Number of health checks between progress messages about what the command is waiting for. */
 const REPORT_CHECKS = 15;
-/** Maximum number of obstacles in a message. */
+/** Maximum number of blockers listed in a message. */
 const MAX_SHOWN = 3;
 
-/** Listens for SIGINT and SIGTERM until it is disposed of. While a node is upgraded, only a second signal ends the command at once. */
+/**
+ * Listens for SIGINT and SIGTERM until disposed. While a node is being upgraded, the first signal only
+ * requests a stop after that node, and a second one exits at once.
+ */
 export class StopRequest implements Disposable {
   readonly #controller = new AbortController();
   readonly #removers: (() => void)[];
-  /** Aborted when the command must end at once. */
+  /** Aborted when the command must exit at once. */
   readonly signal = this.#controller.signal;
   isRequested = false;
-  /** Name of the node that is upgraded now. */
+  /** Name of the node that is currently being upgraded. */
   current?: string;
 
   constructor(io: Pick<Io, "onSignal" | "err">) {
@@ -50,7 +53,7 @@ export class StopRequest implements Disposable {
 }
 
 export interface RolloutOptions {
-  /** All nodes, also those that need no upgrade. */
+  /** All nodes, including the ones that need no upgrade. */
   members: readonly Member[];
   readCluster(): Promise<ClusterView>;
   /** A monotonic clock. */
@@ -60,14 +63,16 @@ export interface RolloutOptions {
 }
 
 /**
- * Upgrades prepared nodes one at a time, each only while all nodes are well and all copies are in sync. Throws {@linkcode CommandError} at
- * the first failure, after it has restored the node that has caused it.
+ * Upgrades prepared nodes one at a time. Each upgrade starts only when all nodes are healthy and all volume
+ * copies are in sync. At the first failure, rolls back the node that caused it and throws {@linkcode
+ * CommandError}.
  */
 export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOptions): Promise<void> {
   const { members, stop } = options;
   let upgraded = members.length - nodes.length;
   try {
-    // An earlier run may have restarted an agent just now.
+    // If some nodes are already upgraded, wait for stability, because an earlier run may have just restarted
+    // an agent.
     const blockers = await untilWell(upgraded > 0 ? STABLE_MS : 0, options);
     if (blockers.length > 0) throw new Error(`${blockersText(blockers)}; see "hypercore check"`);
     for (const node of nodes) {
@@ -91,7 +96,7 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
   }
 }
 
-/** Describes the first few obstacles in one line. */
+/** Describes the first few blockers in one line. */
 export function blockersText(blockers: readonly Blocker[]): string {
   const shown = blockers.slice(0, MAX_SHOWN).map(({ text, progress }) =>
     progress ? `${text} (${Math.floor(progress * 100)}%)` : text
@@ -100,7 +105,10 @@ export function blockersText(blockers: readonly Blocker[]): string {
   return [...shown, ...more > 0 ? [`and ${more} more`] : []].join(", ");
 }
 
-/** Upgrades a node, and waits for the cluster. Returns the obstacles of which it is not the cause. Throws an Error for any other failure. */
+/**
+ * Upgrades a node, and waits until the cluster is healthy. Returns any remaining blockers that other nodes
+ * cause. Throws an Error for any other failure.
+ */
 async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<readonly Blocker[]> {
   const { io } = options;
   const { member, description, session } = node;
@@ -113,12 +121,16 @@ async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<
   if (message !== "") await io.err(`${name}: ${message}\n`);
   const blockers = await untilWell(STABLE_MS, options);
   if (blockers.length === 0) await io.out(`${name} is upgraded and healthy\n`);
-  // While another node is at fault, a further restart would only add to the harm.
+  // If another node is at fault, do not roll this one back, because another restart would only add to the
+  // harm.
   if (!isCause(member.name, blockers)) return blockers;
   throw new Error(`after its upgrade, ${blockersText(blockers)}; ${await restore(node)}`);
 }
 
-/** Returns a node to its previous version, if it has not done so itself. Says what has come of that. */
+/**
+ * Rolls a node back to its previous version, unless it has already done so itself. Returns a message about
+ * the outcome.
+ */
 async function restore({ session, description }: ReachedNode): Promise<string> {
   const { isOk, message } = await session.restore().catch((error) => ({
     isOk: false,
@@ -128,7 +140,10 @@ async function restore({ session, description }: ReachedNode): Promise<string> {
   return isOk ? `it was rolled back to ${version}` : `the rollback to ${version} has failed: ${message}`;
 }
 
-/** Waits until the cluster has been well for `stableMs`. Returns the obstacles if that does not happen. */
+/**
+ * Waits until the cluster has been healthy for `stableMs`. Returns the remaining blockers if the wait times
+ * out.
+ */
 async function untilWell(stableMs: number, options: RolloutOptions): Promise<readonly Blocker[]> {
   const { io, stop, nowMs } = options;
   const wait = new HealthWait(stableMs);

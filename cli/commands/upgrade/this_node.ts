@@ -39,7 +39,10 @@ type UpgradeOptions = InstallOptions & { binary: string; sha256?: string };
 /** How the agent is installed on a machine. */
 interface Installation {
   machine: Machine;
-  /** Path of the executable, without and with the machine's root. */
+  /**
+   * Path of the installed executable, without the `--root` prefix. `installed` is the same path with the
+   * prefix.
+   */
   to: string;
   installed: string;
   isPackage: boolean;
@@ -49,11 +52,14 @@ interface Installation {
 /** A verified file, and its path for messages. */
 type NewFile = Candidate & { shown: string };
 
-/** A private copy of a new executable or package, which runs on this machine and can read its data. */
+/**
+ * A private copy of a new executable or package that has been verified to run on this machine and to support
+ * its data format.
+ */
 interface Staged extends AsyncDisposable {
   path: string;
   version: string;
-  /** Whether its executable is the installed one. */
+  /** Whether the staged executable is identical to the installed one. */
   isInstalled: boolean;
 }
 
@@ -119,8 +125,9 @@ export async function describeInstallation(options: InstallOptions & ClientOptio
 }
 
 /**
- * Runs `hypercore node prepare-upgrade`: makes all checks of {@linkcode upgrade}, and prints a {@linkcode Preparation}. Saves the installed
- * version beside the new file, as {@linkcode SAVED} with their checksums, so that the node can return to it after its agent has started.
+ * Runs `hypercore node prepare-upgrade`. Performs all checks of {@linkcode upgrade}, and prints a {@linkcode
+ * Preparation}. Saves the installed version, with checksums, beside the new file under the names in
+ * {@linkcode SAVED}, so that the node can be rolled back even after the new agent has started.
  */
 export async function prepareUpgrade(
   options: UpgradeOptions,
@@ -168,9 +175,12 @@ async function readNewFile(
   return { ...await readVerified(shown, sha256), shown };
 }
 
-/** Keeps other upgrades off this machine until disposal. Throws {@linkcode CommandError} if one runs. */
+/**
+ * Takes a lock that prevents other upgrades of this machine until it is disposed. Throws {@linkcode
+ * CommandError} if an upgrade is already running.
+ */
 async function lockUpgrades(machine: Machine): Promise<Disposable> {
-  // The directory itself is locked, so that a refused upgrade leaves nothing in it.
+  // Lock the data directory itself, so that a rejected upgrade leaves no lock file in it.
   const dataDir = await dataDirOf(machine);
   const file = await makeDirectory(dataDir, { mode: 0o700 }).then(() => Deno.open(dataDir)).catch((cause) => {
     throw new CommandError(`Cannot lock "${dataDir}": ${cause.message}`, 1, { cause });
@@ -184,7 +194,7 @@ async function stageChecked(file: NewFile, installation: Installation): Promise<
   const { machine, installed, isPackage } = installation;
   const { shown } = file;
   await using undo = new AsyncDisposableStack();
-  // Beside the installed file, because the folder for temporary files may forbid running programs.
+  // Stage the file beside the installed one, because /tmp may be mounted with noexec.
   const { path } = undo.use(await stage(file, dirname(installed), isPackage ? "hypercore.deb" : undefined));
   const executable = !isPackage ? path : await unpackPackage(path).catch((cause) => {
     throw new CommandError(`Cannot use "${shown}": ${reasonOf(cause)}`, 1, { cause });
@@ -209,7 +219,7 @@ async function replace(
 ): Promise<void> {
   if (!isPackage) return await execute({ kind: "executable", from: path, to, isRunning }, machine);
   const saved = `${dirname(path)}/${SAVED.package}`;
-  // If the way back fails, the previous package stays for the next attempt.
+  // If the rollback fails, keep the previous package for the next attempt.
   let isRestoring = false;
   const restore = async () => {
     isRestoring = true;
@@ -234,12 +244,15 @@ async function replace(
   }
 }
 
-/** Reports whether an upgrade was killed before it knew that the new agent starts. */
+/** Whether an earlier upgrade was killed before it confirmed that the new agent starts. */
 function isUnfinished({ installed }: Installation): boolean {
   return existsSync(previousOf(installed));
 }
 
-/** Restarts the agent, and if that fails, installs the version that the killed upgrade has kept. */
+/**
+ * Completes a killed upgrade: restarts the agent and, if that fails, reinstalls the previous version that the
+ * upgrade had saved.
+ */
 async function finishInterrupted(installation: Installation): Promise<void> {
   const { machine, installed, isRunning } = installation;
   const previous = previousOf(installed);

@@ -11,7 +11,10 @@ import { findVolume } from "./paths.ts";
 
 type Options = ClientOptions & { copies?: number; json?: true };
 
-/** Runs `hypercore volume set NAME`. Prints the volumes of its group when their copies are in sync. */
+/**
+ * Runs `hypercore volume set NAME`. Waits until the copies are in sync, and prints the names of all volumes
+ * in the volume's group.
+ */
 export async function volumeSet(
   given: string,
   options: Options & { minCopies?: number; size?: bigint; snapshots?: boolean },
@@ -24,7 +27,8 @@ export async function volumeSet(
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  // Of all volumes, because its group changes with it, and catch-ups take turns.
+  // Show the progress of all volumes, because the whole group changes together and resyncs run one after
+  // another.
   await using _progress = showProgress(api, { io, kinds: ["conversion", "catch-up"] });
   const request = { name, copies, minCopies, sizeBytes, snapshots };
   const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)

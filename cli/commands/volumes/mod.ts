@@ -1,7 +1,7 @@
 /**
- * `hypercore volume`: lists, inspects and removes the volumes of all nodes,
- * backs them up and restores them, and exports and imports them as tar archives.
- * Backups of a whole application are in apps/, those of the cluster in offsite/.
+ * `hypercore volume`: lists, inspects and removes the volumes of all nodes, backs them up and restores them,
+ * and exports and imports them as tar archives. Backups of a whole application are in apps/, and backups of
+ * the cluster in offsite/.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";

@@ -8,7 +8,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 
-/** No name of a volume has this form. */
+/** Matches arguments that are paths. A volume name never begins with a dot or a slash. */
 const PATH = /^[./]/;
 
 /** A path at or below a managed directory. */
@@ -21,8 +21,9 @@ export interface ManagedPath {
 }
 
 /**
- * Returns the name of a volume that the user has given by that name, or by the path of its covered folder. Throws
- * {@linkcode CommandError} for any other path, also for one within such a folder, since commands act on whole volumes.
+ * Resolves an argument that is a volume name, or the path of a managed directory, to a volume name. Throws
+ * {@linkcode CommandError} for any other path, even one inside a managed directory, because commands act on
+ * whole volumes.
  */
 export async function findVolume(
   text: string,
@@ -54,7 +55,8 @@ export async function findManagedPath(
     throw reject(`${absolute} is not in a managed directory. "hypercore volume list" shows all volumes`);
   }
   const { path: directory, rest } = entered;
-  // Applications with different home nodes can have the same path. The one that is mounted on this machine is meant.
+  // Applications with different home nodes can use the same path. Prefer the volume that is mounted on this
+  // machine.
   const candidates = directories.filter(({ path }) => path === directory).map(({ volume }) => volume);
   const mounted = managedDirectories().find(({ path }) => path === directory);
   const local = candidates.filter((volume) => volume.split(".")[0] === mounted?.application);
@@ -65,7 +67,7 @@ export async function findManagedPath(
   return { volume: names[0], directory, rest };
 }
 
-/** Returns the paths of those volumes that are managed directories. */
+/** Returns the managed directory path of each volume that has one, by volume name. */
 export function directoryPaths(volumes: readonly Pick<Volume, "name" | "folder">[]): DirectoryPaths {
   return Object.fromEntries(
     volumes.filter(({ folder }) => folder !== "").map(({ name, folder }) => [name, folder]),

@@ -12,8 +12,9 @@ import { printable } from "../../output/mod.ts";
 import { isRootOnNode } from "../apps/deployment/root.ts";
 
 /**
- * Removes the path of a covered folder whose volume will not return, because this node is a former home, or the volume was given up.
- * Deletes no data. Returns false for any other path. Throws {@linkcode CommandError}.
+ * Releases the leftover mount of a managed directory whose volume will never be mounted here again, because
+ * this node is no longer the home node or the volume was discarded. Deletes no data. Returns false for any
+ * other path. Throws {@linkcode CommandError}.
  */
 export async function releaseDeadPath(
   given: string,

@@ -35,7 +35,7 @@ import { compareTexts } from "../../../runtime/lib/text.ts";
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { directoryPaths, findVolume } from "./paths.ts";
 
-/** Maximum size of an archive chunk in an upload, bytes. */
+/** Maximum size of an archive chunk in an upload, in bytes. */
 const CHUNK_BYTES = 262_144;
 
 /** Runs `hypercore volume list`. Prints the volumes of all nodes. */
@@ -70,7 +70,10 @@ export async function volumeInspect(given: string, options: ClientOptions, io: I
   return isComplete ? exitCode.ok : exitCode.failed;
 }
 
-/** Runs `hypercore volume remove NAME…`, which with `--backups` deletes only the backups. Prints a line for each, and goes on after a failure. */
+/**
+ * Runs `hypercore volume remove NAME…`. With `--backups`, deletes only the backups. Prints a line per volume,
+ * and continues after a failure.
+ */
 export async function volumeRemove(
   given: readonly string[],
   options: ClientOptions & { node?: string; lost?: true; backups?: true; json?: true },
@@ -111,11 +114,14 @@ export async function volumeRemove(
   return code;
 }
 
-/** Returns the note that the old directory of a managed directory outlives its volume; undefined if there is none. */
+/**
+ * Returns a note that a managed directory's old directory remains after the volume is removed, or undefined
+ * if there is no old directory.
+ */
 async function oldDirectoryNote(volume: string, api: Api): Promise<string | undefined> {
   if (!isOfManagedDirectory(volume)) return undefined;
   const [application] = volume.split(".");
-  // The removal reports a failing agent or a missing permission.
+  // Ignore errors here. The removal itself reports a failing agent or a missing permission.
   const { home } = await api.client(AppService).getFolders({ application }).catch(() => ({
     home: undefined,
   }));
@@ -249,7 +255,7 @@ async function* messages(
 }
 
 async function read(api: Api, request: { name: string; sizes: boolean }, io: Io) {
-  // Measuring a plain volume visits each file.
+  // No timeout when sizes are requested, because measuring an unmirrored volume visits every file.
   const answer = await api.client(VolumeService).list(request, { timeoutMs: request.sizes ? 0 : undefined })
     .catch(api.failure("Cannot list volumes"));
   const missing = Object.entries(answer.missing);
@@ -261,7 +267,10 @@ async function read(api: Api, request: { name: string; sizes: boolean }, io: Io)
   return { ...answer, isComplete: missing.length === 0 };
 }
 
-/** A line about the copies of many volumes names only some of them, so the table then has the number that is in sync for each. */
+/**
+ * Formats the table of volumes. With many mirrored volumes, it gets a column with the number of in-sync
+ * copies, because the summary lines then name only some volumes.
+ */
 function volumeTable(volumes: readonly Volume[], width: number | undefined): string {
   const hasCopies = volumes.filter(({ wantedCopies }) => wantedCopies > 0).length >= MIN_MERGED;
   const inSync = ({ copies, wantedCopies }: Volume) =>
@@ -283,13 +292,16 @@ function volumeTable(volumes: readonly Volume[], width: number | undefined): str
 
 function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "restoredAtMs">): string {
   const { id, node, usedBy, problem } = volume;
-  // The name of a removed volume may belong to another one.
+  // Show the id of a removed volume, because another volume may now have its name.
   if (node === "") return `${problem}, id ${id}`;
   const status = problem || (usedBy === "" ? "free" : "in use");
   return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
 }
 
-/** Returns the lines about copies, snapshots, data paths and warnings. What is true of many volumes is said once. */
+/**
+ * Returns the lines about copies, snapshots, data paths and warnings. Volumes with the same state share a
+ * line.
+ */
 function copyLines(volumes: readonly Volume[]): string[] {
   const images = volumes.filter(({ wantedCopies, snapshots }) => wantedCopies > 0 || snapshots);
   const statesOf = ({ copies }: Volume) => copies.map(({ node, state }) => `${node} ${state}`).sort();
