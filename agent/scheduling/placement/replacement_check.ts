@@ -6,14 +6,14 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { PlacerOptions } from "./placer.ts";
 
-/** Time for the node's answer, milliseconds. */
+/** Timeout for the node's response, in milliseconds. */
 const ANSWER_MS = 60_000;
 
 /** A new replica whose predecessor must stop first. */
 export interface Replacement extends OnBehalf {
   id: string;
   request: VmSpawnRequest;
-  /** Id of the predecessor's node. */
+  /** Id of the node that runs the old replica. */
   to: string;
   signal: AbortSignal;
 }
@@ -24,8 +24,9 @@ interface CheckContext extends Pick<PlacerOptions, "nodeId" | "network" | "ident
 }
 
 /**
- * Asks a node whether a replica there may stop for its successor. Throws `precondition` if the node could not start a container
- * afterwards, for example because its disk is full. Other errors are only logged: the stop or the start meets them again.
+ * Asks a node whether one of its replicas can safely be stopped for a successor. Throws `precondition` if the
+ * node could not start a container afterwards, for example because its disk is full. Other errors are only
+ * logged, because the stop or the start will run into them again.
  */
 export async function checkReplacement(
   { nodeId, local, network, identity, log }: CheckContext,

@@ -20,16 +20,18 @@ import type { Spread } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import type { KnownCounts } from "./workload_counts.ts";
 
-/** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
+/** Timeout for the nodes' offers, in milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;
 /**
- * Timeouts of the retries for nodes that sent no offer in time, milliseconds. Retries happen only if no other node accepts the
- * workload, or if only nodes with more replicas of its service or with more workloads do.
+ * Timeouts of the retries for nodes that sent no offer in time, in milliseconds. Retries happen only if no
+ * other node accepts the workload, or if all accepting nodes have more replicas of the service or more
+ * workloads.
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 /**
- * Number of refusals because of uncounted workloads after which a placement tolerates one more of them. This bounds its tries while
- * many nodes place workloads.
+ * A node rejects a start if it has more workloads than the placer counted. After this many such rejections, a
+ * placement tolerates one more uncounted workload. This bounds the retries while many nodes are placing
+ * workloads.
  */
 const CROWDED_PER_SLACK = 3;
 
@@ -51,7 +53,7 @@ export interface RoundOptions {
   previousNodeId?: string;
   dataFrom?: string;
   lostNodeId?: string;
-  /** Whether the workload will follow its volumes, which are yet to be brought to the node. */
+  /** Whether the workload's volumes have yet to be moved to the chosen node. */
   isFollowing?: boolean;
   isSure?: boolean;
   spread?: Spread;
@@ -64,12 +66,15 @@ export interface RoundOptions {
 export class Round {
   readonly offers = new Map<string, Offer | undefined>();
   readonly isAlone: boolean;
-  /** Conditions for the start on the node that {@linkcode next} has returned last. */
+  /** The limits to send with the start request to the node that {@linkcode next} returned last. */
   conditions: Pick<LocalStart, "siblings" | "maxWorkloads"> = {};
   readonly #spread: Spread | undefined;
   readonly #shared: SharedOffers;
   readonly #counts: KnownCounts | undefined;
-  /** Number of retries for a silent node with fewer workloads. Replicas and data are worth all, unless they leave another node. */
+  /**
+   * How many times to retry a node that has not responded but has fewer workloads. Replicas and workloads
+   * with data use all retries, unless they are moving or failing over.
+   */
   readonly #timesForBalance: number;
   readonly #context: RoundContext;
   readonly #judged: JudgedRequest;
@@ -82,8 +87,8 @@ export class Round {
   readonly #ranking: OfferRanking;
   readonly #names: ReadonlyMap<string, string>;
   /**
-   * Whether the workload will be started on the selected node; false for a dry run and for a takeover of volumes. If this node is the
-   * only candidate, an offer is requested only for those.
+   * Whether the workload will definitely be started on the selected node. False for a dry run and for a
+   * takeover of volumes. If this node is the only candidate, an offer is requested only when this is false.
    */
   readonly #isSure: boolean;
   /** Error with which this node refused the workload; thrown unchanged if there is no other candidate. */
@@ -94,7 +99,10 @@ export class Round {
   /** Number of retries so far for nodes that did not respond. */
   #timesAgain = 0;
   #timesCrowded = 0;
-  /** The node to try once more, because only later choices of this node have reached it first. */
+  /**
+   * The node to try again, because the start there was rejected only on account of workloads that this node
+   * placed later.
+   */
   #overtakenOn: string | undefined;
 
   constructor(
@@ -105,7 +113,8 @@ export class Round {
     const { candidates, isAlone, to, previousNodeId } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
-    // A takeover comes before the admission, cannot be undone, and ends an instance that may still serve.
+    // Always get an offer before a takeover of volumes. The takeover precedes the admission, cannot be
+    // undone, and stops an instance that may still be serving.
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;
@@ -164,7 +173,10 @@ export class Round {
     return true;
   }
 
-  /** Asks many nodes after a failed start. The registry may be down, and only an offer says that a node has the image. */
+  /**
+   * After a failed start, asks many more nodes for offers. The registry may be down, and only an offer
+   * reveals that a node already has the image.
+   */
   async askMany(): Promise<void> {
     const further: string[] = [];
     while (this.#ranking.askedCount < MAX_ASKED) {
@@ -175,12 +187,16 @@ export class Round {
     if (further.length > 0) await this.#askFirst(further);
   }
 
-  /** Handles a start that a node has refused because it has failed the `conditions`: ranks the node anew. Returns false for other errors. */
+  /**
+   * Handles a start that a node rejected because it exceeded the limits in `conditions`, by ranking that node
+   * again. Returns false for other errors.
+   */
   wasCrowded(nodeId: string, error: unknown): boolean {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
     if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {
-      // Those choices have counted this workload there, so placing it anew would count it twice.
+      // Later placements have already counted this workload on that node, so retry there. Placing it from
+      // scratch would count it twice.
       const others = this.#counts!.least.get(nodeId)! - 1;
       if (this.#timesCrowded++ === 0 && others > maxWorkloads) {
         this.conditions = { siblings, maxWorkloads: others };
@@ -198,14 +214,17 @@ export class Round {
     this.#ranking.refused(nodeId, reasonOf(error));
   }
 
-  /** Returns the nodes that may get the workload and have not refused it, without asking any. Throws like {@linkcode next} for none. */
+  /**
+   * Returns the nodes that may run the workload and have not rejected it, without asking any. If there are
+   * none, throws the same error as {@linkcode next}.
+   */
   eligible(): string[] {
     const ids = this.#ranking.eligible();
     if (ids.length === 0) throw new RuntimeError("exhausted", this.#ranking.error().message);
     return ids;
   }
 
-  /** See {@linkcode OfferRanking.preferenceOf}. */
+  /** Returns how strongly the placement policies prefer a node. Higher is better. */
   preferenceOf(nodeId: string): number {
     return this.#ranking.preferenceOf(nodeId);
   }
@@ -254,7 +273,10 @@ export class Round {
     }
   }
 
-  /** Takes the offers that nodes have made to an equal replica, and asks the others unless these offers are enough. */
+  /**
+   * Reuses the offers that nodes have made to an identical replica. Asks the remaining nodes unless those
+   * offers are enough.
+   */
   async #askFirst(asked: readonly string[]): Promise<void> {
     const { offers } = this.#shared;
     const known = asked.filter((id) => offers.has(id));
@@ -263,7 +285,9 @@ export class Round {
     await this.#ask(new Set(asked.filter((id) => !offers.has(id) && !this.#isEvicted(id))), OFFER_WAIT_MS);
   }
 
-  /** Reports whether a node has ignored all retries, for this workload or an equal replica. */
+  /**
+   * Returns whether a node has failed to respond to all retries, for this workload or an identical replica.
+   */
   #isEvicted(nodeId: string): boolean {
     return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;
   }
@@ -304,7 +328,8 @@ export class Round {
     const members = [...membership.members().values()].filter(({ id, status }) => {
       return id !== selfId && status === "alive" && asked.has(id);
     });
-    // The runtime of this node may hang, and must not keep the workload from the others.
+    // Limit the wait for this node's own offer. Its runtime may hang, which must not keep the workload from
+    // starting on other nodes.
     using patience = new AbortScope([], { timeoutMs: members.length > 0 ? CALL_WAIT_MS : Infinity });
     await Promise.all([
       untilAborted(own, patience.signal).catch(() => {}), // `own` never rejects
@@ -333,16 +358,19 @@ export class Round {
 }
 
 export interface GroupCapacityOptions {
-  /** Requests of the other workloads of the group. */
+  /** The spawn requests of the other workloads in the group. */
   companions: readonly VmSpawnRequest[];
-  /** Whether nodes without room for all are refused. Otherwise they come last. */
+  /** Whether nodes without capacity for the whole group are rejected. If false, they are tried last. */
   isRequired: boolean;
   /** Returns a node's offer for a workload whose volumes it does not have yet. Throws if it would refuse the workload. */
   offer(request: VmSpawnRequest, nodeId: string): Promise<Offer | undefined>;
   signal?: AbortSignal;
 }
 
-/** Chooses the node for the first workload of a group, which the others have to follow. */
+/**
+ * Chooses the node for the first workload of a group, taking into account that the other members must run on
+ * the same node.
+ */
 export class GroupCapacity {
   readonly #round: Round;
   readonly #options: GroupCapacityOptions;
@@ -353,7 +381,10 @@ export class GroupCapacity {
     this.#options = options;
   }
 
-  /** Like {@linkcode Round.next}, for nodes that would accept the companions too. */
+  /**
+   * Returns the next node to try, like {@linkcode Round.next}, but only a node that would also accept the
+   * other group members.
+   */
   async next(): Promise<string> {
     const round = this.#round;
     const { isRequired, signal } = this.#options;
@@ -405,7 +436,10 @@ export class GroupCapacity {
   }
 }
 
-/** Returns requests for the other replicas that a replica's group should have. They include jobs that may have completed. */
+/**
+ * Returns spawn requests for the other replicas that a replica's group should have. They include jobs that
+ * may already have completed.
+ */
 export function plannedGroupMembers({ replica }: VmSpawnRequest, groups: ServiceGroups): VmSpawnRequest[] {
   if (replica === undefined) return [];
   return groups.groupOf(replica).services.flatMap(({ name: service, template, replicas, isDisabled }) => {

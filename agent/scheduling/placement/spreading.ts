@@ -7,8 +7,9 @@ import { areNumbered, otherMembers, statefulSets } from "../../storage/volumes/s
 import { SharedOffers } from "./shared_offers.ts";
 
 /**
- * Condition of a replica's start: the node refuses with `conflict` if it has more siblings than the placer has counted there. This
- * spreads replicas that different nodes place at the same time, as after a failure.
+ * A limit sent with a replica's start. The node rejects the start with `conflict` if it has more siblings
+ * (replicas of the same service or stateful set) than the placer counted there. This spreads replicas that
+ * different nodes place at the same time, for example after a failure.
  */
 export interface SiblingLimit {
   /** Ids of the other replicas of the service or stateful set, without those that an update replaces. */
@@ -24,36 +25,51 @@ export interface SpreadingOptions {
   };
 }
 
-/** The placement of one replica among its siblings. Dispose of it when the placement has ended. */
+/**
+ * The placement of one replica relative to its siblings, the other replicas of its service or stateful set.
+ * Dispose of it when the placement has finished.
+ */
 export interface Spread extends Disposable {
   /**
-   * Resolves once the siblings whose placements began earlier on this node have chosen their nodes. The first slots are thus spread
-   * too, and these remain when the service is scaled down.
+   * Resolves once the sibling replicas whose placements began earlier on this node have chosen their nodes.
+   * This ensures that the first slots are spread too, and these are the ones that remain when the service is
+   * scaled down.
    */
   readonly turn: Promise<void>;
-  /** Offers that it shares with the equal siblings that are being placed. Replicas with data are not equal. */
+  /**
+   * The offers shared with identical sibling replicas that are being placed at the same time. Replicas with
+   * data never share offers.
+   */
   readonly shared: SharedOffers;
-  /** Whether an earlier sibling collects these offers, so that this one should not ask before its {@linkcode turn}. */
+  /**
+   * Whether an earlier sibling replica is collecting the shared offers, so that this replica should not ask
+   * for offers before its {@linkcode turn}.
+   */
   readonly isFollower: boolean;
   /** Returns the number of other replicas that share these offers and have no node yet. */
   waiting(): number;
   /**
-   * Returns the number of siblings that run or are being started on each node, by node id. The rest of the replica's stateful set
-   * adds less than 1, so it decides only between nodes with equally many siblings.
+   * Returns the number of sibling replicas that are running or starting on each node, by node id. The rest of
+   * the replica's stateful set adds a fraction below 1, so it only breaks ties.
    */
   counts(): ReadonlyMap<string, number>;
-  /** Records that the replica is being started on a node. Returns the condition for that. */
+  /**
+   * Records that the replica is being started on a node. Returns the sibling limit to send with the start.
+   */
   choose(nodeId: string): SiblingLimit;
-  /** Records that a node has more siblings than `limit` allows. Returns false if that is impossible. */
+  /**
+   * Records that a node has reported more sibling replicas than `limit` allows. Returns false if that many
+   * siblings cannot exist.
+   */
   exceeded(nodeId: string, limit: SiblingLimit): boolean;
 }
 
 /** A placement in progress. */
 interface Placing {
   nodeId?: string;
-  /** Resolves once it has a node, or has failed. */
+  /** Resolves once the placement has chosen a node or has failed. */
   chosen: Promise<void>;
-  /** Equal for replicas that get the same offers; undefined for one with data. */
+  /** A key that is the same for replicas that can share offers. Undefined for a replica with data. */
   kind: string | undefined;
   shared: SharedOffers;
 }
@@ -78,13 +94,14 @@ export class Spreading {
     const earlier = [...ids, ...rest].map((other) => this.#placing.get(other)?.chosen);
     const chosen = Promise.withResolvers<void>();
     const kind = hasData(request) ? undefined : `${application}/${replica.service}/${replica.revision}`;
-    // The offers of a sibling that has chosen its node may be minutes old.
+    // Share offers only with a sibling that is still choosing. The offers of one that has already chosen its
+    // node may be minutes old.
     const leader = this.#placing.values().find((other) =>
       kind !== undefined && other.kind === kind && other.nodeId === undefined
     );
     const own: Placing = { chosen: chosen.promise, kind, shared: leader?.shared ?? new SharedOffers() };
     this.#placing.set(id, own);
-    /** Numbers of siblings that nodes have at least, according to their refusals. */
+    /** A lower bound on each node's number of sibling replicas, learned from its rejections. */
     const least = new Map<string, number>();
     const counts = () => {
       const counted = this.#count(application, ids);
@@ -123,8 +140,10 @@ export class Spreading {
   }
 
   /**
-   * Returns the ids of a replica's siblings: the other replicas of its service, or else the services that are numbered like it, or else
-   * its stateful set. `rest` are the others of these. Redis and its Sentinels have one image, but two Sentinels must not share a node.
+   * Returns the ids of a replica's siblings. `ids` is the first non-empty set of: the other replicas of its
+   * service, the services with the same numbered name, and its stateful set. `rest` has the members of the
+   * remaining sets. The order matters: Redis and its Sentinels have the same image, but above all two
+   * Sentinels must not share a node.
    */
   #siblings(application: string, id: string): { ids: string[]; rest: string[] } {
     const { apps, core } = this.#options;
@@ -139,7 +158,8 @@ export class Spreading {
     const sets = statefulSets(releases, (service) => withData.has(service));
     const circles = [
       own.replicaIds,
-      // Also without volumes, because those that the image declares are unknown before its first start.
+      // Include numbered services even without volumes, because the volumes that an image declares are
+      // unknown before its first start.
       releases.flatMap(({ service, replicaIds }) => areNumbered(own.service!, service!) ? replicaIds : []),
       otherMembers(sets, (replica) => replica.id === id).map((replica) => replica.id),
     ].map((ids) => ids.filter((other) => other !== id));

@@ -13,14 +13,20 @@ import { volumeNames } from "../../spec/mounts.ts";
 import { compete, hasWebPort, hostPortsText, parseHostPorts, tcpPort } from "../../spec/ports.ts";
 import { EXPIRY_WAIT_MS, type Lock, type Locks } from "../../cluster/state/locks.ts";
 
-/** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
+/**
+ * Maximum wait for another spawn with the same request id, in milliseconds. It is long, because that spawn
+ * may pull a large image.
+ */
 const SAME_REQUEST_MS = 15 * 60_000;
 /**
- * Maximum wait for a conflicting workload that is being stopped, milliseconds. Workloads conflict if they have the same name,
- * domain, volume or port.
+ * Maximum wait for a conflicting workload that is being stopped, in milliseconds. Workloads conflict if they
+ * have the same name, domain, volume or port.
  */
 export const STOP_WAIT_MS = 60_000;
-/** Maximum wait for a concurrent spawn with the same name, milliseconds. If that spawn fails, the name becomes free. */
+/**
+ * Maximum wait for a concurrent spawn with the same name, in milliseconds. If that spawn fails, the name
+ * becomes free.
+ */
 export const SAME_NAME_MS = 1_000;
 const POLL_MS = 100;
 
@@ -88,7 +94,8 @@ export class Uniqueness {
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
     for (const [address, ...others] of Map.groupBy(exclusive, lockKey).values()) {
       yield await this.lock(address, id, signal);
-      // The paths of a domain have one key, but different owners. All ports were checked above.
+      // All paths of a domain share one lock key but can have different owners, so check each path. All ports
+      // were checked above.
       await this.#check(others.filter(isOfDomain), id);
     }
   }
@@ -118,14 +125,16 @@ export class Uniqueness {
       }
       const lock = await locks.take(lockKey(address), id);
       if (lock.kind === "held") {
-        // The wait starts again for each holder, because a spawn that will be refused also holds the lock for a moment.
+        // Restart the wait whenever the lock's owner changes, because a spawn that will be rejected also
+        // holds the lock briefly.
         if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
-        // A lock in the requester's own name is left from an agent that has died, and expires.
+        // A lock held under the requester's own id was left by an agent that has died, so wait for it to
+        // expire.
         const patienceMs = rival.id === id ? EXPIRY_WAIT_MS : SAME_NAME_MS;
         if (rival.waitedMs > patienceMs && !core.isStopped(rival.id)) throw error;
         await pause(endMs, error, signal);
-        rival.waitedMs += POLL_MS; // without stalls of this process
+        rival.waitedMs += POLL_MS; // count polls instead of real time, so that stalls of this process do not count
         continue;
       }
       // Checks again, because the lock may have fetched newer state from a node that uses the name.
@@ -134,7 +143,10 @@ export class Uniqueness {
     }
   }
 
-  /** Throws `already-exists` for the base domain and the names directly below it, which lead to workloads by their names. */
+  /**
+   * Throws `already-exists` for the cluster's base domain and the names directly below it, which are reserved
+   * for reaching workloads by name.
+   */
   #checkDomains(addresses: readonly Address[]): void {
     const baseUrl = this.#options.baseUrl();
     for (const value of addresses.filter(isOfDomain).map(({ value }) => domainIn(value))) {
@@ -207,9 +219,9 @@ export class Uniqueness {
  */
 export interface Address {
   kind: "name" | "domain" | "path" | "volume" | "host port" | "HTTP port";
-  /** For ports, see {@linkcode hostPortsText}. */
+  /** The name, domain, path or volume name. For the format of ports, see {@linkcode hostPortsText}. */
   value: string;
-  /** Whether other applications may have other paths of the same domain. Workloads never may. */
+  /** Whether other applications may own other paths of the same domain. Standalone workloads never may. */
   sharesDomain?: boolean;
 }
 
@@ -218,7 +230,10 @@ type Addressed = Pick<
   "name" | "domains" | "rules" | "mounts" | "ports" | "ownPorts" | "published"
 >;
 
-/** Reports whether an address cannot be given to anyone while another owner has `held`, which has the form `KIND/VALUE`. */
+/**
+ * Returns whether an address conflicts with the address `held` of another owner. `held` has the form
+ * `KIND/VALUE`.
+ */
 export function conflicts({ kind, value, sharesDomain }: Address, held: string): boolean {
   const [heldKind, heldValue] = held.split(/\/(.*)/);
   if (kind === "host port" || kind === "HTTP port") {
@@ -236,7 +251,7 @@ export function isOfDomain({ kind }: { kind: string }): boolean {
   return kind === "domain" || kind === "path";
 }
 
-/** Returns the domain in the value of a `domain` or `path`. */
+/** Returns the domain part of a `domain` or `path` address. */
 function domainIn(value: string): string {
   return value.split("/")[0];
 }

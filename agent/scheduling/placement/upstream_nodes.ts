@@ -16,15 +16,16 @@ import { askOne, type SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
 
 /**
- * Timeout of a spawn request to a node that runs the original Go implementation, milliseconds. Includes the time to pull the image.
+ * Timeout of a spawn request to a node that runs the upstream Go implementation, in milliseconds. Includes
+ * the time to pull the image.
  */
 export const GO_SPAWN_MS = 60_000;
-/** Timeout of a stop request to a node that runs the original Go implementation, milliseconds. */
+/** Timeout of a stop request to a node that runs the upstream Go implementation, in milliseconds. */
 export const GO_STOP_MS = 30_000;
 
 /**
- * Starts and stops workloads on nodes that run the original Go implementation. Uses gossip queries, each addressed to a single
- * node.
+ * Starts and stops workloads on nodes that run the upstream Go implementation. Uses gossip queries, each
+ * addressed to a single node.
  */
 export class UpstreamNodes {
   readonly #membership: Pick<SerfMember, "ask">;
@@ -82,7 +83,10 @@ export class UpstreamNodes {
   }
 }
 
-/** Returns the image reference with the digest appended, because the original Go implementation ignores `imageDigest`. */
+/**
+ * Returns the image reference with the digest appended, because the upstream Go implementation ignores
+ * `imageDigest`.
+ */
 function versionOf({ imageRef, imageDigest }: VmSpawnRequest): string {
   return imageDigest === "" || imageRef.includes("@") ? imageRef : `${imageRef}@${imageDigest}`;
 }

@@ -26,8 +26,9 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidate that has the data of a workload's volumes or, if these are new, the data of its group; all candidates if
-   * there is none. If no candidate has the data, or several have it, throws `precondition` with the location of the data.
+   * Returns the candidate that has the data of a workload's volumes or, if those volumes are new, the data of
+   * the workload's group. Returns all candidates if no data exists yet. If no candidate has the data, or
+   * several do, throws `precondition` with the location of the data.
    */
   withData<N extends { id: string; name: string }>(
     request: VmSpawnRequest,
@@ -57,8 +58,9 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidates for a workload of a failed node. If another workload of its group has taken the volumes to a node already,
-   * that is the one. Otherwise a candidate needs a copy in sync of each mirrored volume; throws `precondition` if none has them.
+   * Returns the candidates for a workload whose node has failed. If another workload of the same group has
+   * already moved the volumes to a node, returns that node. Otherwise a candidate needs an in-sync copy of
+   * each mirrored volume. Throws `precondition` if none has them.
    */
   afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
     const primaries = having(
@@ -76,8 +78,9 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidates that have copies of a workload's mirrored volumes, in tiers by how little a move must copy: those in sync,
-   * then each of the others, oldest copy first, because a later one may never have been complete.
+   * Returns the candidates that have copies of a workload's mirrored volumes, in tiers by how little a move
+   * must copy. The in-sync nodes come first. The others follow one by one, oldest copy first, because a newer
+   * copy may never have been complete.
    */
   withCopies<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): N[][] {
     const mirrored = this.#mirrored(request);
@@ -91,7 +94,10 @@ export class VolumeNodes {
     );
   }
 
-  /** Returns the candidate that is the workload's home; none if a move would have to wait for its copy there. */
+  /**
+   * Returns the candidate that is the workload's home node, unless that node's copies of the mirrored volumes
+   * are not in sync.
+   */
   atHome<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): N[] {
     const home = this.#homeOf(request);
     return home ? inSyncWith(having(candidates, [home]), this.#mirrored(request)) : [];
@@ -133,7 +139,7 @@ export class VolumeNodes {
     const recorded = volumeRecords.holders(volume);
     // The record of a new volume may arrive later than the state of the workload that uses it.
     const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
-    // The workload of a lost node is still listed after its volume was given up.
+    // Ignore a workload of a lost node, which is still listed after its volume was discarded.
     const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0 ? undefined : listed;
     return (user === undefined ? recorded : [user]).map((primary) => ({
       ...primary,
@@ -167,7 +173,7 @@ function nameOf(
   return known === nodeId ? nodeName : known;
 }
 
-/** Returns the error for a volume that is on no node on which its workload can run. */
+/** Returns the error for a volume that is not on any node on which its workload can run. */
 function apartRefusal(
   request: VmSpawnRequest,
   { volume, holders }: { volume: string; holders: Parameters<typeof dataIsOn>[0] },

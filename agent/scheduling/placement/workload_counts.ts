@@ -1,14 +1,17 @@
-/** What one placement knows of the starts that its offers may not include yet. Dispose of it when the placement has ended. */
+/**
+ * What one placement knows about concurrent starts that the nodes' offers may not include yet. Dispose of it
+ * when the placement has finished.
+ */
 export interface KnownCounts extends Disposable {
-  /** Number of workloads that nodes have at least, by node id. */
+  /** A lower bound on each node's number of workloads, by node id. */
   readonly least: ReadonlyMap<string, number>;
   /** Tells all placements in progress on this node that a node has at least `count` workloads. */
   raise(nodeId: string, count: number): void;
 }
 
 /**
- * Lets the placements of this node count each other's choices. Without that, those that run at the same time would get the same offers,
- * and choose the same node. A placement that begins later learns of these choices from its offers.
+ * Lets concurrent placements on this node count each other's choices. Otherwise they would get the same
+ * offers and choose the same node. A placement that begins later learns of these choices from its offers.
  */
 export class WorkloadCounts {
   readonly #placements = new Set<Map<string, number>>();
@@ -26,5 +29,8 @@ export class WorkloadCounts {
   }
 }
 
-/** Message of the `conflict` with which a node refuses a start because it has more workloads than the placer has counted there. */
+/**
+ * Message of the `conflict` error with which a node rejects a start because it has more workloads than the
+ * placer counted.
+ */
 export const MORE_WORKLOADS = "Cannot take the workload: another one has just started here";

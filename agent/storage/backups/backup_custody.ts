@@ -7,11 +7,14 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 
-/** Interval for checking whether this node alone has the backups of one of its volumes, milliseconds. */
+/**
+ * How often to check whether the backups of one of this node's volumes are stored only on this node, in
+ * milliseconds.
+ */
 const POLL_MS = 2_000;
-/** Delay of the next check after no node has taken such backups, milliseconds. */
+/** Delay before the next attempt after no other node has accepted a volume's backups, in milliseconds. */
 const RETRY_MS = 60_000;
-/** Maximum number of nodes that are asked to take the backups of a volume. */
+/** Maximum number of nodes that are asked to store the backups of a volume. */
 const CONSIDERED = 4;
 
 export interface BackupCustodyOptions {
@@ -24,8 +27,9 @@ export interface BackupCustodyOptions {
 }
 
 /**
- * Makes sure that the backups of a volume are not only on its holder, where one failure would destroy both. That would happen when the
- * volume moves to the node that stores them, or is restored there.
+ * Ensures that the backups of a volume are not stored only on the volume's primary, where one failure would
+ * destroy both. That would happen when the volume moves to the node that stores its backups, or is restored
+ * there.
  */
 export class BackupCustody implements AsyncDisposable {
   readonly #options: BackupCustodyOptions;
@@ -37,14 +41,14 @@ export class BackupCustody implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Starts to check the volumes of this node periodically. */
+  /** Starts checking the backups of this node's volumes periodically. */
   start(): void {
     this.#polling = this.#poll();
   }
 
   /**
-   * Copies the backups of a volume, given by its id, to another node, if no reachable node but this one has any. Reports false, and logs
-   * the reasons, if no node takes them. Throws only if `signal` aborts.
+   * Copies the backups of the volume with this id to another node, if no other reachable node has any.
+   * Returns false, and logs the reasons, if no node accepts them. Throws only if `signal` aborts.
    */
   share(volume: string, signal = this.#closing.signal): Promise<boolean> {
     return this.#lock.run(volume, () => this.#share(volume, signal), { signal });
@@ -83,7 +87,7 @@ export class BackupCustody implements AsyncDisposable {
       core.nodes().filter(({ isSelf, life }) => !isSelf && life === "live").map((node) => [node.id, node]),
     );
     if (places.some((id) => others.has(id))) return true;
-    // A cordoned node may be about to leave.
+    // Try cordoned nodes last, because they may be about to leave the cluster.
     const isCordoned = (id: string) => Number(others.get(id)!.header?.cordoned ?? false);
     const candidates = core.lockManagers(`backup/${volume}`, CONSIDERED + 1).filter((id) => others.has(id));
     for (const id of candidates.sort((a, b) => isCordoned(a) - isCordoned(b))) {

@@ -15,7 +15,7 @@ export interface VolumeSource {
   parent?: string;
   /** Tags of the snapshot. */
   tags?: readonly string[];
-  /** Where the progress is shown. */
+  /** The registry of running volume operations, in which the backup reports its progress. */
   operations?: VolumeOperations;
 }
 

@@ -23,7 +23,7 @@ export interface RepositoryKey {
 /** Key of the record with the offsite target. */
 export const OFFSITE_SETTINGS = "offsite/settings";
 
-/** A node that stores backups of a volume. */
+/** A node that stores backups of a volume, and any damage found in those backups. */
 export interface BackupPlace {
   /** Id of the volume. */
   volume: string;
@@ -33,9 +33,10 @@ export interface BackupPlace {
 }
 
 /**
- * Records about backups: `backup/VOLUME@NODE_ID` for each node that stores backups of a volume, and `backup-key/VOLUME`
- * with the password that decrypts them. The password is not derived from the cluster's keys, so backups remain readable
- * after a key rotation. Volumes are given by their id, so the backups of a removed one never pass to a new one with its name.
+ * Accesses the records about backups: `backup/VOLUME@NODE_ID` for each node that stores backups of a volume,
+ * and `backup-key/VOLUME` with the password that decrypts them. The password is not derived from the
+ * cluster's keys, so backups remain readable after a key rotation. Volumes are identified by id, so a new
+ * volume never inherits the backups of a removed one with the same name.
  */
 export class BackupRecords {
   readonly #records: Pick<Records, "get" | "list" | "open" | "put" | "remove">;
@@ -96,7 +97,10 @@ export class BackupRecords {
     await this.#records.put(key, toBinary(BackupPlaceSchema, create(BackupPlaceSchema, { nodeName })));
   }
 
-  /** Changes what is known of damage at a place, if that still exists. Writes nothing if `change` returns the same. */
+  /**
+   * Updates the recorded damage of a volume's backups on one node, if that node still has a record. Writes
+   * nothing if `change` returns an equal value.
+   */
   async setDamage(
     { volume, nodeId }: BackupPlace,
     change: (known: BackupDamage) => BackupDamage | undefined,
@@ -123,9 +127,9 @@ export interface BackedUpVolume {
 }
 
 /**
- * Finds the volume whose backups an operator means by a name or an id. A name means the existing volume that has it, or else a
- * removed one. Throws `not-found` if that has no backups, and `precondition` if several volumes fit. `action` is the start of the
- * error's message after "Cannot".
+ * Finds the volume whose backups an operator refers to by name or id. A name refers to the existing volume
+ * with that name, or else to a removed one. Throws `not-found` if the volume has no backups, and
+ * `precondition` if several volumes match. Error messages start with "Cannot <action>".
  */
 export function findBackedUp(
   nameOrId: string,

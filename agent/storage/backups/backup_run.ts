@@ -16,27 +16,36 @@ export interface BackupRunsOptions extends BackupNode, FutureTimesOptions {
   repositories: Pick<VolumeRepositories, "catalogs" | "open" | "add" | "complete" | "prune">;
   backupRecords: Pick<BackupRecords, "places">;
   restic: Restic;
-  /** Awaited with the id of each volume whose backup is stored, before its lock is released. */
+  /**
+   * Called with the id of each volume whose backup has been stored, and awaited before the volume's lock is
+   * released.
+   */
   onStored?: (volume: string, signal: AbortSignal) => Promise<void>;
 }
 
 /** A crash-consistent backup of one or more volumes. */
 export interface CompletedBackup {
-  /** Time of the restore point, milliseconds since the epoch. Later than `clockMs` if the clocks differ. */
+  /**
+   * Time of the restore point, in milliseconds since the epoch. It can be later than `clockMs` if the nodes'
+   * clocks differ.
+   */
   atMs: number;
-  /** Time of the backup by this node's clock, milliseconds since the epoch. */
+  /** Time of the backup by this node's clock, in milliseconds since the epoch. */
   clockMs: number;
   /** Names of the nodes that store the backup. */
   nodes: string[];
-  /** What it may lack. */
+  /** Warnings about data that the backup may lack. */
   warnings: string[];
 }
 
-/** Does this node's part of a backup to other nodes. */
+/** Performs this node's part of a backup that is stored on other nodes. */
 export class BackupRuns {
   readonly #options: BackupRunsOptions;
   readonly #futureTimes: FutureTimes;
-  /** Snapshots of backups that some node does not have yet, by the id of the volume. A retry replaces them. */
+  /**
+   * Snapshots of backups that have not reached all storing nodes, by volume id. A retry replaces these
+   * snapshots.
+   */
   readonly #incomplete = new Map<string, { atMs: number; snapshots: readonly string[] }>();
 
   constructor(options: BackupRunsOptions) {
@@ -45,8 +54,8 @@ export class BackupRuns {
   }
 
   /**
-   * Backs up the volumes of a task. The caller has their locks. Throws `not-found` if this node has no data of one, and `unavailable` if
-   * one is not mounted or no node can store the backup.
+   * Backs up the volumes of a task. The caller must hold their locks. Throws `not-found` if this node has no
+   * data for a volume, and `unavailable` if a volume is not mounted or no node can store the backup.
    */
   async run(task: BackupTask, participant: Participant): Promise<CompletedBackup> {
     const { repositories, backupRecords, restic } = this.#options;
@@ -76,7 +85,8 @@ export class BackupRuns {
       // If a move has removed the volume meanwhile, report that instead.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
       if (error instanceof PauseTooLong) {
-        // Each attempt leaves drafts, and no complete backup may follow that would remove them.
+        // Prune now. Each attempt leaves draft snapshots, and there may never be a complete backup that would
+        // remove them.
         await confirmAll();
         for (const repository of open) await repositories.prune(repository, signal);
       }
@@ -111,7 +121,7 @@ export class BackupRuns {
     });
   }
 
-  /** Writes the snapshots, and agrees with the other participants on their time. */
+  /** Writes the snapshots, and agrees with the other participating nodes on the restore point's time. */
   #copy(
     open: readonly OpenRepository[],
     { task, participant, dating }: { task: BackupTask; participant: Participant; dating: Dating },
@@ -144,7 +154,8 @@ export class BackupRuns {
     const forget = () => open.forEach(({ volume }) => this.#incomplete.delete(volume.id));
     const replaced = open.map(({ volume }, i) => {
       const earlier = this.#incomplete.get(volume.id);
-      // Otherwise, frequent retries would evict older backups.
+      // A retry replaces the snapshots of the failed attempts. Otherwise frequent retries would push out
+      // older backups.
       const isRetry = earlier !== undefined && atMs - earlier.atMs < task.retrySeconds * 1000;
       const own = isRetry ? earlier.snapshots : [];
       this.#incomplete.set(volume.id, { atMs, snapshots: [...own, backups[i].snapshot] });
@@ -166,14 +177,15 @@ export class BackupRuns {
       catalog.backups.filter(({ snapshot }) => !replaced[i].includes(snapshot))
     );
     const own = commonTimes(retained.map((backups) => backups.map((each) => Number(each.atMs))));
-    // All volumes get the new backup before any loses an earlier one.
+    // Wait until all volumes have the new backup before any volume deletes an older one.
     const reports = await participant.barrier({ times: own.map(BigInt) });
     // The other nodes will keep their part of the restore point, so a retry must not replace this part.
     if (task.hasOthers) forget();
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
     for (const [i, repository] of open.entries()) {
-      // Lost backups do not count towards `keep`. One from a clock that was ahead would never expire.
+      // Damaged backups do not count towards `keep`. Reset the time of one that is dated in the future,
+      // because it would never expire.
       const lost = repository.catalog.lost.map((each) => each.atMs > atMs ? { ...each, atMs: 0n } : each);
       const expired = expiredSnapshots([...retained[i], ...lost], { ...task, volumes: ids, times });
       const removed = [...replaced[i], ...expired];

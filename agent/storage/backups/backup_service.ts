@@ -22,7 +22,7 @@ export interface LocalBackupsOptions {
   registers: Pick<Registers, "records" | "publish">;
 }
 
-/** Returns the backup service for calls from other nodes. It covers only this node's volumes. */
+/** Returns the backup service for calls from other nodes. It handles only this node's volumes. */
 export function localBackups(
   { nodeName, backups, restorer, repositories, backupRecords, registers }: LocalBackupsOptions,
 ): ServiceImpl<typeof BackupService> {

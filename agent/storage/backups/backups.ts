@@ -20,24 +20,24 @@ import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_BACKUP_WAIT_MS, MAX_CONCURRENT_BA
 import { commonTimes } from "./catalog.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
-/** Interval for checking which backups are due, milliseconds. */
+/** How often to check which backups are due, in milliseconds. */
 const POLL_MS = 5_000;
-/** Longest time for which a periodic backup waits for its volumes to be mounted, milliseconds. */
+/** Maximum time for which a periodic backup waits for its volumes to be mounted, in milliseconds. */
 const MOUNT_WAIT_MS = 120_000;
 
 /** A volume that is to be backed up. */
 export interface PlannedVolume {
   name: string;
-  /** Id of its holder. */
+  /** Id of the volume's primary node. */
   nodeId: string;
-  /** Absent if it has no periodic backups. */
+  /** The schedule of the volume's periodic backups. Absent if it has none. */
   plan?: BackupPlan;
 }
 
 /** Volumes that are backed up together, as one restore point. */
 export interface BackupScope {
   volumes: readonly PlannedVolume[];
-  /** Whether they are all volumes of their application or workload. */
+  /** Whether the scope contains all volumes of the application or workload. */
   isWhole: boolean;
 }
 
@@ -46,7 +46,10 @@ export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
   repositories: VolumeRepositories;
   backupRecords: Pick<BackupRecords, "key" | "places" | "hasOffsiteTarget">;
   core: Pick<ClusterCore, "nodes" | "headcount">;
-  /** Returns the volumes of a workload's group, and those of its application that are due with them. */
+  /**
+   * Returns the volumes of a workload's group (`group`), and those plus the application's other volumes that
+   * are backed up at the same time (`joint`).
+   */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   connect: Connect;
 }
@@ -62,9 +65,12 @@ export class Backups implements AsyncDisposable {
   readonly #schedule = new BackupSchedule();
   readonly #running = new Set<Promise<void>>();
   readonly #lock = new KeyedLock();
-  /** This node's parts of backups that have or await the locks of these volumes. */
+  /** This node's running backup tasks, which hold or are waiting for the locks of the volumes in `names`. */
   readonly #parts = new Set<{ names: readonly string[]; canceled: AbortController }>();
-  /** Names of the volumes whose newest backup has data that a restore has replaced, is damaged, or may be gone with its node. */
+  /**
+   * Names of the volumes that need a backup at once, because their newest one predates a restore, is damaged,
+   * or may have been lost with its node.
+   */
   readonly #urgent = new Set<string>();
   readonly #closing = new AbortController();
   #polling: Promise<void> = Promise.resolve();
@@ -75,7 +81,10 @@ export class Backups implements AsyncDisposable {
     this.#lostPlaces = new LostPlaces({ nodeId, core, enrolled, backupRecords, volumeRecords });
   }
 
-  /** Whether the cluster is a single machine with an offsite target. Its periodic backups wait for a second member to store them. */
+  /**
+   * Whether the cluster is a single machine with an offsite target. Periodic backups to nodes are then paused
+   * until a second member can store them.
+   */
   get isOnlyOffsite(): boolean {
     return this.#options.backupRecords.hasOffsiteTarget && this.#options.core.headcount.known === 1;
   }
@@ -86,8 +95,8 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Maximum time since the latest backup of a workload, in seconds. Covers all active workloads with periodic backups; zero if
-   * there are none. For a workload without a backup, the time since its creation counts.
+   * The longest time since the latest backup among all active workloads with periodic backups, in seconds.
+   * Zero if there are no such workloads. For a workload without a backup, the time since its creation counts.
    */
   get oldestAgeSeconds(): number {
     const ages = this.#scheduled().map(({ workload: { backup, record } }) => {
@@ -113,8 +122,9 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Coordinates a backup of volumes on any nodes as one restore point. `onLocked` is called once no other backup of them runs, and can
-   * throw to cancel this one. Throws the first error of a node.
+   * Coordinates a backup of volumes on any nodes, as one restore point. `onLocked` is called once no other
+   * backup of these volumes is running, and can throw to cancel this backup. Throws the first error that a
+   * node reports.
    */
   async lead(
     scope: BackupScope,
@@ -136,7 +146,7 @@ export class Backups implements AsyncDisposable {
     }
   }
 
-  /** Does this node's part of a backup. */
+  /** Performs this node's part of a backup that any node coordinates. */
   async takePart(task: BackupTask, participant: Participant): Promise<Report> {
     const { manager } = this.#options;
     const names = Object.keys(task.copies);
@@ -162,7 +172,8 @@ export class Backups implements AsyncDisposable {
     }).catch((error) => {
       part.canceled.signal.throwIfAborted();
       if (error instanceof PauseTooLong) {
-        // Whoever has begun this backup, the periodic ones will fail too.
+        // Report the problem on the workloads regardless of who started this backup, because their periodic
+        // backups will fail too.
         for (const { id } of manager.usersOf(error.volume)) manager.backedUp(id, { problem: error.message });
       }
       throw error;
@@ -170,8 +181,8 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Runs `work` while no backup of these volumes runs. A backup can take hours, so earlier ones are canceled after
-   * {@linkcode MAX_BACKUP_WAIT_MS}.
+   * Runs `work` while no backup of these volumes is running. A backup can take hours, so running ones are
+   * canceled after {@linkcode MAX_BACKUP_WAIT_MS}.
    */
   async whileLocked<T>(
     names: readonly string[],
@@ -185,7 +196,10 @@ export class Backups implements AsyncDisposable {
     return await this.#withLocks(names, { work: locked, signal }).finally(() => clearInterval(timer));
   }
 
-  /** Runs `work` while no backup of a volume runs. It waits for them, and gives way to {@linkcode whileLocked} as they do. */
+  /**
+   * Runs `work` while no backup of a volume is running. Waits for running backups instead of canceling them.
+   * Like a backup, `work` can be canceled by {@linkcode whileLocked}.
+   */
   async betweenBackups<T>(
     name: string,
     { work, ...options }: { work: (signal: AbortSignal) => Promise<T>; signal: AbortSignal },
@@ -209,16 +223,22 @@ export class Backups implements AsyncDisposable {
     }
   }
 
-  /** Concurrent backups of a volume would delete each other's files in the repository. */
+  /**
+   * Runs `work` under the locks of these volumes. Concurrent backups of a volume would delete each other's
+   * files in the repository.
+   */
   #withLocks<T>(
     names: readonly string[],
     { work, signal }: { work: () => Promise<T>; signal: AbortSignal },
   ): Promise<T> {
-    // The order of the locks is always the same, which prevents deadlocks.
+    // Always take the locks in the same order, to prevent deadlocks.
     return names.toSorted().reduce((inner, name) => () => this.#lock.run(name, inner, { signal }), work)();
   }
 
-  /** Schedules an immediate backup of restored volumes. Until it is done, `node lost` would use the same restore point again. */
+  /**
+   * Schedules an immediate backup of restored volumes. Until that backup is done, `node lost` would restore
+   * the same restore point again.
+   */
   restored(names: readonly string[]): void {
     this.expedite(names);
   }
@@ -281,15 +301,17 @@ export class Backups implements AsyncDisposable {
       const { id, spec: { backup: plan, mounts, replica }, record, phase } = workload;
       if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
       if (!["running", "sleeping", "stopped"].includes(phase)) return [];
-      // Until a move has ended, this node does not hold the volumes, and would find no earlier backups.
+      // Skip a workload whose move has not finished. This node is not the volumes' primary yet, and would
+      // find no earlier backups.
       if (record.takenFrom !== undefined) return [];
       return [{ id, application: replica?.application, everyMs: plan.everySeconds * 1000, workload }];
     });
   }
 
   /**
-   * Adds a workload to the backup schedule, relative to the newest restore point of its group, which may come from another node or an
-   * earlier run of the agent. A backup is due at once if a volume was restored, has lost a node with its backups, or has moved to one.
+   * Adds a workload to the backup schedule, based on the newest restore point of its group, which may come
+   * from another node or an earlier run of the agent. A backup is due at once if a volume was restored, if a
+   * node with its backups was lost, or if the volume has moved to a node that stores its backups.
    */
   async #learn(scheduled: ScheduledWorkload): Promise<void> {
     const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#options;
@@ -319,7 +341,7 @@ export class Backups implements AsyncDisposable {
     } catch (error) {
       log.debug("cannot find earlier backups", { id, reason: reasonOf(error) });
     }
-    // A backup has ended meanwhile.
+    // A backup has finished in the meantime, and has already scheduled the next one.
     if (this.#schedule.has(id)) return;
     isUrgent ||= this.#urgentOf(workload).length > 0;
     this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
@@ -336,14 +358,14 @@ export class Backups implements AsyncDisposable {
       await this.#backUpWithOthers(workload);
     } catch (error) {
       ok = error instanceof Superseded;
-      // A workload that has moved is backed up by its new node.
+      // Do not report the failure if the workload is leaving. After a move, its new node backs it up.
       if (!ok && !this.#closing.signal.aborted && workload.phase !== "stopping") {
         log.warn("cannot back up a workload", { id, reason: reasonOf(error) });
         manager.backedUp(id, { problem: reasonOf(error) });
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
-    // A restore or a revocation since that backup has made another one due.
+    // A restore or a node revocation during this backup has made another backup due.
     if (ok && this.#urgentOf(workload).length > 0) this.#schedule.forget(id);
   }
 
@@ -362,7 +384,10 @@ export class Backups implements AsyncDisposable {
     }
   }
 
-  /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */
+  /**
+   * Backs up a workload together with the rest of its application. If that fails, backs up only the
+   * workload's group, and still throws.
+   */
   async #backUpWithOthers(workload: Workload): Promise<void> {
     const { signal } = this.#closing;
     const { group, joint } = this.#options.scopesOf(workload);
@@ -383,7 +408,10 @@ export class Backups implements AsyncDisposable {
   }
 }
 
-/** Ends a periodic backup because one that another workload or an operator began has included its volumes. */
+/**
+ * Thrown to skip a periodic backup, because a backup started by another workload or an operator has just
+ * included its volumes.
+ */
 class Superseded extends Error {}
 
 /** A workload with periodic backups. */
@@ -393,9 +421,9 @@ export interface Scheduled {
   everyMs: number;
 }
 
-/** Decides when workloads are backed up. All times are milliseconds since the epoch. */
+/** Decides when workloads are backed up. All times are in milliseconds since the epoch. */
 export class BackupSchedule {
-  /** The application of each workload whose backup runs, by its id. */
+  /** The application of each workload whose backup is running, by workload id. */
   readonly #running = new Map<string, string | undefined>();
   readonly #next = new Map<string, { atMs: number; failures: number }>();
 
@@ -410,13 +438,14 @@ export class BackupSchedule {
     const atMs = ({ id, everyMs }: W) => {
       const next = this.#next.get(id);
       if (next === undefined || this.#running.has(id)) return Infinity;
-      // Later than an interval from now only if the clock was set back since the newest backup.
+      // A due time more than one interval ahead means that the clock was set back, so back up now.
       return next.atMs > nowMs + everyMs ? nowMs : next.atMs;
     };
     const due: W[] = [];
     for (const each of workloads.filter((each) => atMs(each) <= nowMs).sort((a, b) => atMs(a) - atMs(b))) {
       if (this.#running.size >= MAX_CONCURRENT_BACKUPS) break;
-      // It would only wait for the same volumes, perhaps for hours, and keep other applications from their turn.
+      // Run one backup per application at a time. A second would only wait for the same volumes, perhaps for
+      // hours, and block other applications.
       if (each.application !== undefined && [...this.#running.values()].includes(each.application)) continue;
       this.#running.set(each.id, each.application);
       due.push(each);
@@ -428,7 +457,10 @@ export class BackupSchedule {
     return this.#next.has(id);
   }
 
-  /** Adds a workload. `newestMs` is the time of its newest backup; absent if it has none. With `isUrgent`, the next is due now. */
+  /**
+   * Adds a workload to the schedule. `newestMs` is the time of its newest backup, if it has one. With
+   * `isUrgent`, the next backup is due now.
+   */
   start(
     { id, everyMs }: Scheduled,
     { newestMs, isUrgent, nowMs }: { newestMs?: number; isUrgent?: boolean; nowMs: number },
@@ -437,12 +469,15 @@ export class BackupSchedule {
     this.#next.set(id, { atMs: isUrgent ? nowMs : atMs, failures: 0 });
   }
 
-  /** Removes a workload, so that it is added again. */
+  /** Removes a workload from the schedule, so that the next poll adds it again with a new due time. */
   forget(id: string): void {
     this.#next.delete(id);
   }
 
-  /** Schedules the next backup of a workload after one that began elsewhere has included its volumes at `atMs`. */
+  /**
+   * Schedules a workload's next backup, after a backup that was started elsewhere included its volumes at
+   * `atMs`.
+   */
   included({ id, everyMs }: Scheduled, atMs: number): void {
     if (!this.#running.has(id)) this.#next.set(id, { atMs: atMs + everyMs, failures: 0 });
   }
@@ -470,7 +505,10 @@ export interface LostPlacesOptions {
   volumeRecords: Pick<VolumeRecords, "get">;
 }
 
-/** Notices when a node with backups of this node's volumes is revoked or declared lost. It may have had the only recent ones. */
+/**
+ * Detects when a node that stores backups of this node's volumes is revoked or declared lost. That node may
+ * have had the only recent backups.
+ */
 export class LostPlaces {
   readonly #options: LostPlacesOptions;
   #known = new Map<string, BackupPlace & { isRevoked: boolean }>();
@@ -479,7 +517,7 @@ export class LostPlaces {
     this.#options = options;
   }
 
-  /** Returns the names of the volumes that have lost such a node since the last call. */
+  /** Returns the names of the volumes that have lost a node with their backups since the last call. */
   take(): string[] {
     const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#options;
     const isHeld = ({ volume }: BackupPlace) => volumeRecords.get(volume)?.holder === selfId;
@@ -493,7 +531,7 @@ export class LostPlaces {
     const revoked = [...this.#known].filter(([key, { isRevoked }]) =>
       isRevoked && !before.get(key)?.isRevoked
     );
-    // If the node is live, its backups were only removed because other nodes have them.
+    // If the node is still live, it is not lost. Its backups were only removed because other nodes have them.
     const isLive = (nodeId: string) => core.nodes().some(({ id, life }) => id === nodeId && life === "live");
     const removed = [...before].filter(([key, place]) =>
       !this.#known.has(key) && !place.isRevoked && isHeld(place) && !isLive(place.nodeId)
@@ -503,8 +541,9 @@ export class LostPlaces {
 }
 
 /**
- * Returns each node's task in a backup, by node id. The largest `keep` applies to all volumes, so that they retain the same restore
- * points. If none has periodic backups, all earlier backups are kept, on as many nodes as before.
+ * Returns each node's task in a backup, by node id. The largest `keep` applies to all volumes, so that they
+ * retain the same restore points. If no volume has periodic backups, all earlier backups are kept, on as many
+ * nodes as before.
  */
 function tasksOf({ volumes, isWhole }: BackupScope) {
   const plans = volumes.flatMap(({ plan }) => plan ?? []);

@@ -6,7 +6,7 @@
  */
 import type { Backup, BackupCatalog } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 
-/** Latest time that a Date can have, milliseconds since the epoch. */
+/** The latest time that a Date can represent, in milliseconds since the epoch. */
 export const MAX_DATE_MS = 8_640_000_000_000_000;
 
 /** Returns the newest backup of a catalog that was made at `atMs` or before; undefined if there is none. */
@@ -21,8 +21,9 @@ export function newestBackup(
 }
 
 /**
- * Returns the index of the backup to restore for a time, or of the last one for Infinity; -1 if all are newer. It is the nearest by time, not
- * the last that fits: a clock that was behind has given later data a time that always fits.
+ * Returns the index of the backup to restore for a time, or of the last backup for Infinity. Returns -1 if
+ * all backups are newer. Picks the backup closest in time rather than the last one that is old enough,
+ * because a clock that was behind can have given later data an early time.
  */
 export function indexAsOf(backups: readonly { atMs: number | bigint }[], atMs: number): number {
   if (atMs === Infinity) return backups.length - 1;
@@ -43,8 +44,9 @@ export function expiredBackups({ backups }: Pick<BackupCatalog, "backups">, keep
 }
 
 /**
- * Reports whether the catalog `other` has backups that are still to be retained and are missing in `catalog`. This happens if a
- * node with backups was replaced while it was unreachable: its successor could not copy them.
+ * Returns whether the catalog `other` has backups that should be retained and are missing from `catalog`.
+ * This happens if a node with backups was replaced while it was unreachable, so that its successor could not
+ * copy them.
  */
 export function hasMoreBackups(
   other: Pick<BackupCatalog, "backups">,
@@ -59,9 +61,10 @@ export function hasMoreBackups(
 }
 
 /**
- * Reports whether the repositories of two catalogs were created separately, and a mirror of `catalog` would delete backups in `other`
- * that are still to be retained. This happens if all nodes with backups were replaced while they were unreachable. Also true if
- * `other` has a backup intact that `catalog` has lost.
+ * Returns whether overwriting the repository of `other` with that of `catalog` would delete backups that
+ * should be retained. This is the case if the repositories were created separately, which happens if all
+ * nodes with backups were replaced while unreachable. It is also the case if `other` has an intact backup
+ * that is damaged in `catalog`.
  */
 export function wouldLoseBackups(
   other: Pick<BackupCatalog, "backups">,
@@ -105,11 +108,14 @@ export interface RestorePoint {
   volumes: string[];
   /** Names of the nodes that store these backups. */
   nodes: string[];
-  /** Whether it cannot be restored, because a disk has damaged one of them. */
+  /** Whether the restore point is unusable, because one of its backups was damaged on disk. */
   isLost?: boolean;
 }
 
-/** Returns the restore points of an application, oldest first. Omits backups that were interrupted, or cover only some of its volumes. */
+/**
+ * Returns the restore points of an application, oldest first. Omits backups that were interrupted, or that
+ * include only some of the application's volumes.
+ */
 export function restorePointsOf(histories: readonly VolumeHistory[]): RestorePoint[] {
   const all = histories.flatMap(({ id, name, backups }) =>
     backups.map((backup) => ({ id, name, ...backup }))
@@ -133,9 +139,10 @@ export interface OffsiteBackup {
 }
 
 /**
- * Returns those offsite backups that are restore points of an application, in the order in which they were made. `backups` have only
- * the volumes of the application, and `used` are the volumes that it mounts now. These must all have the same time, unless they were
- * created later. Other volumes with a different time are left out.
+ * Returns the offsite backups that are restore points of an application, in the order in which they were
+ * made. `backups` must list only the application's volumes. `used` lists the volumes that it mounts now,
+ * which must all have the same backup time unless they were created later. Other volumes with a different
+ * time are left out.
  */
 export function offsiteRestorePoints(
   used: readonly Pick<VolumeHistory, "name" | "createdAtMs">[],
@@ -153,7 +160,10 @@ export function offsiteRestorePoints(
   return [...points.values()];
 }
 
-/** Reports whether `found` has all required volumes that existed at a time. Names count, because a volume can be deleted and created again. */
+/**
+ * Returns whether `found` contains all required volumes that existed at `atMs`. Volumes are compared by name,
+ * because a volume can be deleted and created again.
+ */
 function hasRequired(
   found: readonly { name: string }[],
   { volumes, atMs }: { volumes: readonly Omit<VolumeHistory, "id" | "backups">[]; atMs: number },
@@ -165,9 +175,9 @@ function hasRequired(
 
 /** The retention policy that applies after a backup of several volumes. */
 export interface Retention {
-  /** Ids of these volumes. */
+  /** Ids of the volumes that were backed up together. */
   volumes: readonly string[];
-  /** Whether they are all volumes of their application or workload. */
+  /** Whether `volumes` contains all volumes of the application or workload. */
   isWhole: boolean;
   /** Times at which all these volumes have a backup, oldest first. */
   times: readonly number[];
@@ -175,8 +185,9 @@ export interface Retention {
 }
 
 /**
- * Returns a volume's snapshots that are older than the newest `keep` restore points. All volumes of the backup lose the same ones. A
- * restore point that includes further volumes is only removed by a backup that includes those too.
+ * Returns a volume's snapshots that are older than the newest `keep` restore points. All volumes of a backup
+ * drop the same restore points. A restore point that includes additional volumes is removed only by a backup
+ * that includes those volumes too.
  */
 export function expiredSnapshots(
   backups: readonly Pick<Backup, "snapshot" | "atMs" | "volumes">[],
@@ -188,7 +199,10 @@ export function expiredSnapshots(
   ) => snapshot);
 }
 
-/** Reports whether a backup of `volumes` includes all that remain of an earlier backup's restore point, and may thus change it. */
+/**
+ * Returns whether a new backup of `volumes` includes all remaining volumes of an earlier backup's restore
+ * point, and may therefore expire or change that restore point.
+ */
 export function isManaged(
   backup: Pick<Backup, "volumes">,
   { volumes, isWhole }: Pick<Retention, "volumes" | "isWhole">,
