@@ -161,7 +161,10 @@ export async function createSerf(options: SerfOptions): Promise<Serf> {
   return serf;
 }
 
-/** Returns the known addresses that are not among the members of the snapshot. */
+/**
+ * Returns the entries of `knownAddresses` that the snapshot's list of former members does not already
+ * contain.
+ */
 function otherMembers(
   known: NonNullable<SerfOptions["knownAddresses"]>,
   former: readonly Address[],
@@ -255,8 +258,8 @@ export interface SerfOptions {
    */
   snapshotFile?: string;
   /**
-   * Further addresses of members that a restarted node contacts. The snapshot has only those that were alive, so it is empty if the
-   * node was stopped during a partition.
+   * Additional member addresses for a restarted node to contact. The snapshot lists only the members that
+   * were alive, so it is empty if the node was stopped during a partition.
    */
   knownAddresses?: readonly { host: string; port: number }[];
   /** Whether a restarted node rejoins the members of its snapshot even if it had left the cluster gracefully. False by default. */

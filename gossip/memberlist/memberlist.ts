@@ -98,7 +98,10 @@ export class Memberlist {
     return this.#ctx.streams;
   }
 
-  /** Returns a datagram that the node with this name answers, at the address and port from which it comes. */
+  /**
+   * Returns an encoded ping packet for the node with this name. That node sends its ack to the address and
+   * port from which the packet came.
+   */
   pingPacket(node: string): Uint8Array<ArrayBuffer> {
     return new Uint8Array(this.#ctx.packets.seal([encodePing({ node, seqNo: 0 })]));
   }
@@ -146,7 +149,7 @@ export class Memberlist {
     };
   }
 
-  /** Maximum total size of the messages in one packet, with their headers, bytes. */
+  /** Maximum total size of the messages in one packet including their headers, in bytes. */
   get packetCapacity(): number {
     return this.#ctx.config.udpBufferBytes - this.#ctx.packets.overhead;
   }

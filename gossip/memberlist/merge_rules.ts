@@ -30,7 +30,7 @@ const MERGE_NEWS = 64;
  * of probes.
  */
 const LAST_CALLERS = 64;
-/** Number of its own former addresses that a node remembers. */
+/** How many of its own former addresses the local node remembers. */
 const FORMER_ADDRESSES = 4;
 
 /** Applies membership messages to the node table, by SWIM's merge rules. */
@@ -42,12 +42,12 @@ export class MergeRules {
   #passOn = Infinity;
   #prober: Prober | undefined;
   /**
-   * Broadcast subject of this node's refutations. It differs from the subject of other broadcasts about this node, so that these do
-   * not replace a queued refutation.
+   * Broadcast subject of this node's refutations. Refutations have a separate subject, so that other
+   * broadcasts about this node do not replace a queued refutation.
    */
   readonly #refutation: Subject = { queued: undefined };
   readonly #goodbye: Subject = { queued: undefined };
-  /** Addresses that this node had since its start, the latest first. */
+  /** Former addresses of this node since it started, most recent first. */
   #former: Endpoint[] = [];
 
   /** `changed` is called for every node that joins or leaves. */
@@ -130,7 +130,7 @@ export class MergeRules {
   alive(aliveRecord: AliveRecord, options: { moved?: boolean } = {}): void {
     const { table, self, left, config, nowMs } = this.#ctx;
     let node = table.get(aliveRecord.node);
-    // Most messages repeat known information.
+    // Fast path: most alive messages repeat what is already known.
     if (
       node !== undefined && node.aliveRecord === aliveRecord && node.incarnation >= aliveRecord.incarnation &&
       !options.moved
@@ -164,8 +164,10 @@ export class MergeRules {
   }
 
   /**
-   * Lets a node refute its death if gossip says that it is alive, with an old incarnation. It may have rejoined through a member that had
-   * already forgotten that death, and it no longer gets gossip from this one.
+   * Tells a node that the local node considers it dead, so that it can refute that with a higher incarnation.
+   * Called when gossip reports the node alive with an old incarnation. Such a node may have rejoined through
+   * a member that had already forgotten the death, and would not hear of it otherwise, because the local node
+   * no longer gossips to it.
    */
   #tellOfDeath(node: Node): void {
     const { config, nowMs } = this.#ctx;
@@ -217,14 +219,15 @@ export class MergeRules {
   }
 
   /**
-   * Handles an alive message with a known name but another address. With `verifyMoves`, pings both addresses, and accepts the new
-   * one if only that one responds.
+   * Handles an alive message that has a known name but a different address. With `verifyMoves`, pings both
+   * addresses, and accepts the new address only if it responds and the old address does not.
    */
   #contested(node: Node, aliveRecord: AliveRecord): void {
     const { config, self, delegate, counters } = this.#ctx;
     const isOwnPast = node === self && aliveRecord.incarnation < self.incarnation &&
       this.#former.some((former) => former.equals(aliveRecord.addr, aliveRecord.port));
-    // Not verified, because this node itself would answer if the machine still has the address, as with 127.0.0.1.
+    // The message names one of this node's own former addresses. Do not verify it by ping, because this node
+    // itself would respond if the machine still has that address, as with 127.0.0.1.
     if (isOwnPast) return this.#disown(aliveRecord);
     const conflict = () => {
       counters.conflicts++;
@@ -404,8 +407,9 @@ export class MergeRules {
   }
 
   /**
-   * Handles a suspect or dead message with an earlier incarnation of a node. If that is this node, the sender has missed its
-   * refutation, so it is repeated. Otherwise a node that could not send for a moment would be declared dead after it has recovered.
+   * Handles a suspect or dead message whose incarnation is outdated. If the message is about the local node,
+   * the sender has missed this node's refutation, so the refutation is broadcast again. Otherwise a node that
+   * was briefly unable to send would be declared dead after it has recovered.
    */
   #outdated(node: Node): void {
     const { self, left } = this.#ctx;

@@ -9,7 +9,10 @@ import type { MemberlistTiming } from "./config.ts";
 export class Node implements Subject {
   state: NodeState = NodeState.dead;
   incarnation: number;
-  /** Time of the last state change, milliseconds. Rounded down, because small integers need no heap allocation. */
+  /**
+   * Time of the last state change, in milliseconds. Rounded down, because small integers need no heap
+   * allocation.
+   */
   stateChangeMs: number;
   suspicion: Suspicion | undefined = undefined;
   /** Highest incarnation that the node had at a former address. */
@@ -67,7 +70,7 @@ export class Node implements Subject {
   }
 }
 
-/** Returns Lifeguard's minimum suspicion timeout for a cluster of `nodes`, milliseconds. */
+/** Returns Lifeguard's minimum suspicion timeout for a cluster of `nodes`, in milliseconds. */
 export function suspicionMinMs(config: MemberlistTiming, nodes: number): number {
   const scale = Math.trunc(Math.max(1, Math.log10(Math.max(1, nodes))) * 1000) / 1000;
   return config.suspicionMult * scale * config.probeIntervalMs;

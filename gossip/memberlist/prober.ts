@@ -138,7 +138,7 @@ export class Prober {
         const rttMs = helpersAsked ? undefined : this.#ctx.nowMs - startMs;
         succeed();
         delegate.probed(node, helpersAsked ? "late" : "direct", rttMs);
-        // Called last: an invalid payload must not affect the probe's result.
+        // Process the ack's payload last, so that an invalid payload cannot affect the result of the probe.
         if (rttMs !== undefined) delegate.pingCompleted(node, rttMs, payload);
       },
       onNack: () => nacks++,
@@ -253,7 +253,8 @@ export class Prober {
       claimed: aliveRecord.port ? aliveRecord.endpoint : new Endpoint(aliveRecord.addr, self.endpoint.port),
     };
     this.#checkPlaces(aliveRecord.node, places, {
-      // If `known` is undefined, the name is this node's own. Usually no other node responds then, so one round is enough.
+      // If `known` is undefined, the disputed name is the local node's own. Usually no other node responds
+      // then, so one round is enough.
       rounds: known === undefined ? 1 : CHECK_ROUNDS,
       done: (answers) => {
         const newest = this.#checks.get(aliveRecord.node)!;
@@ -278,7 +279,7 @@ export class Prober {
       seqNos.push(seqNo);
       this.#pending.set(seqNo, { onAck: () => answers[answer] = true, onNack() {} });
       const ping = encodePing(this.#pingTo(node, seqNo));
-      // Sent twice, because a packet may be lost.
+      // Send the ping now, and again after half the timeout, in case a packet is lost.
       this.#gossiper.send(to, ping, { piggyback: false });
       timers.set(nowMs + config.probeTimeoutMs / 2, () => {
         if (!answers[answer]) this.#gossiper.send(to, ping, { piggyback: false });

@@ -11,7 +11,7 @@ import type { SerfCore } from "../serf/serf_core.ts";
 import type { ByteStream, Clock, Transport } from "./transport.ts";
 import { UnauthenticatedConnections } from "./unauthenticated_connections.ts";
 
-/** Maximum delay of a timer, milliseconds. For later deadlines, the timer is rearmed. */
+/** Maximum delay of a timer, in milliseconds. For later deadlines, the timer is rearmed. */
 const MAX_SLEEP_MS = 3_600_000;
 
 /**
@@ -46,7 +46,7 @@ export class Driver implements AsyncDisposable {
       clock: Clock;
       log: Log;
       onEvent: (event: SerfEvent) => void;
-      /** Maximum total size of the incomplete messages on all accepted streams, bytes. */
+      /** Maximum total size of the incomplete messages on all accepted streams, in bytes. */
       receivingBytes?: number;
     },
   ) {
@@ -236,8 +236,8 @@ export class Driver implements AsyncDisposable {
  */
 export const MAX_SERVED_STREAMS = 191;
 /**
- * Maximum total size of the incomplete messages on all accepted streams, bytes. A stream that exceeds the remaining
- * budget is closed.
+ * Maximum total size of the incomplete messages on all accepted streams, in bytes. A stream that exceeds the
+ * remaining budget is closed.
  */
 export const MAX_RECEIVING_BYTES = 128 * 1024 * 1024;
 const READ_BYTES = 64 * 1024;
@@ -338,7 +338,7 @@ export const STALL_MS = 500;
  */
 export class AwakeClock implements Clock {
   readonly #clock: Clock;
-  /** Total duration of all stalls, milliseconds. */
+  /** Total time for which the process has been stalled, in milliseconds. */
   #stalledMs = 0;
   /** Time at which the timer is due, by the underlying clock. */
   #dueMs = Infinity;
@@ -362,7 +362,7 @@ export class AwakeClock implements Clock {
   after(delayMs: number, run: () => void): () => void {
     this.#dueMs = this.#clock.now() + delayMs;
     const cancel = this.#clock.after(delayMs, () => {
-      this.now(); // Records a stall.
+      this.now(); // Reading the clock records a stall if this timer fired late.
       this.#dueMs = Infinity;
       run();
     });

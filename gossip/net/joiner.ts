@@ -10,9 +10,9 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /** Maximum number of addresses contacted in parallel. */
 const PARALLEL = 4;
-/** Initial backoff between join attempts, milliseconds. */
+/** Initial backoff between join attempts, in milliseconds. */
 const FIRST_PAUSE_MS = 1_000;
-/** Maximum backoff between join attempts, milliseconds. */
+/** Maximum backoff between join attempts, in milliseconds. */
 const LONGEST_PAUSE_MS = 30_000;
 
 export interface JoinOptions {

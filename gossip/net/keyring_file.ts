@@ -2,7 +2,7 @@ import { dirname } from "node:path";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 
-/** Maximum size of a key ring file, bytes. */
+/** Maximum size of a key ring file, in bytes. */
 const MAX_BYTES = 1024 * 1024;
 
 /**

@@ -23,7 +23,8 @@ class NodeStream implements ByteStream {
 
   constructor(socket: Socket) {
     this.#socket = socket;
-    // By default Node.js closes the local half when the peer closes its own.
+    // By default, Node.js closes the local half of a connection as soon as the peer has closed the remote
+    // half.
     socket.allowHalfOpen = true;
     socket.setNoDelay(true);
     const wake = () => this.#wake?.();
@@ -32,7 +33,7 @@ class NodeStream implements ByteStream {
       this.#ended = true;
       wake();
     });
-    // This listener is never removed, because an unhandled error event would end the process.
+    // This listener is never removed, because an unhandled error event would crash the process.
     socket.on("error", (error) => {
       this.#error ??= error;
       wake();

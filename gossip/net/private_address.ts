@@ -36,7 +36,10 @@ export function machineAddresses(): (InterfaceAddress & { cidr: string })[] {
   }));
 }
 
-/** Returns the IPv6 addresses that will not last or do not work. `table` is the content of `/proc/net/if_inet6`. */
+/**
+ * Returns the IPv6 addresses that are temporary, deprecated or duplicate. `table` is the content of
+ * `/proc/net/if_inet6`.
+ */
 export function transientAddresses(table: string): Set<string> {
   const rows = table.split("\n").map((line) => line.split(/\s+/));
   return new Set(
@@ -45,7 +48,10 @@ export function transientAddresses(table: string): Set<string> {
   );
 }
 
-/** Returns the name of this machine's interface with the default route, that of IPv4 first; undefined without one. */
+/**
+ * Returns the name of the interface that has the default route, preferring the IPv4 route. Returns undefined
+ * if there is no default route.
+ */
 export function outwardInterface(): string | undefined {
   return defaultInterface(readProc("route")) ?? defaultIpv6Interface(readProc("ipv6_route"));
 }
@@ -53,7 +59,7 @@ export function outwardInterface(): string | undefined {
 /** Like {@linkcode defaultInterface}, for the content of `/proc/net/ipv6_route`. */
 export function defaultIpv6Interface(routes: string): string | undefined {
   const defaults = routes.split("\n").map((line) => line.split(/\s+/))
-    // The kernel lists routes that refuse packets with the loopback interface.
+    // Skip the loopback interface, under which the kernel lists reject routes.
     .filter((row) => row[IPV6_COLUMN.prefix] === "00" && row[IPV6_COLUMN.name] !== LOOPBACK);
   const metricOf = (row: string[]) => parseInt(row[IPV6_COLUMN.metric], 16);
   return defaults.toSorted((a, b) => metricOf(a) - metricOf(b)).at(0)?.[IPV6_COLUMN.name];
@@ -80,10 +86,15 @@ export function defaultInterface(routes: string): string | undefined {
  */
 const LOOPBACK = "lo";
 
-/** Names of the bridges that Docker, Podman, libvirt, LXC and Incus create. Many machines have the same address on them. */
+/**
+ * Matches the names of the bridges that Docker, Podman, libvirt, LXC and Incus create. Their addresses are
+ * not unique, because many machines use the same defaults.
+ */
 const GUEST_BRIDGE = /^((docker|podman|cni|virbr|lx[cd]br|incusbr)\d+|docker_gwbridge|br-[\da-f]{12})$/;
 
-/** Chooses the address to advertise from those of this machine. `outward` is the interface with the default route. */
+/**
+ * Chooses which of this machine's addresses to advertise. `outward` is the interface with the default route.
+ */
 export function chooseAddress(
   addresses: readonly InterfaceAddress[],
   outward: string | undefined,
@@ -99,8 +110,9 @@ export function chooseAddress(
 }
 
 /**
- * Returns the addresses at which other machines may reach this one, in their order but with those of the loopback interface last.
- * Omits transient addresses and bridges of containers, unless there are no others.
+ * Returns the addresses at which other machines may be able to reach this machine. Keeps the given order, but
+ * puts addresses on the loopback interface last. Omits transient addresses and container bridges, unless
+ * there are no other addresses.
  */
 export function usableAddresses<T extends InterfaceAddress>(addresses: readonly T[]): T[] {
   const routable = addresses.filter(({ address }) => !/^(127\.|169\.254\.|::1$|fe80:)/.test(address))
@@ -110,12 +122,18 @@ export function usableAddresses<T extends InterfaceAddress>(addresses: readonly 
     routable;
 }
 
-/** Reports whether an address is in a private network of RFC 1918, or in the shared one of RFC 6598. */
+/**
+ * Reports whether an address is in a private range of RFC 1918, or in the carrier-grade NAT range of RFC
+ * 6598.
+ */
 export function isPrivateIpv4(address: string): boolean {
   return /^(10\.|192\.168\.|172\.(1[6-9]|2\d|3[01])\.|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7])\.)/.test(address);
 }
 
-/** Returns a file of `/proc/net`; empty if there is none, as on a kernel without IPv6. */
+/**
+ * Returns the content of a file in `/proc/net`. Returns an empty string if the file is missing, as on a
+ * kernel without IPv6.
+ */
 function readProc(name: string): string {
   try {
     return Deno.readTextFileSync(`/proc/net/${name}`);

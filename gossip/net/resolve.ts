@@ -59,7 +59,7 @@ export async function resolveEndpoints(
     const records = await resolver.service(bare, signal).catch((cause) => {
       throw refuse(`the service name was not found: ${text(cause)}`, cause);
     });
-    // A host that cannot be resolved must not prevent a join through the others.
+    // One SRV target that cannot be resolved must not prevent a join through the other targets.
     for (const { host, port } of records.slice(0, MAX_ADDRESSES)) {
       await add(host, port).catch((cause) => reason = text(cause));
     }

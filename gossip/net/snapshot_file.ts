@@ -130,7 +130,8 @@ export class SnapshotFile implements AsyncDisposable {
         await Deno.writeTextFile(this.#path, text, { append: true, mode: 0o600 });
       } else {
         await Deno.writeTextFile(`${this.#path}.compact`, compacted, { mode: 0o600 });
-        // Otherwise, a power failure could replace all known members with an empty file.
+        // Sync before the rename. Otherwise, a power failure could replace the list of known members with an
+        // empty file.
         using file = await Deno.open(`${this.#path}.compact`);
         await file.sync();
         await Deno.rename(`${this.#path}.compact`, this.#path);
