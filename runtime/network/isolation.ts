@@ -29,7 +29,7 @@ const UNKNOWN_BODY = "?";
  */
 export class Isolation {
   readonly #nft: Nft;
-  /** Changes for single containers, of which many arrive when many containers start at once. */
+  /** Batches the changes for individual containers, which are frequent when many containers start at once. */
   readonly #changes = new GroupCommit((script, signal) => this.#nft.change(script, signal));
   readonly #subnet: Subnet;
   readonly #virtualNetwork: string | undefined;
@@ -52,7 +52,10 @@ export class Isolation {
     this.#proxyHosts = options.proxyHosts;
   }
 
-  /** Replaces the table if it is damaged, or if other interfaces are routed now. Returns whether it was damaged. */
+  /**
+   * Replaces the nft table if it is damaged, or if the set of routed interfaces has changed. Returns whether
+   * the table was damaged.
+   */
   async ensure(
     containers: readonly IsolatedContainer[],
     { routed, signal }: { routed: Routed; signal?: AbortSignal },
@@ -70,7 +73,8 @@ export class Isolation {
     routed = this.#routed,
   ): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
-      // Until the agent has received the cluster's members, the ports of an earlier agent remain in effect.
+      // Keep the previous agent's port settings in effect until this agent has received the cluster's
+      // members.
       const earlier = parseListing(await this.#nft.list({ signal }) ?? "");
       this.#access = earlier.access;
     }
@@ -89,7 +93,8 @@ export class Isolation {
     this.#routed = routed;
     const listing = await this.#nft.list({ signal });
     const { rules, chains } = parseListing(listing ?? "");
-    // Undefined if another program has removed the table already; the next check then restores it.
+    // The listing is undefined if another program has already removed the table. The next check then restores
+    // it.
     this.#rules = listing === undefined ? undefined : rules;
     this.#chains = chains;
   }
@@ -125,7 +130,7 @@ export class Isolation {
     this.#containers.set(container.address, container);
     const hadRules = this.#mayHaveRules(container.address);
     const names = containerChains(container.address, container.rules).map(({ name }) => name);
-    // Recorded before the change, because the chains may exist even if the change fails.
+    // Record the chains before the change, because they may exist even if the change fails.
     for (const name of names) this.#chains.set(name, UNKNOWN_BODY);
     await this.#changes.change(elementChange(this.#subnet, container, { verb: "add", hadRules }), signal);
     for (const name of chainNames(container.address)) if (!names.includes(name)) this.#chains.delete(name);
@@ -155,17 +160,19 @@ export class Isolation {
     if (this.#rules !== undefined) await this.#nft.change(accessChange(this.#subnet, access));
   }
 
-  /** Returns the name of the node's end of each container's link, by the container's address. */
+  /** Returns the name of the host's end of each container's link, by the container's address. */
   interfaces(): Map<string, string> {
     return new Map(this.#containers.values().map(({ address, hostInterface }) => [address, hostInterface]));
   }
 
-  /** Whether there is no container. */
+  /** Whether the nft table contains no container. */
   get isEmpty(): boolean {
     return this.#containers.size === 0;
   }
 
-  /** Returns the addresses of the containers that have recently met their own limit of open connections. */
+  /**
+   * Returns the addresses of the containers that have recently reached their own limit of open connections.
+   */
   async refused(): Promise<string[]> {
     const limited = [...this.#containers.values()].filter(({ connectionsLimit }) =>
       connectionsLimit !== undefined
@@ -201,7 +208,7 @@ function isSameAccess(a: Listing["access"], b: Listing["access"]): boolean {
   return text(a) === text(b);
 }
 
-/** A change that waits for its transaction. */
+/** An nft change that is waiting to be committed. */
 interface Pending {
   script: string;
   signal?: AbortSignal;
@@ -245,12 +252,15 @@ export class GroupCommit {
     this.#isRunning = false;
   }
 
-  /** Returns whether the changes were committed. Not canceled with one of them, because the others must take effect. */
+  /**
+   * Commits several changes in one transaction, and returns whether that succeeded. Ignores the changes'
+   * abort signals, because one canceled change must not stop the others.
+   */
   async #commitTogether(group: readonly Pending[]): Promise<boolean> {
     try {
       await this.#commit(group.map(({ script }) => script).join(""));
     } catch {
-      return false; // the error is unclear until the changes are committed one by one
+      return false; // the caller finds the failing change by committing them one by one
     }
     for (const { resolve } of group) resolve();
     return true;

@@ -27,14 +27,14 @@ const PREFIX_LENGTH_AT = 1, INTERNET_PREFIX = 3;
 const [IFLA_IFNAME, IFLA_MASTER, IFA_LABEL, RTA_DST, NETCONFA_FORWARDING] = [3, 10, 3, 1, 2];
 const IFF_UP = 1;
 const NETCONFA_IFINDEX = 1, NETCONFA_IFINDEX_ALL = -1, NETCONFA_IFINDEX_DEFAULT = -2;
-/** Sizes of the fixed parts of messages, bytes. */
+/** Sizes of the fixed parts of rtnetlink messages, in bytes. */
 const FIXED_BYTES = { link: 16, address: 8, route: 12, settings: 4 };
 /** Offsets of `ifi_flags` and `ifi_change` in `struct ifinfomsg`. */
 const [FLAGS_AT, CHANGE_AT] = [8, 12];
-/** `ifi_change` of a new interface. */
+/** The value of `ifi_change` in the event for a new interface. */
 const ALL_CHANGED = 0xffff_ffff;
 
-/** A change of the machine's network that can cut a container off. The creation of an interface causes none. */
+/** A change of the machine's network that can cut a container off. Creating an interface causes no event. */
 export type LinkEvent =
   /** The interface was removed, set down or added to a bridge, or lost an IPv4 address. */
   | { kind: "interface"; name: string }
@@ -44,7 +44,10 @@ export type LinkEvent =
   | { kind: "rule" }
   /** A route to the IPv6 internet was added or renewed. */
   | { kind: "ipv6" }
-  /** IPv4 forwarding was disabled for an interface, a machine-wide setting of forwarding or an IPv6 rule has changed, or such a route was removed. */
+  /**
+   * IPv4 forwarding was disabled for an interface, a machine-wide forwarding setting or an IPv6 routing rule
+   * has changed, or a route to the IPv6 internet was removed.
+   */
   | { kind: "forwarding" };
 
 /**

@@ -12,37 +12,42 @@ import { DATA_TAP, REDIRECT_COMMANDS, TAP_USER, tapCommands } from "./taps.ts";
 
 const TIMEOUT_MS = 30_000;
 /**
- * MTU of a container's default route, as in runtime/vm/guest/init.sh: that of WireGuard on Ethernet. With a larger one, the first large
- * datagram to each workload of another node would be lost.
+ * MTU of a container's default route, which equals WireGuard's MTU on Ethernet. runtime/vm/guest/init.sh uses
+ * the same value. With a larger MTU, the first large datagram to each workload on another node would be lost.
  */
 const ROUTE_MTU = 1_420;
 const LOOPBACK = "lo";
-/** Shell command for a container's namespace, which has the defaults of the kernel's command line instead of the node's settings. */
+/**
+ * Shell command that enables IPv6 in a container's network namespace. A new namespace gets its defaults from
+ * the kernel's command line, not from the host's settings.
+ */
 const ENABLE_IPV6 = `echo 0 >/proc/sys/net/ipv6/conf/${CONTAINER_INTERFACE}/disable_ipv6`;
 /** Matches the error of `ip` for an interface that does not exist. */
 const NO_DEVICE = /Cannot find device|does not exist|No such device/;
 /** Matches the error of `ip` for an interface whose IPv6 is turned off. */
 const NO_IPV6 = /IPv6 is disabled|Permission denied/;
 
-/** Interfaces of the node and routes to containers, as `ip -json` lists them. */
+/** The host's interfaces and the routes to containers, as `ip -json` lists them. */
 export interface LinkListing {
   interfaces: { ifname: string; flags: string[]; master?: string; addr_info: { local: string }[] }[];
   routes: { dst: string; dev?: string }[];
 }
 
 /**
- * Creates, removes and repairs the veth pairs between the node and its containers. The node's end of each pair has the gateway's
- * address and a route to the container; the container sends everything to the gateway. Every method throws `failed`.
+ * Creates, removes and repairs the veth pairs between the host and its containers. The host's end of each
+ * pair has the gateway's address and a route to the container. The container sends everything to the gateway.
+ * Every method throws `failed`.
  *
- * CNI's `ptp` names its interfaces `veth…`, and network managers see them before they can be renamed to something that they leave alone.
+ * CNI's `ptp` plugin is not used, because it names its interfaces `veth…`. Network managers would see these
+ * interfaces before they can be renamed to a name that the managers ignore.
  */
 export class VethLinks {
-  /** Whether links have IPv6. Once it is set, {@linkcode restore} adds IPv6 to the existing ones. */
+  /** Whether links have IPv6. Once this is set, {@linkcode restore} adds IPv6 to the existing links. */
   hasIpv6 = false;
   readonly #subnet: Subnet;
   readonly #run: RunCommand;
   readonly #writeSysctl: WriteSysctl;
-  /** Addresses of the containers whose links should exist, by the name of the node's end. */
+  /** Addresses of the containers whose links should exist, by the name of the host's end. */
   readonly #wanted = new Map<string, string>();
 
   constructor(options: { subnet: Subnet; run: RunCommand; writeSysctl: WriteSysctl }) {
@@ -60,7 +65,10 @@ export class VethLinks {
     });
   }
 
-  /** Creates the tap devices of a virtual machine in a network namespace. `firstHostId` is the host's id of the container's root. */
+  /**
+   * Creates the tap devices of a virtual machine in a network namespace. `firstHostId` is the host uid of the
+   * container's root.
+   */
   async addTaps(
     netnsPath: string,
     { firstHostId = 0, signal }: { firstHostId?: number; signal?: AbortSignal },
@@ -73,7 +81,8 @@ export class VethLinks {
   }
 
   /**
-   * Connects the network namespace at `netnsPath` to the node, or with `tap` the virtual machine in it. {@linkcode configure} completes
+   * Creates the veth pair between the host and the network namespace at `netnsPath`. With `tap`, also
+   * connects it to the virtual machine in that namespace. Call {@linkcode configure} afterwards to complete
    * the link.
    */
   async create(
@@ -85,14 +94,16 @@ export class VethLinks {
     const action = `create interface "${hostInterface}"`;
     let { hasIpv6 } = this;
     this.#wanted.set(hostInterface, address);
-    // udev replaces a MAC address that the kernel chose, after the container may have learned it.
+    // Choose the MAC address here. udev would replace an address that the kernel chose, possibly after the
+    // container has learned it.
     const pair =
       `link add ${hostInterface} address ${randomMac()} type veth peer name ${CONTAINER_INTERFACE}`;
     await this.#ip(action, {
       commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link, hasIpv6)],
       signal,
     }).catch((error) => {
-      // The machine's owner has just turned IPv6 off. Its commands are the last ones.
+      // The machine's owner has just turned IPv6 off. The IPv6 commands come last, so the IPv4 setup has
+      // succeeded.
       if (!hasIpv6 || !NO_IPV6.test(String(error))) throw error;
       hasIpv6 = this.hasIpv6 = false;
     });
@@ -116,7 +127,7 @@ export class VethLinks {
     await this.#ip(action, { before, commands, netnsPath, signal });
   }
 
-  /** Sets the kernel parameters of the node's end of a link. */
+  /** Sets the kernel parameters of the host's end of a link. */
   async configure({ hostInterface }: VethLink): Promise<void> {
     for (const [name, value] of vethSettings(hostInterface, this)) await this.#writeSysctl(name, value);
   }
@@ -126,7 +137,10 @@ export class VethLinks {
     this.#wanted.delete(hostInterface);
   }
 
-  /** Removes the veth pair of a network namespace, if it has one. The kernel would do so only some time after the namespace. */
+  /**
+   * Removes the veth pair of a network namespace, if it has one. The kernel would remove the pair only some
+   * time after the namespace is gone.
+   */
   async remove(netnsPath: string): Promise<void> {
     const commands = [`link delete ${CONTAINER_INTERFACE}`];
     await this.#ip(`remove the interface of "${netnsPath}"`, { commands, netnsPath, mayBeMissing: true });
@@ -161,7 +175,9 @@ export class VethLinks {
     return { routes: [...routes, ...parse(ipv6).flat()], interfaces };
   }
 
-  /** Restores the gateway's address on `lo` if the listing lacks it. Returns whether it did. */
+  /**
+   * Restores the gateway's address on `lo` if the listing lacks it. Returns whether the address was missing.
+   */
   async restoreGateway({ interfaces }: LinkListing): Promise<boolean> {
     const addresses = interfaces.find(({ ifname }) => ifname === LOOPBACK)?.addr_info;
     if (addresses?.some(({ local }) => local === this.#subnet.gateway)) return false;
@@ -170,8 +186,8 @@ export class VethLinks {
   }
 
   /**
-   * Restores what is missing of a link, or the whole link, and watches it from now on. Returns whether anything was missing.
-   * `listing` may be older than the link.
+   * Repairs or recreates a link if anything of it is missing, and watches the link from now on. Returns
+   * whether anything was missing. `listing` may predate the link.
    */
   async restore(
     link: VethLink,
@@ -186,12 +202,13 @@ export class VethLinks {
     }
     if (listing.interfaces.length > 0) {
       if (hasIpv6) await this.#writeSysctl(`ipv6/conf/${hostInterface}/disable_ipv6`, "0");
-      // First, because only the node's end tells the next agent whether the link is complete. A guest configures its own end.
+      // Configure the container's end first, because the next agent checks only the host's end to see whether
+      // the link is complete. A virtual machine configures its own end.
       if (hasIpv6 && !tap) await this.#addContainerIpv6(link, netnsPath);
       const commands = [`link set ${hostInterface} nomaster`, ...hostCommands(link, hasIpv6)];
       await this.#ip(`restore interface "${hostInterface}"`, { commands });
     } else {
-      // The container's end still exists if the node's end was renamed.
+      // Remove the container's end first, which still exists if the host's end was only renamed.
       await this.remove(netnsPath);
       await this.create(link, { netnsPath, tap });
     }
@@ -199,7 +216,10 @@ export class VethLinks {
     return true;
   }
 
-  /** Adds IPv6 to the container's end of an existing link, unless the container has turned IPv6 off, or the interface. */
+  /**
+   * Adds IPv6 to the container's end of an existing link. Does nothing if the container has turned off IPv6
+   * or the interface.
+   */
   async #addContainerIpv6(link: VethLink, netnsPath: string): Promise<void> {
     const commands = [
       `address flush dev ${CONTAINER_INTERFACE} to fe80::/64`,
@@ -212,12 +232,15 @@ export class VethLinks {
     );
   }
 
-  /** Runs commands in one process of `ip` or `tc`, on the node or in the network namespace at `netnsPath`. Returns their output. */
+  /**
+   * Runs commands in one process of `ip` or `tc`, on the host or in the network namespace at `netnsPath`.
+   * Returns their output.
+   */
   async #ip(
     action: string,
     options: {
       tool?: "ip" | "tc";
-      /** Shell command that runs first, in the same namespace. */
+      /** Shell command that runs before `commands`, in the same namespace. */
       before?: string;
       commands: readonly string[];
       netnsPath?: string;
@@ -227,7 +250,7 @@ export class VethLinks {
     },
   ): Promise<string> {
     const { tool = "ip", before, commands, netnsPath, mayBeMissing, signal } = options;
-    // Not `ip -netns`, which also copies the mount namespace.
+    // Use nsenter, because `ip -netns` would also copy the mount namespace.
     const enter = netnsPath === undefined ? [] : ["nsenter", `--net=${netnsPath}`];
     const shell = before === undefined ? [] : ["sh", "-ec", `${before}; exec "$@"`, "sh"];
     const [program, ...args] = [
@@ -255,7 +278,9 @@ export class VethLinks {
   }
 }
 
-/** Reports whether the node's end of a link is up, outside of any bridge, and has its addresses and routes. */
+/**
+ * Returns whether the host's end of a link is up, is not part of a bridge, and has its addresses and routes.
+ */
 function isIntact(
   { hostInterface, address, gateway }: VethLink,
   listing: LinkListing,
@@ -269,7 +294,7 @@ function isIntact(
     leads(gateway, address) && (!hasIpv6 || leads(IPV6_GATEWAY, ipv6Of(address)));
 }
 
-/** Returns the commands of `ip` that set up the node's end of a link. They are idempotent. */
+/** Returns the `ip` commands that set up the host's end of a link. They are idempotent. */
 function hostCommands({ hostInterface, address, gateway }: VethLink, hasIpv6: boolean): string[] {
   return [
     ...hasIpv6 ? [`link set ${hostInterface} addrgenmode none`] : [],

@@ -1,7 +1,8 @@
 /**
- * Container networking: a namespace, a veth pair and an address for each container (`netns.ts`, `links.ts`, `cni.ts`).
- * One nft table isolates containers from the host and from each other (`ruleset.ts`); others admit connections (`tables.ts`).
- * `host_watch.ts` restores what other programs remove of this.
+ * Container networking: a namespace, a veth pair and an address for each container (`netns.ts`, `links.ts`,
+ * `cni.ts`). One nft table isolates containers from the host and from each other (`ruleset.ts`), and further
+ * tables admit specific connections (`tables.ts`). `host_watch.ts` restores anything that other programs
+ * remove.
  */
 
 import { Mutex } from "async-mutex";
@@ -80,7 +81,7 @@ export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
 
-/** Number of unused addresses below which a node has none for probes. */
+/** If fewer addresses than this are unused, the node assigns none to test containers or probes. */
 const SPARE_ADDRESSES = 9;
 const NO_LINK = { address: "", gateway: "127.0.0.1" };
 
@@ -89,7 +90,10 @@ export interface ContainerNetworksOptions {
   dataDir: string;
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
-  /** The further subnets that {@linkcode ContainerNetworks.claimSubnet} has given to earlier agents, IPv4 CIDR. */
+  /**
+   * The additional subnets that {@linkcode ContainerNetworks.claimSubnet} has given to earlier agents on this
+   * node, as IPv4 CIDRs.
+   */
   furtherSubnets?: readonly string[];
   /** Network of the virtual addresses, IPv4 CIDR; {@linkcode DEFAULT_VIRTUAL_NETWORK} if absent. */
   virtualNetwork?: string;
@@ -118,14 +122,19 @@ export class ContainerNetworks implements Network {
   readonly sleepGates: SleepGates;
   readonly ports: Pick<PortForwarding, "set" | "foreignSockets" | "followListeners" | "ipv4OnlyPorts">;
   /**
-   * Returns a further subnet (IPv4 CIDR) when all addresses are in use, or throws `exhausted`. It must store the subnet for
-   * `furtherSubnets` first. While it is absent, the node gets none.
+   * Called when all addresses are in use. Must return an additional subnet (IPv4 CIDR), after storing it for
+   * a later agent's `furtherSubnets`, or throw `exhausted`. If absent, the node gets no additional subnets.
    */
   claimSubnet?: () => Promise<string>;
   readonly #ports: PortForwarding;
-  /** Shared with all parts that write rules. */
+  /**
+   * The containers' subnet. This object is shared with all components that write rules, so that they see
+   * added subnets.
+   */
   readonly #subnet: Subnet;
-  /** The subnets that the rules know for sure. Only their addresses are leased. */
+  /**
+   * The subnets for which all rules are known to be installed. Only addresses from these subnets are leased.
+   */
   #usable: readonly string[];
   readonly #adding = new Mutex();
   readonly #ipamDir: string;
@@ -140,13 +149,13 @@ export class ContainerNetworks implements Network {
   readonly #tables = new Map<string, ManagedTable>();
   readonly #privateChains = new PrivateChains();
   #privateRules?: PrivateNetworkRules;
-  /** Writes the newest private networks, for the present subnets. */
+  /** Writes the latest rules of the private networks again, for the current subnets. */
   #writePrivate?: () => Promise<void>;
   readonly #containers = new KeyedLock();
   readonly #resets = new Mutex();
   readonly #sockets = new SocketListing();
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
-  /** Lock of the nft table. Shared by changes for single containers. */
+  /** Lock of the isolation table. Changes for individual containers take it in shared mode. */
   readonly #tableLock = new SharedLock();
   #prepared: PreparedNetworks | undefined;
   /** Id of the probe network that is in use. */
@@ -192,7 +201,7 @@ export class ContainerNetworks implements Network {
       writeSysctl: write,
       log: options.log,
     });
-    // The family inet lacks the statement `dup`.
+    // The table has the family `ip`, because `inet` lacks the statement `dup`.
     const table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip", run });
     const uplinks = new ManagedTable({ table: `${tableName(this.#subnet)}_uplinks`, family: "ip", run });
     this.#tables.set("ports", table).set("uplinks", uplinks);
@@ -224,7 +233,7 @@ export class ContainerNetworks implements Network {
     });
   }
 
-  /** Whether containers have IPv6 by now. */
+  /** Whether containers currently have IPv6. */
   get hasIpv6(): boolean {
     return this.#links.hasIpv6;
   }
@@ -241,13 +250,13 @@ export class ContainerNetworks implements Network {
     if (restored) await this.#forwarding.forgetUnmasked();
     await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
     const wereMissing = await this.#restoreOtherRules(signal) || restored;
-    // Nobody has removed the rules of a subnet that is being added.
+    // While a subnet is being added, its rules are expected to be missing, so do not report them.
     return wereMissing && usable.length === cidrsOf(this.#subnet).length;
   }
 
   /**
-   * Restores the rules outside the isolation table, and returns whether any were missing. If some fail, such as those of one IP version,
-   * restores the others and then throws the first error.
+   * Restores the rules outside the isolation table, and returns whether any were missing. If some rules fail,
+   * for example those of one IP version, restores the others and then throws the first error.
    */
   async #restoreOtherRules(signal?: AbortSignal): Promise<boolean> {
     const errors: unknown[] = [];
@@ -303,7 +312,10 @@ export class ContainerNetworks implements Network {
     });
   }
 
-  /** Keeps containers from filling the kernel's connection table, and reports those that meet a limit, until disposal. */
+  /**
+   * Keeps containers from filling the kernel's connection table, and reports containers that reach a limit,
+   * until disposal.
+   */
   guardConnections(settings: ConnectionGuardSettings): AsyncDisposable {
     return new ConnectionGuard({
       ...settings,
@@ -320,14 +332,15 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Closes these networks, in canonical form, to the containers that may reach only the internet. Until the first call, those of an
-   * earlier agent are closed, or else all. Throws `failed`; the next {@linkcode ensureHost} then tries again.
+   * Blocks the given networks, in canonical form, for internet-only containers. Until the first call, the
+   * previous agent's networks are blocked, or all networks if there was no previous agent. Throws `failed`,
+   * and the next {@linkcode ensureHost} then retries.
    */
   setClusterNetworks(networks: readonly string[]): Promise<void> {
     return this.setHostAccess({ clusterNetworks: setElements(networks) });
   }
 
-  /** Returns the nft table of a concern. `name` is a word in lower case. */
+  /** Returns the separate nft table for one purpose, such as "private". `name` is a word in lower case. */
   table(name: string): Table {
     if (!this.#tables.has(name)) {
       this.#tables.set(
@@ -339,8 +352,9 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Replaces the private networks. Open TCP connections stay with their workload; datagrams follow their virtual address. Until the first
-   * call, the networks of an earlier agent apply. Throws `failed`; the next {@linkcode ensureHost} then tries again.
+   * Replaces the rules of the private networks. Open TCP connections stay with their current workload, while
+   * datagrams go to the new target of their virtual address. Until the first call, the previous agent's rules
+   * apply. Throws `failed`, and the next {@linkcode ensureHost} then retries.
    */
   async setPrivateNetworks(rules: PrivateNetworkRules): Promise<void> {
     const interfaces = this.#isolation.interfaces();
@@ -359,21 +373,27 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Keeps the routing tables of other programs from capturing the packets to these subnets of other nodes, IPv4 CIDR. After a failure,
-   * the next {@linkcode ensureHost} tries again.
+   * Keeps the routing tables of other programs from capturing packets to the subnets of other nodes.
+   * `subnets` are IPv4 CIDRs. After a failure, the next {@linkcode ensureHost} retries.
    */
   async setPeerSubnets(subnets: readonly string[]): Promise<void> {
     await this.#policyRouting.setPeers(subnets).catch((error) => this.#warnOfRules(error));
   }
 
-  /** Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends. Throws `failed`. */
+  /**
+   * Resets the local ends of all connections with addresses in `cidr`, the subnet of a machine that is gone.
+   * Throws `failed`.
+   */
   resetConnections(cidr: string): Promise<void> {
     return this.#resets.runExclusive(() =>
       resetConnections(cidr, { run: this.#run, table: this.table("resets") })
     );
   }
 
-  /** Ends the forwarded connections to an address that this machine no longer has, at both ends. Throws `failed`. */
+  /**
+   * Resets both ends of the forwarded connections to an address that this machine no longer has. Throws
+   * `failed`.
+   */
   resetClients(address: string): Promise<void> {
     return this.#resets.runExclusive(() =>
       resetClients(address, { run: this.#run, table: this.table("resets") })
@@ -389,7 +409,7 @@ export class ContainerNetworks implements Network {
     return this.#attachInSubnets(id, options).catch(async (error) => {
       const { claimSubnet } = this;
       if (!(error instanceof NoAddressError) || claimSubnet === undefined) throw error;
-      // Outside the container's lock, which a repair of the rules may need.
+      // Add the subnet outside the container's lock, because repairing the rules may need that lock.
       const adding = this.#adding.runExclusive(() =>
         usable === this.#usable ? this.#addSubnet(claimSubnet) : undefined
       );
@@ -398,7 +418,10 @@ export class ContainerNetworks implements Network {
     });
   }
 
-  /** Claims a further subnet, and adds it to all rules. If these fail, the next call tries the same subnet again. */
+  /**
+   * Claims an additional subnet, and adds it to all rules. If updating the rules fails, the next call retries
+   * with the same subnet.
+   */
   async #addSubnet(claim: () => Promise<string>): Promise<void> {
     const subnet = this.#subnet;
     if (cidrsOf(subnet).length === this.#usable.length) {
@@ -411,7 +434,7 @@ export class ContainerNetworks implements Network {
     this.#usable = cidrsOf(subnet);
   }
 
-  /** Like {@linkcode attach}, but throws `NoAddressError` if the present subnets are full. */
+  /** Like {@linkcode attach}, but throws `NoAddressError` if the current subnets are full. */
   #attachInSubnets(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
     return this.#change(id, async () => {
       using _pause = this.pause();
@@ -423,7 +446,8 @@ export class ContainerNetworks implements Network {
         return existing;
       }
       this.#cni.find(this.#plugin.type);
-      // Without a record and a namespace, only a lease can remain, which garbage collection removes.
+      // Remove leftovers of an earlier network. Without a record and a namespace, only a lease can be left,
+      // and garbage collection removes that.
       if (this.#netns.exists(id) || await this.#records.read(id)) await this.#detach(id);
       const prepared = options.isLoopbackOnly ? undefined : await this.#takePrepared(id, options);
       if (prepared !== undefined) return prepared;
@@ -447,7 +471,10 @@ export class ContainerNetworks implements Network {
     return this.#cni.checkVersion(this.#plugin.type, signal);
   }
 
-  /** Creates the probe network, of which there can be one at a time. Throws `exhausted` if containers may need its address, and `failed`. */
+  /**
+   * Creates the network for connectivity probes. Only one such network can exist at a time. Throws
+   * `exhausted` if the subnet is nearly full, and `failed`.
+   */
   async attachProbe(): Promise<ProbeNetwork> {
     if (this.#isNearlyFull) {
       throw new RuntimeError("exhausted", `the subnet ${this.#usable.at(-1)} is nearly full`);
@@ -465,7 +492,7 @@ export class ContainerNetworks implements Network {
     return { ...network, virtualAddress, [Symbol.asyncDispose]: () => owned.disposeAsync() };
   }
 
-  /** See {@linkcode readFirewall}. */
+  /** Reads the firewall rules of other programs; see {@linkcode readFirewall}. */
   readFirewall({ isQuick }: { isQuick: boolean }): Promise<Firewall> {
     return readFirewall({ isQuick, run: this.#run, log: this.#log });
   }
@@ -546,7 +573,10 @@ export class ContainerNetworks implements Network {
     });
   }
 
-  /** Restores the node's ends of all links, the gateway's address and the routing rules. Returns the names of what was damaged. */
+  /**
+   * Restores the host's ends of all links, the gateway's address and the routing rules. Returns the names of
+   * the damaged objects.
+   */
   async #restoreLinks(): Promise<string[]> {
     await this.#ports.restore();
     const listing = await this.#links.list();
@@ -566,7 +596,10 @@ export class ContainerNetworks implements Network {
     return restored;
   }
 
-  /** Most machines work without these rules, and some kernels have none. */
+  /**
+   * Logs a failure to set the routing rules. This is only a warning, because most machines work without these
+   * rules, and some kernels do not support them.
+   */
   #warnOfRules(error: unknown): void {
     this.#log.warn("cannot set the routing rules of containers", { error: reasonOf(error) });
   }
@@ -629,7 +662,8 @@ export class ContainerNetworks implements Network {
     // Without this lock, a concurrent garbage collection that has already listed the network as unused could remove it.
     return await this.#containers.run(preparedId, async () => {
       try {
-        // A check that listed the records before the rename and read them after it would remove the container from the table.
+        // Rename under the table lock. Otherwise, a check that lists the records before the rename and reads
+        // them afterwards would remove the container from the table.
         await this.#tableLock.share(() => this.#records.rename(preparedId, id));
         (await this.#records.knownRanges)?.rename(preparedId, id);
         await this.#netns.rename(preparedId, id);
@@ -648,7 +682,8 @@ export class ContainerNetworks implements Network {
     const { signal } = options;
     await this.#records.write(record);
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
-    // Without a link, the tap device for a guest's packets leads nowhere.
+    // Create the tap devices even for a loopback-only network. Without a link, the guest's packets then lead
+    // nowhere.
     if (record.tap) await this.#links.addTaps(netnsPath, { firstHostId: record.firstHostId, signal });
     if (options.isLoopbackOnly) {
       await this.#records.write({ ...record, isLoopbackOnly: true, complete: true });
@@ -676,7 +711,7 @@ export class ContainerNetworks implements Network {
     return container;
   }
 
-  /** Leases an address: a resting one only if there is no other. */
+  /** Leases an IP address. Uses a recently released address only if no other is free. */
   async #lease(context: CniContext): Promise<CniResult> {
     const ranges = this.#resting.others(performance.now());
     const plugin = ranges && ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });
@@ -705,14 +740,15 @@ export class ContainerNetworks implements Network {
    */
   async #addContainer(record: NetworkRecord, signal?: AbortSignal): Promise<void> {
     const container = isolatedContainer(record)!;
-    // Record and rules change under one lock, so that no check finds a difference between them.
+    // Change the record and the rules under one lock, so that no check sees them disagree.
     const failure = await this.#tableLock.share(async () => {
       await this.#records.write(record);
       return await this.#isolation.add(container, signal).then(() => undefined, (error) => ({ error }));
     });
     if (failure === undefined) return;
     if (signal?.aborted) throw failure.error;
-    // Another program has removed the table. Recreates it from the records, which already include the new container.
+    // Another program has removed the table. Recreate it from the records, which already include the new
+    // container.
     await this.#tableLock.run(async () => this.#isolation.apply(await this.#records.links(), signal));
   }
 
@@ -742,7 +778,8 @@ export class ContainerNetworks implements Network {
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
     if (link) this.#links.forget(link);
     if (isUsable) await this.#links.remove(this.#netns.path(id));
-    // Before the address is free, because the next container with it would inherit the admitted connections.
+    // Delete the conntrack entries before freeing the address, or the next container with that address would
+    // inherit the admitted connections.
     if (link && !isPreparedId(id)) {
       if (!isProbe) this.#resting.add(link.address, performance.now());
       const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
@@ -750,10 +787,11 @@ export class ContainerNetworks implements Network {
     }
     await call({ verb: "DEL", prevResult: result });
     for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
-    // Record and rules change under one lock, so that no check finds a difference between them.
+    // Change the record and the rules under one lock, so that no check sees them disagree.
     await this.#tableLock.share(async () => {
       await (link && this.#isolation.remove(link))?.catch((error) =>
-        // The remaining rules refer to a missing interface; the next check replaces the table.
+        // A failure is harmless: the remaining rules refer to a missing interface, and the next check
+        // replaces the table.
         this.#log.warn("isolation rules of a removed container stay until the next check", {
           id,
           error: String(error),
@@ -761,14 +799,15 @@ export class ContainerNetworks implements Network {
       );
       await this.#records.remove(id);
     });
-    // The namespace may have ended with the power, and the plugin finds a lease only by its content.
+    // A missing namespace may mean a power cut, which can leave empty lease files. The plugin finds a lease
+    // only by its content, so remove these files here.
     if (link && !isUsable) await this.#removeEmptyLeases();
     if (link) removed.veths = 1;
     if (result) removed.rules = 1;
     return removed;
   }
 
-  /** The IPAM plugin, for all usable addresses. */
+  /** Configuration of the IPAM plugin, with all usable address ranges. */
   get #plugin(): CniPlugin {
     const ranges = this.#usable.flatMap((cidr) => addressRanges(cidr));
     return ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });

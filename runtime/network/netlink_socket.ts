@@ -8,7 +8,7 @@ const SOCK_CLOEXEC = 0o2000000;
 const ENOBUFS = 105;
 
 const BUFFER_BYTES = 64 << 10;
-/** Size of `struct nlmsghdr`, bytes. */
+/** Size of `struct nlmsghdr`, in bytes. */
 const HEADER_BYTES = 16;
 /**
  * Maximum number of socket reads per call of {@linkcode NetlinkSocket.received}. If more data is pending, the call returns true and
@@ -83,7 +83,7 @@ export function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-/** Splits what one read of a netlink socket has returned. */
+/** Splits the data from one read of a netlink socket into messages. */
 export function parseMessages(bytes: Uint8Array): NetlinkMessage[] {
   const view = viewOf(bytes);
   const messages: NetlinkMessage[] = [];

@@ -42,13 +42,13 @@ export class NetnsDriver {
   }
 
   /**
-   * Removes the name of a container's namespace. The kernel deletes the namespace itself once its last process has ended. Returns
-   * false if the name did not exist.
+   * Removes the name of a container's namespace. The kernel deletes the namespace itself once its last
+   * process has exited. Returns false if the name did not exist.
    */
   async remove(id: string): Promise<boolean> {
     if (!this.exists(id)) return false;
     this.options.mounts.unmount(this.path(id));
-    // Another process has removed the name at the same time.
+    // The file is missing if another process has removed the name at the same time.
     await Deno.remove(this.path(id)).catch(ignoreMissing);
     return true;
   }

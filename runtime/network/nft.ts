@@ -2,9 +2,15 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { CommandRequest, CommandResult, RunCommand } from "../lib/command.ts";
 
 const NFT_TIMEOUT_MS = 30_000;
-/** Timeout for the first change, milliseconds. After a boot, it waits while the kernel loads a module for each kind of rule, one by one. */
+/**
+ * Timeout for the first nft change, in milliseconds. It is long because after a boot, the kernel loads a
+ * module for each kind of rule, one by one.
+ */
 const FIRST_CHANGE_TIMEOUT_MS = 120_000;
-/** Maximum size of a listing by nft or conntrack, bytes; sufficient for thousands of containers with their own rules. */
+/**
+ * Maximum size of a listing by nft or conntrack, in bytes. This suffices for thousands of containers with
+ * their own rules.
+ */
 export const MAX_LISTING_BYTES = 64 << 20;
 /** Maximum number of tables that are checked to find the one on which nft crashes. */
 const MAX_SUSPECTS = 32;

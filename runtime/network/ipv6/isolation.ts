@@ -3,15 +3,17 @@ import { METADATA_NETWORKS, PRIVATE_IPV4_NETWORKS } from "../private_address.ts"
 import { IS_ADMITTED, OPEN_PORT_MARK } from "../tables.ts";
 import { IPV6_LINK_LOCAL, IPV6_NETWORK, NAT64_NETWORK, nat64Of } from "./addresses.ts";
 
-/** The types of ICMPv6 that correspond to ARP, as an nft set. */
+/** The ICMPv6 message types that correspond to ARP, as an nft set. */
 export const NEIGHBOR_DISCOVERY = "{ nd-neighbor-solicit, nd-neighbor-advert }";
 
 /**
- * Returns the chains of ../ruleset.ts for IPv6 packets from containers. They follow `from_containers`, without private networks and the name server. Of
- * what is meant for the link, only neighbor discovery passes, and the echo by which a guest learns that its node has IPv6.
+ * Returns the nft chains for ../ruleset.ts that filter IPv6 packets from containers. They mirror the IPv4
+ * chain `from_containers`, without private networks and the name server. The only link-local traffic that
+ * passes is neighbor discovery, and the ping by which a virtual machine learns that its node has IPv6.
  */
 export function ipv6Chains(proxyHosts: readonly string[] | undefined): string {
-  // The node's end of a link that got IPv6 later has a second link-local address.
+  // Match all of fe80::/64, because the host's end of a link that got IPv6 after its creation has a second
+  // link-local address.
   const toGateway = "ip6 daddr { fe80::/64, ff02::1:ff00:0/104 }";
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
   const notTranslated = [...PRIVATE_IPV4_NETWORKS, ...METADATA_NETWORKS.ipv4].map(nat64Of);
@@ -48,7 +50,10 @@ export function ipv6Chains(proxyHosts: readonly string[] | undefined): string {
 `;
 }
 
-/** Returns an nft condition that matches packets to the IPv6 addresses in `hosts`; empty if these stand for all. */
+/**
+ * Returns an nft condition that matches packets to the IPv6 addresses in `hosts`. The condition is empty if
+ * `hosts` contains the wildcard `::`.
+ */
 function hostCondition(hosts: readonly string[] = ["::"]): string {
   if (hosts.includes("::")) return "";
   const addresses = hosts.filter((host) => isIPv6(host) && !host.includes("%"));

@@ -3,10 +3,16 @@ import { ipv6Of } from "./addresses.ts";
 import { listeningPorts } from "../sleep/port_probe.ts";
 import type { SocketListing } from "./socket_listing.ts";
 
-/** Delay until the next look at a server, as a fraction of the time since its last change, and its maximum in milliseconds. */
+/**
+ * Delay until a server's sockets are checked again, as a fraction of the time since their last change, and
+ * the maximum delay in milliseconds.
+ */
 const DELAY_SHARE = 1 / 4, MAX_DELAY_MS = 60_000;
 
-/** `count` consecutive ports, from `containerPort`, of the container with an IPv4 address. */
+/**
+ * A range of `count` consecutive ports, starting at `containerPort`, in the container with the IPv4 address
+ * `address`.
+ */
 export interface Server {
   address: string;
   protocol: "tcp" | "udp";
@@ -14,26 +20,30 @@ export interface Server {
   count: number;
 }
 
-/** A socket at which a container accepts clients of other machines. */
+/** A socket on which a container accepts clients from other machines. */
 export interface Listener {
   protocol: "tcp" | "udp";
   port: number;
   isIpv6: boolean;
 }
 
-/** Returns the sockets of one container, at least those at the first ports of `servers`; none if it cannot tell. */
+/**
+ * Returns the listening sockets of one container, at least for the first port of each of `servers`. Returns
+ * none if the sockets cannot be determined.
+ */
 export type FindListeners = (address: string, servers: readonly Server[]) => Promise<Listener[]>;
 
 /**
- * Knows which servers listen on IPv6. Many do not, and the kernel cannot translate a connection to IPv4. A server that does not listen at
- * all, because it restarts or sleeps, is expected to return as it was.
+ * Tracks which servers in containers listen on IPv6. Many do not, and the kernel cannot translate an IPv6
+ * connection to IPv4. A server that currently does not listen at all, because it is restarting or asleep,
+ * keeps its last known state.
  */
 export class Ipv6Listeners {
   #known = new Map<string, { server: Server; isIpv6?: boolean; sinceMs: number; dueMs: number }>();
 
   constructor(private readonly find: FindListeners) {}
 
-  /** Replaces the servers to look at. New ones are due at once. */
+  /** Replaces the list of servers to check. New servers are due for a check at once. */
   watch(servers: readonly Server[], nowMs: number): void {
     this.#known = new Map(servers.map((server) => [
       keyOf(server),
@@ -45,7 +55,10 @@ export class Ipv6Listeners {
     return this.#known.get(keyOf(server))?.isIpv6 === true;
   }
 
-  /** Looks at the servers that are due; a concurrent call leaves them to this one. Returns whether {@linkcode has} has changed for any. */
+  /**
+   * Checks the servers that are due. A concurrent call skips the servers that this call is checking. Returns
+   * whether the result of {@linkcode has} has changed for any server.
+   */
   async check(nowMs: number): Promise<boolean> {
     let hasChanged = false;
     const due = [...this.#known.values()].filter(({ dueMs }) => dueMs <= nowMs);
@@ -65,7 +78,10 @@ export class Ipv6Listeners {
   }
 }
 
-/** Reports whether each port of a server that has a socket has one for IPv6; undefined if none has a socket. */
+/**
+ * Returns whether each listening port of a server also listens on IPv6. Returns undefined if none of the
+ * server's ports is listening.
+ */
 function listensOnIpv6(
   { protocol, containerPort, count }: Server,
   listeners: readonly Listener[],
@@ -81,7 +97,10 @@ function keyOf({ address, protocol, containerPort, count }: Server): string {
   return `${address} ${protocol} ${containerPort} ${count}`;
 }
 
-/** Lists the sockets in a container's network namespace. None counts as IPv6 if the container has removed its address. */
+/**
+ * Lists the listening sockets in a container's network namespace. No socket counts as IPv6 if the container
+ * has removed its IPv6 address.
+ */
 export function namespaceListeners(
   address: string,
   servers: readonly Server[],
@@ -98,17 +117,20 @@ export function namespaceListeners(
       isIpv6: hasAddress && (host === "::" || host === own),
     }));
   } catch {
-    return []; // the container has ended, or has too many sockets to list
+    return []; // the container has exited, or has too many sockets to list
   }
 }
 
-/** Probes the first TCP port of each server in a virtual machine, whose sockets the node cannot see. UDP cannot be probed unnoticed. */
+/**
+ * Probes the first TCP port of each server in a virtual machine, whose sockets the host cannot list. UDP
+ * ports are skipped, because a probe would reach the application.
+ */
 export async function guestListeners(address: string, servers: readonly Server[]): Promise<Listener[]> {
   const ports = servers.filter(({ protocol }) => protocol === "tcp").map(({ containerPort }) =>
     containerPort
   );
   const found: Listener[] = [];
-  // In this order, a server that starts in between does not appear to have only IPv4.
+  // Probe IPv4 first, so that a server that starts between the two probes does not appear to be IPv4-only.
   for (const isIpv6 of [false, true]) {
     for (const port of await listeningPorts(isIpv6 ? ipv6Of(address) : address, ports)) {
       found.push({ protocol: "tcp", port, isIpv6 });

@@ -1,6 +1,7 @@
 /**
- * IPv6 for containers (docs/explanations/network.md): their addresses (`addresses.ts`), the machine's forwarding (`routing.ts`), the filter of
- * their packets (`isolation.ts`), and which of their servers listen on it (`listeners.ts`). Links and published ports handle both IP versions in their own files.
+ * IPv6 for containers (docs/explanations/network.md): their addresses (`addresses.ts`), forwarding on the
+ * host (`routing.ts`), the packet filter (`isolation.ts`), and detection of servers that listen on IPv6
+ * (`listeners.ts`). Links and published ports handle both IP versions in their own files.
  */
 
 import { Mutex } from "async-mutex";
@@ -18,7 +19,7 @@ import { Ipv6Routing, ipv6RoutingChains } from "./routing.ts";
 export interface HostIpv6Options {
   dataDir: string;
   subnet: Subnet;
-  /** The links of the containers, which are told whether they have IPv6. */
+  /** The manager of the containers' links. Its flag `hasIpv6` is set once IPv6 is available. */
   links: { hasIpv6: boolean };
   /** Adds IPv6 to the existing links and published ports. */
   onEnabled: () => Promise<unknown>;
@@ -27,7 +28,10 @@ export interface HostIpv6Options {
   log: Log;
 }
 
-/** The machine's part of the containers' IPv6. It changes nothing until the machine has a route to the IPv6 internet. */
+/**
+ * Sets up the host's side of IPv6 for containers. Changes nothing until the machine has a route to the IPv6
+ * internet.
+ */
 export class HostIpv6 {
   readonly #lock = new Mutex();
   readonly #routing: Ipv6Routing;
@@ -47,8 +51,9 @@ export class HostIpv6 {
   }
 
   /**
-   * Gives all containers IPv6 if the machine has it, and restores what is missing. Returns whether firewall rules were missing. Throws
-   * `failed`, but only once containers have IPv6: a machine that cannot provide it still runs them.
+   * Enables IPv6 for all containers if the machine has it, and restores missing rules. Returns whether
+   * firewall rules were missing. Throws `failed`, but only after containers have had IPv6, so that a machine
+   * that cannot provide IPv6 still runs containers.
    */
   ensure(signal?: AbortSignal): Promise<boolean> {
     const { links, onEnabled, log } = this.options;

@@ -12,18 +12,19 @@ const SETTINGS = "/proc/sys/net/ipv6/conf";
 const GUARD_CHAIN = "no_routing";
 
 /**
- * Prints the machine's settings as lines like `all/forwarding:1`, and `route` if it has one to the internet. Prints nothing if the kernel
- * has no IPv6.
+ * Shell script that prints the machine's IPv6 settings as lines like `all/forwarding:1`, and the line `route`
+ * if there is a route to the IPv6 internet. Prints nothing if the kernel has no IPv6.
  */
 const READ = `cd ${SETTINGS} 2>/dev/null || exit 0
 grep -sH . default/disable_ipv6 all/forwarding default/forwarding */force_forwarding
 if ip -6 route get 2000:: >/dev/null 2>&1; then echo route; fi`;
 
 /**
- * Sets `all/forwarding` to its argument, and leaves everything else as it was.
+ * Shell script that sets `all/forwarding` to its argument, and preserves the settings of all interfaces.
  *
- * The kernel copies that setting to all interfaces. There it does not decide about forwarding, but makes the interface ignore router
- * advertisements. The change also removes the routes that were learned from them, unless `accept_ra` is 2.
+ * The kernel copies `all/forwarding` to every interface. The per-interface value does not control forwarding,
+ * but makes the interface ignore router advertisements. The change also removes the routes that were learned
+ * from advertisements, unless `accept_ra` is 2.
  */
 const WRITE = `cd ${SETTINGS} || exit
 trap '' HUP INT TERM
@@ -35,7 +36,7 @@ for each; do case $each in *forwarding:?) put "\${each%:*}" "\${each##*:}";; esa
 for each; do case $each in */accept_ra:1) put "\${each%:*}" 1;; esac; done
 exit $code`;
 
-/** What an agent has done since the machine's boot. */
+/** Stored record that an agent has enabled IPv6 forwarding during this boot. */
 interface Enabled {
   bootId: string;
   /** Whether the machine forwards IPv6 only because of the agent. */
@@ -43,8 +44,9 @@ interface Enabled {
 }
 
 /**
- * Enables IPv6 forwarding once the machine has a route to the IPv6 internet, without making it a router for others, and without changing
- * how it learns its own routes (docs/explanations/network.md). Every method throws `failed`.
+ * Enables IPv6 forwarding once the machine has a route to the IPv6 internet. The machine does not become a
+ * router for other machines, and keeps learning its own routes as before (docs/explanations/network.md).
+ * Every method throws `failed`.
  */
 export class Ipv6Routing {
   readonly #file: string;
@@ -56,8 +58,9 @@ export class Ipv6Routing {
   }
 
   /**
-   * Returns whether containers can have IPv6; that outlasts the machine's route, but not a reboot. If so, calls `guard`, which must install
-   * {@linkcode ipv6RoutingChains}, and then enables forwarding.
+   * Returns whether containers can have IPv6. Once true, that stays so until the next boot, even if the
+   * machine loses its route. If true, first calls `guard`, which must install {@linkcode ipv6RoutingChains},
+   * and then enables forwarding.
    */
   async enable(guard: (routed: Routed) => Promise<void>): Promise<boolean> {
     const lines = await this.#shell(READ);
@@ -65,20 +68,22 @@ export class Ipv6Routing {
     const isAllowed = lines.includes("default/disable_ipv6:0");
     if (before === undefined && !(isAllowed && lines.includes("route"))) return false;
     const isOff = lines.includes("all/forwarding:0");
-    // Whoever else turns forwarding on also changes the default of interfaces.
+    // Forwarding is ours if the default for new interfaces is still off. Any other program that turns
+    // forwarding on also changes that default.
     const isOwn = isOff ||
       lines.includes("default/forwarding:0") && (before?.isOwn ?? await this.#isGuarded());
     if (isOwn !== before?.isOwn) {
       await writeAtomically(this.#file, JSON.stringify({ bootId: bootId(), isOwn }), { isVolatile: true });
     }
-    // Linux 6.17 and later can forward for single interfaces.
+    // Keep routing for interfaces with `force_forwarding`, with which Linux 6.17 and later forward for
+    // individual interfaces.
     const forced = lines.flatMap((line) => /^(.+)\/force_forwarding:1$/.exec(line)?.[1] ?? []);
     await guard(isOwn ? forced : "all");
     if (isOff) await this.#shell(`echo 0 >${SETTINGS}/default/forwarding\n${WRITE}`, "1");
     return isAllowed;
   }
 
-  /** Disables the forwarding that an agent has enabled. Call it before the chains are removed. */
+  /** Disables IPv6 forwarding, if an agent has enabled it. Call this before the nft chains are removed. */
   async disable(): Promise<void> {
     const isOwn = (await this.#enabled())?.isOwn &&
       (await this.#shell(READ)).includes("default/forwarding:0");
@@ -86,18 +91,24 @@ export class Ipv6Routing {
     await Deno.remove(this.#file).catch(ignoreMissing);
   }
 
-  /** Reports whether the kernel has the chain against routing, which shows that an agent with another data directory has enabled forwarding. */
+  /**
+   * Returns whether the kernel has our nft chain that blocks routing for other machines. That shows that an
+   * agent with another data directory has enabled forwarding.
+   */
   async #isGuarded(): Promise<boolean> {
     return (await this.#shell("nft list chains ip6")).includes(`\tchain ${GUARD_CHAIN} {`);
   }
 
   async #enabled(): Promise<Enabled | undefined> {
     const text = await readIfExists(this.#file);
-    // After a power cut the file may be empty.
+    // Search for the boot id before parsing, because the file may be empty after a power cut.
     return text?.includes(bootId()) ? JSON.parse(text) : undefined;
   }
 
-  /** Runs a script in one process, which finishes even if the agent is killed. Returns the lines of its output. */
+  /**
+   * Runs a shell script in one process, which finishes even if the agent is killed. Returns the lines of its
+   * output.
+   */
   async #shell(script: string, ...args: string[]): Promise<string[]> {
     const request = { program: "sh", args: ["-c", script, "sh", ...args], timeoutMs: TIMEOUT_MS };
     const { code, stdout, stderr } = await this.#run(request);
@@ -110,8 +121,8 @@ export class Ipv6Routing {
 }
 
 /**
- * Returns the chains of an nft table of the family `ip6`. They masquerade containers, and keep the machine from routing for strangers, as
- * `routingChain` does for IPv4.
+ * Returns the chains for an nft table of the family `ip6`. They masquerade containers, and keep the machine
+ * from routing for other machines, as `routingChain` does for IPv4.
  */
 export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
   const ours = `"${INTERFACE_PREFIX}*"`;

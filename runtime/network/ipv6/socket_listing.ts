@@ -8,16 +8,25 @@ import { parseMessages, viewOf } from "../netlink_socket.ts";
 const AF_INET = 2, AF_INET6 = 10, AF_NETLINK = 16, NETLINK_SOCK_DIAG = 4, SOCK_DIAG_BY_FAMILY = 20;
 const SOCK_RAW = 3, SOCK_NONBLOCK = 0o4000, SOCK_CLOEXEC = 0o2000000;
 const NLM_F_REQUEST = 1, NLM_F_DUMP = 0x300, NLMSG_ERROR = 2, NLMSG_DONE = 3;
-/** Number of each protocol, and the state of its servers' sockets: TCP_LISTEN and TCP_CLOSE. */
+/**
+ * The number of each IP protocol, and the state that its listening sockets have: TCP_LISTEN for TCP, and
+ * TCP_CLOSE for UDP.
+ */
 const PROTOCOLS = { tcp: { number: 6, state: 10 }, udp: { number: 17, state: 7 } } as const;
-/** Size of `struct nlmsghdr` with `struct inet_diag_req_v2`, and offsets of port and address in `struct inet_diag_msg`, bytes. */
+/**
+ * Size of `struct nlmsghdr` with `struct inet_diag_req_v2`, and offsets of the port and address in `struct
+ * inet_diag_msg`, in bytes.
+ */
 const REQUEST_BYTES = 72, PORT_AT = 4, ADDRESS_AT = 8;
 
 const BUFFER_BYTES = 32 << 10;
-/** Number of reads after which a listing is given up, because it blocks this thread. That is about 40,000 sockets. */
+/**
+ * Maximum number of reads for one socket listing, which is enough for about 40,000 sockets. The limit exists
+ * because the listing blocks the main thread.
+ */
 const MAX_READS = 128;
 
-/** A socket that waits for clients. An IPv4-mapped `host` is given as IPv4. */
+/** A listening socket. An IPv4-mapped `host` is given as IPv4. */
 export interface ServerSocket {
   protocol: keyof typeof PROTOCOLS;
   host: string;
@@ -28,7 +37,10 @@ export interface ServerSocket {
 export class SocketListing {
   readonly #buffer = new Uint8Array(BUFFER_BYTES);
 
-  /** Returns the servers' sockets of one protocol in a namespace. Throws RuntimeError, also if there are too many. */
+  /**
+   * Returns the listening sockets of one protocol in a network namespace. Throws RuntimeError, also if there
+   * are too many sockets.
+   */
   servers(netnsPath: string, protocol: ServerSocket["protocol"]): ServerSocket[] {
     const { socket, close } = libc;
     const fd = withinNamespace(
@@ -42,7 +54,7 @@ export class SocketListing {
     }
   }
 
-  /** Reports whether a namespace has an IP address. */
+  /** Returns whether the IP address `hostname` is assigned in a network namespace. */
   hasAddress(netnsPath: string, hostname: string): boolean {
     try {
       withinNamespace(
@@ -62,7 +74,7 @@ export class SocketListing {
       new RuntimeError("failed", `Cannot list ${protocol} sockets: ${reason}`);
     send(fd, dumpRequest(family, PROTOCOLS[protocol]), BigInt(REQUEST_BYTES), 0);
     for (let reads = 0; reads < MAX_READS; reads++) {
-      // The kernel writes each part of its answer during the call, so none has to be awaited.
+      // A non-blocking read suffices, because the kernel produces each part of its answer during the call.
       const length = Number(recv(fd, this.#buffer, BigInt(BUFFER_BYTES), 0));
       if (length < 0) throw failed(`system error (errno ${lastErrno()})`);
       for (const { type, body } of parseMessages(this.#buffer.subarray(0, length))) {

@@ -1,6 +1,6 @@
 /**
- * Policy routing: the routing rules that keep workloads working beside VPNs and on machines with several uplinks.
- * rules.ts decides which rules there must be; this file keeps them in the kernel.
+ * Policy routing: the routing rules that keep workloads working alongside VPNs and on machines with several
+ * uplinks. rules.ts decides which rules are needed, and this file keeps them installed in the kernel.
  */
 
 import { Mutex } from "async-mutex";
@@ -22,13 +22,19 @@ import { cidrsOf, type Subnet } from "../subnet.ts";
 import type { Table } from "../tables.ts";
 import { Commands } from "../tunnel/commands.ts";
 
-/** Keeps the rules of rules.ts in the kernel, where they outlive the agent. Every method throws `failed`. */
+/**
+ * Keeps the routing rules from rules.ts installed in the kernel, where they outlive the agent. Every method
+ * throws `failed`.
+ */
 export class PolicyRouting {
   readonly #commands: Commands;
   readonly #lock = new Mutex();
   #peers?: readonly string[];
 
-  /** `table` is an nft table of the family `ip`; with `isIpv6`, for the rules of IPv6, of the family `ip6`. */
+  /**
+   * `table` is an nft table of the family `ip`. With `isIpv6`, the instance manages the IPv6 rules, and the
+   * family must be `ip6`.
+   */
   constructor(
     private readonly options: {
       subnet: Subnet;
@@ -41,14 +47,20 @@ export class PolicyRouting {
     this.#commands = new Commands(options.run);
   }
 
-  /** Replaces the subnets of other nodes, IPv4 CIDR. Until the first call, those of an earlier agent apply. */
+  /**
+   * Replaces the list of other nodes' subnets, as IPv4 CIDRs. Until the first call, the previous agent's list
+   * applies.
+   */
   async setPeers(subnets: readonly string[]): Promise<void> {
     if (this.#peers?.join() === subnets.join()) return;
     this.#peers = subnets;
     await this.ensure();
   }
 
-  /** Restores missing rules, and adapts them to those of other programs. Returns whether it changed any. */
+  /**
+   * Restores missing routing rules, and adapts them to the rules of other programs. Returns whether any rule
+   * was changed.
+   */
   ensure(): Promise<boolean> {
     return this.#lock.runExclusive(async () => {
       const { subnet, table, isIpv6 } = this.options;
@@ -63,7 +75,10 @@ export class PolicyRouting {
     });
   }
 
-  /** Lets reverse path filtering see the marks on the uplinks' interfaces. Not on all, where that breaks transparent proxies. */
+  /**
+   * Makes reverse path filtering consider packet marks on the uplinks' interfaces. Setting this for all
+   * interfaces would break transparent proxies.
+   */
   async #filterByMark(uplinks: readonly Uplink[]): Promise<void> {
     const { subnet, writeSysctl } = this.options;
     type Interface = { ifname: string; addr_info: { local: string }[] };
@@ -76,7 +91,10 @@ export class PolicyRouting {
   }
 }
 
-/** Returns a function that removes the rules of the agent with this subnet; undefined if there are none. Both throw `failed`. */
+/**
+ * Returns a function that removes the routing rules of the agent with this subnet, or undefined if there are
+ * no such rules. This function and the returned one throw `failed`.
+ */
 export async function findRoutingRules(
   subnet: Subnet,
   run: RunCommand,
@@ -89,7 +107,7 @@ export async function findRoutingRules(
   return () => commands.batch("ip", rules.map((rule) => `rule delete ${ruleText(rule)}`), flag);
 }
 
-/** Returns the option of `ip` for an IP version, and the containers' networks in it. */
+/** Returns the `ip` option for an IP version, and the containers' networks in that version. */
 function familyOf(subnet: Subnet, isIpv6?: boolean): { flag: string; own: string[] } {
   return isIpv6 ? { flag: "-6", own: cidrsOf(subnet).map(ipv6Of) } : { flag: "-4", own: cidrsOf(subnet) };
 }
