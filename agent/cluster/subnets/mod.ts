@@ -253,7 +253,7 @@ export class Subnets {
     stack.defer(cluster.membership.listen({
       memberEvent: (_member, what) => {
         if (what === "reaped") this.#freeForgotten(cluster.membership);
-        // Check again, because the member may now run a different version.
+        // If this node has additional subnets, check the claims again after each membership change.
         if (this.#ownSubnets.length > 1) this.#reviewSoon();
       },
     }));

@@ -1,6 +1,7 @@
 /**
- * Single files and folders of backups, on nodes or offsite, for `hypercore backups SOURCE:/PATH` and `hypercore cp --at`.
- * volume_path.ts finds the volume of a path, and snapshot_files.ts streams it from restic to the client.
+ * Access to individual files and directories in backups, on nodes or offsite, for `hypercore backups
+ * SOURCE:/PATH` and `hypercore cp --at`. volume_path.ts finds the volume that contains a path, and
+ * snapshot_files.ts streams the files from restic to the client.
  */
 
 import { posix } from "node:path";
@@ -49,7 +50,7 @@ export interface BackupFilesOptions {
 
 /** Serves the files of backups to clients. */
 export function serveBackupFiles(options: BackupFilesOptions): Feature {
-  // The names of files are data of a workload too, so the role `read` does not list them.
+  // File names are workload data too, so the role `read` may not list them.
   const rule: AccessRule = { role: "operate", recorded: { fields: ["source", "path"], isSession: true } };
   const methods = backupFileService(options);
   return { clientApis: [clientApi(BackupFileService, { methods, access: { list: rule, read: rule } })] };
@@ -108,7 +109,10 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
   };
 }
 
-/** Throws `denied` if a client that is no administrator reads more of a covered folder than it could in the services. */
+/**
+ * Throws `denied` if a client that is not an administrator tries to read a part of a managed directory that
+ * it could not access through the services.
+ */
 function checkPath(
   { volume, path }: { volume: string; path: string },
   { apps: store, client }: BackupFilesOptions & { client?: Principal },
@@ -120,7 +124,10 @@ function checkPath(
   else checkMountRole({ mounts: [mount] }, { store, folders, client });
 }
 
-/** Finds a backup of a volume: an offsite one on request, or if the volume has none on nodes. Throws `not-found`. */
+/**
+ * Finds a backup of a volume. Uses an offsite backup if the request asks for one, or if the volume has no
+ * backups on nodes. Throws `not-found`.
+ */
 async function selectBackup(
   { volume, request, signal }: { volume: string; request: BackupFilesRequest; signal: AbortSignal },
   { volumeRecords, backupRecords, restorer, offsite }: BackupFilesOptions,

@@ -1,8 +1,9 @@
 /**
- * Lists and reads a path of a restic snapshot, as streams. The errors made here have only the reason.
+ * Lists and reads a path of a restic snapshot, as streams. The errors thrown here contain only the reason,
+ * without the failed action.
  *
- * restic's exit code does not suffice: `ls` succeeds for a missing path, and `dump` for a folder of which it could read only a part
- * (findings/restic-dump-omits-unreadable-folders.sh).
+ * restic's exit code is not enough to detect failures: `ls` succeeds for a missing path, and `dump` succeeds
+ * for a directory that it could only partly read (findings/restic-dump-omits-unreadable-folders.sh).
  *
  * @module
  */
@@ -13,10 +14,13 @@ import { snapshotArgument } from "../../storage/backups/repository.ts";
 import type { ReadableSnapshot } from "../../storage/backups/restic.ts";
 import { entryBytes, packEntries, type TarEntry, unpackEntries } from "./tar_entries.ts";
 
-/** Folder of a snapshot that has the files of its volume. */
+/** Directory within a snapshot that contains the volume's files. */
 const DATA = "/data";
 const ARCHIVED_TYPES = ["file", "dir", "symlink"];
-/** The setuid, setgid and sticky bits in Go, whose modes restic prints, and in chmod(2). */
+/**
+ * The setuid, setgid and sticky bits, each as a pair: the bit in Go's file modes (which restic prints), and
+ * the bit in chmod(2).
+ */
 const SPECIAL_BITS = [[1 << 23, 0o4000], [1 << 22, 0o2000], [1 << 20, 0o1000]];
 
 /** A file of any type in a snapshot; see the message `BackupFile`. */
@@ -31,7 +35,7 @@ export interface SnapshotFile {
   modifiedAtMs: number;
 }
 
-/** A file or folder that is to be read. */
+/** A file or directory to read from a snapshot. */
 export interface Selection {
   snapshot: Pick<ReadableSnapshot, "id" | "read">;
   /** Absolute path in the volume. */
@@ -39,7 +43,10 @@ export interface Selection {
   signal: AbortSignal;
 }
 
-/** Yields the entries of a folder, or else the file itself. Throws `not-found`, and the errors of the repository. */
+/**
+ * Yields the entries of the selected directory, or the selected file itself. Throws `not-found`, and the
+ * errors of the backup repository.
+ */
 export async function* listFiles(selection: Selection): AsyncGenerator<SnapshotFile> {
   const own = snapshotPath(selection);
   for await (const file of filesAt(selection, [])) {
@@ -48,8 +55,11 @@ export async function* listFiles(selection: Selection): AsyncGenerator<SnapshotF
 }
 
 /**
- * Returns a tar archive in which a file or folder is called `name`, and its approximate size. Pipes and devices are left out.
- * Throws like {@linkcode listFiles}, and `precondition` for what no such archive can have. The archive throws if it is incomplete.
+ * Returns a tar archive of the selected file or directory, and the archive's approximate size. The top-level
+ * entry is called `name`. Pipes and devices are left out.
+ *
+ * Throws like {@linkcode listFiles}, and `precondition` if the selected path cannot be archived, such as a
+ * symbolic link. Reading the archive throws if it is incomplete.
  */
 export async function openArchive(
   selection: Selection,
@@ -66,7 +76,7 @@ export async function openArchive(
 /** What an archive must contain. */
 interface Contents {
   top: SnapshotFile;
-  /** Number of entries, with `top`. */
+  /** Number of entries, including `top`. */
   count: number;
   sizeBytes: number;
   /** Paths of the pipes and devices directly in `top`, which restic dumps as empty regular files. */
@@ -104,7 +114,8 @@ async function* entriesOf(
   selection: Selection,
   { contents: { top, count, omitted }, name }: { contents: Contents; name: string },
 ): AsyncGenerator<TarEntry> {
-  // That is the content of a file, or an archive of a folder's entries with their whole paths.
+  // `restic dump` outputs the content of a file, or a tar archive of a directory's entries with their full
+  // paths.
   const dump = outputOf(selection, ["dump"]);
   if (top.type === "file") return yield { ...top, path: name, type: "file", content: dump };
   yield { ...top, path: name, type: "directory", content: [] };
@@ -118,7 +129,7 @@ async function* entriesOf(
   if (missing !== 0) throw new RuntimeError("failed", `restic could not read ${missing} of its files`);
 }
 
-/** Yields the selected file, and then what `restic ls` finds in it. */
+/** Yields the selected file or directory, followed by the entries that `restic ls` finds in it. */
 async function* filesAt(selection: Selection, flags: readonly string[]): AsyncGenerator<SnapshotFile> {
   let hasSnapshot = false;
   let hasFile = false;
@@ -137,7 +148,10 @@ async function* filesAt(selection: Selection, flags: readonly string[]): AsyncGe
   throw new RuntimeError("not-found", reason);
 }
 
-/** Runs a restic command for the selected path, and yields its output. restic waits for the reader, and ends with it. */
+/**
+ * Runs a restic command for the selected path, and yields its output. restic is paused while the reader is
+ * busy, and is stopped when the reader stops.
+ */
 async function* outputOf(selection: Selection, command: readonly string[]): AsyncGenerator<Uint8Array> {
   const { snapshot, signal } = selection;
   const args = [...command, "--no-lock", snapshotArgument(snapshot.id), snapshotPath(selection)];

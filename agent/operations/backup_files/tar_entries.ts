@@ -1,4 +1,4 @@
-/** Converts between a tar archive and its entries, only as fast as the result is read. */
+/** Converts between a tar archive and its entries. Input is consumed only as fast as the output is read. */
 
 import { Buffer } from "node:buffer";
 import { Readable } from "node:stream";
@@ -8,11 +8,20 @@ import { extract, type Headers, pack } from "tar-stream";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
 const BLOCK_BYTES = 512;
-/** Size up to which the small parts of an archive are joined, so that each file does not cost several messages; bytes. */
+/**
+ * Small parts of an archive are joined into chunks of about this size, so that each file does not take
+ * several messages. In bytes.
+ */
 const CHUNK_BYTES = 64 << 10;
-/** Largest owner, and latest time in seconds, that tar-stream writes into a plain header. Others need an extended (pax) one. */
+/**
+ * Largest user or group id, and latest modification time in seconds, that tar-stream writes into a plain
+ * header. Larger values need an extended (pax) header.
+ */
 const [MAX_ID, MAX_SECONDS] = [0o777777, 2 ** 31 - 1];
-/** A bit that no header stores. It keeps tar-stream from replacing the mode 0 by its default. */
+/**
+ * A mode bit that is not stored in tar headers. Setting it keeps tar-stream from replacing mode 0 with its
+ * default mode.
+ */
 const MODE_IS_SET = 0o100000;
 
 /** A file in an archive. Its content can be read only until the next entry is requested. */
@@ -36,14 +45,14 @@ export function entryBytes(contentBytes: number): number {
   return BLOCK_BYTES * (1 + Math.ceil(contentBytes / BLOCK_BYTES));
 }
 
-/** Yields the entries of an archive. Throws the error of `archive`, or if that is malformed. */
+/** Yields the entries of an archive. Throws if `archive` throws or is malformed. */
 export async function* unpackEntries(archive: AsyncIterable<Uint8Array>): AsyncGenerator<TarEntry> {
   const tar = extract();
   const flow = pipeline(
     Readable.from(archive, { objectMode: false }),
     tar as unknown as NodeJS.WritableStream,
   );
-  // A failure also reaches the loop below.
+  // Ignore the pipeline's error here, because the loop below throws it too.
   const ended = Promise.allSettled([flow]);
   try {
     for await (const entry of tar) {
@@ -69,7 +78,10 @@ export async function* unpackEntries(archive: AsyncIterable<Uint8Array>): AsyncG
   }
 }
 
-/** Yields an archive of these entries. Throws `failed` if the content of one does not have its size. */
+/**
+ * Yields a tar archive of these entries. Throws `failed` if an entry's content does not match its declared
+ * size.
+ */
 export async function* packEntries(
   entries: AsyncIterable<TarEntry>,
 ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
@@ -102,7 +114,10 @@ async function* partsOf(entries: AsyncIterable<TarEntry>): AsyncGenerator<Uint8A
   }
 }
 
-/** Yields the blocks before an entry's content. One packer for all entries would buffer any number of empty ones. */
+/**
+ * Yields the header blocks that precede an entry's content. Uses a new packer for each entry, because a
+ * shared packer would buffer an unlimited number of empty entries.
+ */
 async function* headerOf(entry: TarEntry): AsyncGenerator<Uint8Array> {
   const { path: name, type, sizeBytes: size, mode, uid, gid, linkname } = entry;
   const seconds = Math.floor(entry.modifiedAtMs / 1000);

@@ -1,4 +1,4 @@
-/** Translates a path that a user knows, in a workload or a volume, to the volume that has it. */
+/** Resolves a path that a user gives, inside a workload or a volume, to the volume that contains it. */
 
 import { posix } from "node:path";
 import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -10,27 +10,30 @@ import { nearest } from "../../spec/directory_volumes.ts";
 /** Maximum length of a path in a request, as in Linux. */
 const MAX_PATH_LENGTH = 4_096;
 
-/** A file or folder in a volume. */
+/** A file or directory in a volume. */
 export interface VolumePath {
-  /** Name or id. */
+  /** Name or id of the volume. */
   volume: string;
   /** Absolute path in the volume. */
   path: string;
-  /** Paths in the workload at which other volumes are mounted inside the folder. */
+  /** Paths in the workload at which other volumes are mounted inside the directory. */
   innerMounts: string[];
 }
 
-/** What a node knows of the cluster. */
+/** Lookups of the cluster's workloads and volumes. */
 export interface Sources {
   /** Throws `not-found` or `invalid` if there is no such workload or service. */
   findWorkload(name: string): Pick<WorkloadState, "id" | "sourceRequest">;
-  /** Reports whether a volume has this name or id, also a removed one with backups on nodes. */
+  /**
+   * Returns whether a volume has this name or id. Includes removed volumes that still have backups on nodes.
+   */
   isVolume(nameOrId: string): boolean;
 }
 
 /**
- * Finds `SOURCE:PATH`. A name of both a workload and a volume means the workload if that has a volume at the path. An unknown name counts
- * as a volume's, which offsite backups may still have. Throws `invalid`, and `not-found` for a path of a workload that is in no volume.
+ * Resolves `SOURCE:PATH` to a path in a volume. If SOURCE names both a workload and a volume, the workload is
+ * used if it has a volume at the path. An unknown name is treated as a volume, because offsite backups may
+ * still have it. Throws `invalid`, or `not-found` if a workload's path is not in any volume.
  */
 export function findVolumePath(given: { source: string; path: string }, sources: Sources): VolumePath {
   const { source } = given;
@@ -43,7 +46,8 @@ export function findVolumePath(given: { source: string; path: string }, sources:
   const inVolume = { volume: source, path, innerMounts: [] };
   const workload = workloadNamed(source, sources);
   if (workload === undefined) return inVolume;
-  // The request of a replica has the volumes that its image declares, and that of other workloads does not.
+  // Add the volumes that the image declares. Only a replica's spawn request lists them; a standalone
+  // workload's request does not.
   const declared = pathsTo(path)
     .map((target) => ({ type: "volume", source: anonymousName(workload.id, target), target, subpath: "" }))
     .filter((mount) => sources.isVolume(mount.source));
@@ -68,17 +72,17 @@ export function findVolumePath(given: { source: string; path: string }, sources:
 function workloadNamed(name: string, sources: Sources): ReturnType<Sources["findWorkload"]> | undefined {
   try {
     const workload = sources.findWorkload(name);
-    // A volume such as "db" goes before the beginning of an id.
+    // A volume name such as "db" takes precedence over a workload id prefix.
     const isPrefix = workload.id.startsWith(name) && workload.sourceRequest?.name !== name;
     return isPrefix && sources.isVolume(name) ? undefined : workload;
   } catch (error) {
-    // No volume has a slash in its name.
+    // A name with a slash cannot be a volume, so report the failed workload lookup.
     if (!(error instanceof RuntimeError) || name.includes("/")) throw error;
     return undefined;
   }
 }
 
-/** Returns a path and the folders around it, without the root. */
+/** Returns a path and its parent directories, excluding the root. */
 function pathsTo(path: string): string[] {
   return path === "/" ? [] : [path, ...pathsTo(posix.dirname(path))];
 }

@@ -1,7 +1,8 @@
 /**
- * The probes with which `hypercore check` tests the network of workloads (docs/explanations/network.md).
- * survey.ts directs them from the node that was asked. own_network.ts is each node's part: it opens probe_targets.ts, sends
- * node_probes.ts, and reads its firewall. ../loss/core/network_findings.ts draws the conclusions.
+ * The probes with which `hypercore check` tests the workloads' network (docs/explanations/network.md).
+ * survey.ts coordinates the probes from the node that received the command. own_network.ts does each node's
+ * part: it opens probe targets (probe_targets.ts), sends probes (node_probes.ts), and reads the firewall.
+ * ../loss/core/network_findings.ts turns the results into findings.
  */
 
 import { ConnectivityPeerService } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
@@ -26,7 +27,8 @@ export function openConnectivity(
       methods: {
         async *openTargets(_request, { signal }) {
           const open = await own.open();
-          // Not in a `finally`: nobody resumes a generator whose caller has gone.
+          // Close the targets with a timer instead of a `finally` block, because a generator is never resumed
+          // after its caller has gone.
           const closed = sleep(OPEN_MS, signal).catch(() => {}).then(() => open[Symbol.asyncDispose]());
           yield open.targets;
           await closed;

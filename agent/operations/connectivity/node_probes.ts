@@ -11,7 +11,10 @@ import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/pr
 import { MAX_PROBED_PORTS } from "./probe_targets.ts";
 
 const DNS_PORT = 53;
-/** A query that every name server can answer without asking another, so also at a site without internet. */
+/**
+ * A DNS query that every name server can answer without asking another server, so that it also works without
+ * internet access.
+ */
 const QUERY = new Uint8Array(dnsPacket.encode({
   type: "query",
   flags: dnsPacket.RECURSION_DESIRED,
@@ -20,14 +23,17 @@ const QUERY = new Uint8Array(dnsPacket.encode({
 
 export interface NodeProbesOptions {
   prober: Pick<PortProber, "probe">;
-  /** Absent if it could not be created. */
+  /** The test network from which to probe as a workload would. Absent if it could not be created. */
   network?: ProbeNetwork;
   signal: AbortSignal;
 }
 
 type Line = MessageInitShape<typeof ProbeResultSchema>;
 
-/** The probes of one check from this node. They run at the same time. A probe that can show nothing has no result. */
+/**
+ * The probes that this node sends for one check. They run concurrently. An inconclusive probe yields no
+ * result.
+ */
 export class NodeProbes {
   readonly #options: NodeProbesOptions;
 
@@ -50,7 +56,7 @@ export class NodeProbes {
     ])).flat();
   }
 
-  /** Probes the targets of the node at the address `host`. */
+  /** Probes the targets that another node has opened at the address `host`. */
   async ofNode(
     { nodeId, address, mirrorPorts, publishedPorts }: ProbeTargets,
     host: string,
@@ -59,7 +65,8 @@ export class NodeProbes {
     const probes = [
       ...mirrorPorts.slice(0, 2).map((port) => this.#expect({ need: "mirrors", nodeId }, { host, port })),
       ...publishedPorts.slice(0, MAX_PROBED_PORTS).map(async (port) => {
-        // If only the workload's network gets no answer, the fault is not with that port.
+        // Probe from both the host and the test network. If only the test network gets no response, the port
+        // itself is not at fault.
         const states = await Promise.all([
           this.#probe({ host, port }),
           network && this.#probe({ host, port }, network),
@@ -76,7 +83,10 @@ export class NodeProbes {
     return (await Promise.all(probes)).flat();
   }
 
-  /** Asks name servers on other machines from the node. The first that answers must also answer a workload, which tests its way to the outside. */
+  /**
+   * Queries external name servers from the node. The first server that responds is then queried from the test
+   * network, which checks that workloads can reach the outside.
+   */
   async ofNameServers(hosts: readonly string[]): Promise<ProbeResult[]> {
     const { network } = this.#options;
     const line = { protocol: "udp", port: DNS_PORT };
@@ -92,7 +102,8 @@ export class NodeProbes {
     }));
     const working = hosts[states.indexOf("open")];
     if (working === undefined) {
-      // Without a route, or with nobody at that address, the machine just has no name server.
+      // Report only servers that time out. If there is no route or nothing listens at the address, the
+      // machine simply has no name server.
       const silent = hosts.filter((_, at) => states[at] === "silent");
       return silent.length === 0 ? [] : [resultOf({ ...line, need: "resolver", hosts: silent })];
     }
@@ -124,7 +135,10 @@ export class NodeProbes {
   }
 }
 
-/** A refusal shows nothing, because the workload may just have ended. */
+/**
+ * Converts the probe of a published port into a result. A refused connection is inconclusive, because the
+ * workload may have just stopped.
+ */
 function publishedResult(line: Line, state: PortState): ProbeResult[] {
   if (state !== "open" && state !== "silent") return [];
   return [resultOf({ ...line, protocol: "tcp", hasPassed: state === "open" })];

@@ -26,20 +26,22 @@ import { NodeProbes } from "./node_probes.ts";
 import { OpenTargets, type OpenTargetsOptions } from "./probe_targets.ts";
 
 /**
- * Maximum number of nodes that send and receive the probes of one check, and whose firewalls it reads. Of more nodes it takes a
- * random sample, and says so.
+ * Maximum number of nodes that one check probes and whose firewalls it reads. In a larger cluster, the check
+ * takes a random sample and says so.
  */
 export const MAX_SAMPLED_NODES = 32;
-/** Maximum number of members whose addresses serve as examples for a firewall's rules. */
+/**
+ * Maximum number of members whose addresses are used as sample sources when evaluating a firewall's rules.
+ */
 export const MAX_EXAMPLES = 4;
 /**
- * Maximum number of published ports, or ranges, that are compared with a firewall's rules. The check is silent about further
- * ones.
+ * Maximum number of published ports or port ranges that are checked against a firewall's rules. Further ports
+ * are skipped without a message.
  */
 export const MAX_COMPARED_PORTS = 128;
-/** Maximum number of checks for which a node sends probes at the same time. Others wait. */
+/** Maximum number of checks for which a node sends probes concurrently. Further checks wait. */
 export const MAX_SENDING = 4;
-/** Address of the stub of systemd-resolved, and the file with the servers behind it. */
+/** Address of systemd-resolved's stub resolver, and the file that lists its upstream servers. */
 const STUB = { address: "127.0.0.53", file: "/run/systemd/resolve/resolv.conf" };
 
 export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost" | "networks"> {
@@ -49,13 +51,16 @@ export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost"
   subnets: Pick<Subnets, "of">;
 }
 
-/** This node's part in checks of the network; see `ConnectivityPeerService`. */
+/** This node's part in network checks; see `ConnectivityPeerService`. */
 export class OwnNetwork implements AsyncDisposable {
   readonly #options: OwnNetworkOptions;
   readonly #targets: OpenTargets;
   readonly #sending = new Semaphore(MAX_SENDING);
   readonly #closing = new AbortController();
-  /** Checks share these probes, because machines limit the rate of the errors that tell of a missing server or route. */
+  /**
+   * Probes of external name servers. Concurrent checks share them, because machines rate-limit the ICMP
+   * errors that report a missing server or route.
+   */
   readonly #outside = new SharedRuns(() => this.#probeOutside());
   readonly #firewall: Record<"quick" | "full", SharedRuns<Firewall>>;
 
@@ -70,14 +75,17 @@ export class OwnNetwork implements AsyncDisposable {
     this.#firewall = { quick: reading(true), full: reading(false) };
   }
 
-  /** Opens this node's targets until the result is disposed. */
+  /** Opens this node's probe targets until the result is disposed. */
   async open(): Promise<AsyncDisposable & { targets: ProbeTargets }> {
     const publishedPorts = await this.#targets.publishedPorts();
     const used = await this.#targets.use();
     return { ...used, targets: { ...used.targets, publishedPorts } };
   }
 
-  /** Probes this node's own network, and the targets of members. Throws the signal's reason. */
+  /**
+   * Probes this node's own network and the targets that other members have opened. Throws the signal's reason
+   * if it aborts.
+   */
   send(all: readonly ProbeTargets[], caller: AbortSignal): Promise<ProbeResult[]> {
     const { nodeId, membership, prober } = this.#options;
     const signal = AbortSignal.any([caller, this.#closing.signal]);
@@ -93,7 +101,7 @@ export class OwnNetwork implements AsyncDisposable {
     }, signal);
   }
 
-  /** Returns what this machine's firewall drops. Throws `failed`. */
+  /** Returns the required traffic that this machine's firewall blocks. Throws `failed`. */
   async blocks(
     { peerIds, published, isQuick }: Pick<ReadFirewallRequest, "peerIds" | "isQuick"> & {
       published: readonly Ports[];
@@ -145,7 +153,7 @@ export class OwnNetwork implements AsyncDisposable {
     );
   }
 
-  /** Returns the name servers on other machines to which the queries of workloads go. */
+  /** Returns the external name servers to which the DNS queries of workloads are forwarded. */
   async #nameServers(): Promise<string[]> {
     const { dns = [] } = this.#options.config;
     const read = async (file: string) => nameServers(await readIfExists(file) ?? "");

@@ -10,9 +10,15 @@ import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/pr
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
 
-/** Maximum number of a node's published ports to which one check sends packets. For further ones it only reads the firewall. */
+/**
+ * Maximum number of a node's published ports that one check probes with packets. For further ports, the check
+ * only reads the firewall rules.
+ */
 export const MAX_PROBED_PORTS = 4;
-/** Time in which a workload answers its own node, milliseconds. One that does not is left out. */
+/**
+ * How long a workload has to respond to a probe from its own node, in milliseconds. The port of a workload
+ * that does not respond is left out of the check.
+ */
 const WORKLOAD_MS = 300;
 
 export interface OpenTargetsOptions {
@@ -26,14 +32,17 @@ export interface OpenTargetsOptions {
   log: Log;
 }
 
-/** A use of this node's targets. Disposal ends it. */
+/** A reference to this node's open probe targets. Disposal releases the reference. */
 export interface TargetsInUse extends AsyncDisposable {
   targets: ProbeTargets;
-  /** Absent if it could not be created. */
+  /** The test network that stands in for a workload. Absent if it could not be created. */
   network?: ProbeNetwork;
 }
 
-/** What this node offers to probes. Concurrent checks share it, and the end of the last one closes it. */
+/**
+ * The listeners and the test network that this node opens as targets for probes. Concurrent checks share
+ * them, and they are closed when the last check finishes.
+ */
 export class OpenTargets implements AsyncDisposable {
   readonly #options: OpenTargetsOptions;
   readonly #lock = new Mutex();
@@ -60,7 +69,10 @@ export class OpenTargets implements AsyncDisposable {
     return this.#lock.runExclusive(() => this.#close());
   }
 
-  /** Returns some published ports that must answer every client: their workloads answer this node, and no probe can keep them awake. */
+  /**
+   * Returns a few published ports that are expected to respond to every client. Their workloads respond to
+   * the local node, and cannot sleep, so that a probe does not keep them awake.
+   */
   async publishedPorts(): Promise<number[]> {
     const { ports, prober } = this.#options;
     const candidates = ports.ownTcpPorts.filter(({ targets }) => targets.every(({ canSleep }) => !canSleep));
@@ -79,7 +91,8 @@ export class OpenTargets implements AsyncDisposable {
     const { nodeId, networks, nameServer, prober, mirrorHost } = this.#options;
     await using stack = new AsyncDisposableStack();
     const targets = create(ProbeTargetsSchema, { nodeId });
-    // Both ends, because a rule may cover only a part of the range.
+    // Listen at both ends of the mirror port range, because a firewall rule may match only a part of the
+    // range.
     for (const ports of [EXPORT_PORTS, EXPORT_PORTS.toReversed()]) {
       const listener = stack.use(listenOnFirstFree(mirrorHost(), ports));
       if (listener !== undefined) targets.mirrorPorts.push(listener.addr.port);
@@ -114,7 +127,10 @@ export class OpenTargets implements AsyncDisposable {
   }
 }
 
-/** Returns undefined if all ports are in use, or the machine has lost the address. */
+/**
+ * Listens on the first free port. Returns undefined if all ports are in use, or if the machine no longer has
+ * the address.
+ */
 function listenOnFirstFree(hostname: string, ports: readonly number[]): Deno.TcpListener | undefined {
   for (const port of ports) {
     try {

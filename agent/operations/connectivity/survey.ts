@@ -10,13 +10,16 @@ import type { Block, Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { MAX_EXAMPLES, type OwnNetwork } from "./own_network.ts";
 
-/** Time for which a node keeps its targets open for one check, milliseconds. */
+/** How long a node keeps its probe targets open for one check, in milliseconds. */
 export const OPEN_MS = 60_000;
-/** Timeout for opening targets, and for sending probes, milliseconds. */
+/** Timeout for opening probe targets, and for sending probes, in milliseconds. */
 const STEP_MS = OPEN_MS / 2;
-/** Timeout for reading a firewall: during a deploy, and otherwise, milliseconds. */
+/**
+ * Timeouts for reading a firewall's rules, in milliseconds: `QUICK_MS` during a deploy, and `READ_MS`
+ * otherwise.
+ */
 const QUICK_MS = 2_000, READ_MS = 10_000;
-/** Maximum number of nodes whose ports for mirrors and clients one node tries. */
+/** Maximum number of other nodes whose mirror ports and published ports one node probes. */
 const MAX_PORT_PEERS = 4;
 
 export interface SurveyOptions {
@@ -26,23 +29,23 @@ export interface SurveyOptions {
   log: Log;
 }
 
-/** What a node has found out about its network. */
+/** The results of one node's network probes. */
 export interface ProbeReport {
   results: readonly ProbeResult[];
-  /** Why it has sent nothing from a workload's network; empty if it has. */
+  /** Why the node could not send probes from a workload network; empty if it could. */
   omission: string;
-  /** Why it has not reported; absent if it has. */
+  /** Why the node returned no results; absent if it did. */
   failure?: string;
 }
 
-/** What a check has learned of the nodes before their probes begin. */
+/** What a check already knows about the nodes before the probes start. */
 export interface Groundwork {
   hasAnswered(id: string): boolean;
   /** Reports whether the tunnel works from one node to another. */
   hasTunnel(from: string, to: string): boolean;
 }
 
-/** Directs the probes of a check on several nodes. */
+/** Coordinates the probes of one check across several nodes. */
 export class Survey {
   readonly #options: SurveyOptions;
 
@@ -50,7 +53,10 @@ export class Survey {
     this.#options = options;
   }
 
-  /** Lets these nodes probe themselves and each other, and returns their reports by id. Throws if `signal` aborts, or `groundwork` rejects. */
+  /**
+   * Makes the given nodes probe themselves and each other, and returns their reports by node id. Throws if
+   * `signal` aborts or `groundwork` rejects.
+   */
   async probe(
     ids: readonly string[],
     { groundwork, signal }: { groundwork: Promise<Groundwork>; signal: AbortSignal },
@@ -77,14 +83,17 @@ export class Survey {
     return reports;
   }
 
-  /** Returns what a node's firewall drops; undefined if it cannot tell. `peerIds` are other members, the most interesting first. */
+  /**
+   * Returns the required traffic that a node's firewall blocks; undefined if the firewall cannot be read.
+   * `peerIds` are other members to use as sample sources, the most relevant first.
+   */
   blocks(
     id: string,
     { peerIds, published, isQuick, isPressing, signal }: {
       peerIds: readonly string[];
       published: Ports[];
       isQuick: boolean;
-      /** Whether a deploy waits for it. */
+      /** Whether a deploy is waiting for the result, which shortens the timeout. */
       isPressing: boolean;
       signal: AbortSignal;
     },
@@ -114,7 +123,8 @@ export class Survey {
     if (id === nodeId) return stack.use(await own.open()).targets;
     const end = stack.adopt(new AbortController(), (controller) => controller.abort());
     const options = { signal: AbortSignal.any([signal, end.signal]), timeoutMs: OPEN_MS };
-    // A node that is only slow gets more time than one that may be dead.
+    // Give up early on a node that has not responded to the check and may be dead. A node that is only slow
+    // gets the full timeout.
     groundwork.then(({ hasAnswered }) => hasAnswered(id) || end.abort(), () => end.abort());
     const timer = setTimeout(
       () => end.abort(new Error("the node did not set up its test network in time")),

@@ -11,7 +11,7 @@ import type { Excerpt, HistoryStore } from "./history_store.ts";
 
 /** Number of nodes from which a node fills the gaps in its history. */
 const SOURCES = 3;
-/** Number of failed calls after which a node is not asked again until the next gap. */
+/** Number of failed calls after which a node is not asked again until there is a new gap in the history. */
 const MAX_ATTEMPTS = 3;
 const CALL_MS = 60_000;
 /** Number of events or incidents in one response. */
@@ -27,10 +27,16 @@ export interface CatchUpOptions {
   log: Log;
 }
 
-/** Fetches what this node has missed before it joined, or while it was away or cut off, from the agents that have run longest. */
+/**
+ * Fills the gaps in this node's history: the time before it joined, and times when it was down or cut off.
+ * Fetches the missing history from the agents that have been running longest.
+ */
 export class CatchUp {
   readonly #options: CatchUpOptions;
-  /** The nodes that have answered since the latest gap, and the numbers of failed calls. */
+  /**
+   * The nodes that have responded since the latest gap in the history, and the number of failed calls per
+   * node.
+   */
   #asked = { answered: new Set<string>(), failures: new Map<string, number>() };
   #running: Promise<void> | undefined;
 
@@ -38,13 +44,13 @@ export class CatchUp {
     this.#options = options;
   }
 
-  /** Begins anew, because there is a new gap. */
+  /** Starts over, because the history has a new gap. */
   restart(): void {
     this.#asked = { answered: new Set(), failures: new Map() };
     this.proceed();
   }
 
-  /** Asks further nodes in the background, if too few have answered. */
+  /** Asks more nodes in the background if too few have responded so far. */
   proceed(): void {
     if (this.#asked.answered.size >= SOURCES) return;
     this.#running ??= this.#askAll().finally(() => this.#running = undefined);
@@ -84,7 +90,8 @@ export class CatchUp {
         timeoutMs: CALL_MS,
       })
     ) {
-      // The other node takes the delay of the request for a difference between the clocks, and shifts all its times by that.
+      // Reject a slow response. The other node mistakes the request's delay for clock skew, and shifts all
+      // returned times by that amount.
       if (part.coverage.length > 0 && Date.now() - request.nowMs > SAME_CLOCK_MS && !isLastAttempt) {
         throw new Error("the node responded too slowly to compare its clock with this node's");
       }
@@ -101,8 +108,9 @@ export class CatchUp {
 }
 
 /**
- * Chooses up to `count` of the nodes, which are sorted by the start of their agents. It draws them from the oldest quarter, because each
- * answer reads megabytes, and all nodes ask at once after a partition.
+ * Chooses up to `count` nodes to fetch history from. `oldestFirst` is sorted by the start time of the agents.
+ * The nodes are picked at random from the oldest quarter to spread the load, because each response reads
+ * megabytes and all nodes ask at once after a partition.
  */
 export function chooseSources<T>(oldestFirst: readonly T[], count: number): T[] {
   const pool = oldestFirst.slice(0, Math.max(count, Math.ceil(oldestFirst.length / 4)));
@@ -110,7 +118,10 @@ export function chooseSources<T>(oldestFirst: readonly T[], count: number): T[] 
   return pool;
 }
 
-/** Returns the service for other nodes. It answers once `started` has resolved. */
+/**
+ * Returns the service from which other nodes fetch this node's history. It responds only after `started` has
+ * resolved.
+ */
 export function historyForPeers(
   store: Pick<HistoryStore, "coverage" | "events" | "incidents">,
   started: Promise<void>,
@@ -130,7 +141,7 @@ export function historyForPeers(
         .filter(({ startedAtMs, endedAtMs }) =>
           worstBetween(mine, startedAtMs, endedAtMs || nowMs) < Visibility.FULL
         );
-      // It does not vouch for the future.
+      // End the coverage at the current time, because this node has not observed the future.
       yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
       const events = (await store.events((atMs) => isBetterCovered(atMs + offsetMs, { mine, theirs }))).map((
         event,

@@ -2,8 +2,9 @@ import { Visibility } from "../../../../proto/gen/hypercore/v1/history_pb.ts";
 import { MAX_PERIODS } from "./limits.ts";
 
 /**
- * How well a history covers each time: periods in chronological order, each of which lasts until the next. Nothing is known of the
- * time before the first. Times are milliseconds since the epoch.
+ * How completely a node observed the cluster over time. The periods are in chronological order, and each
+ * lasts until the next one starts. Nothing is known about the time before the first period. Times are in
+ * milliseconds since the Unix epoch.
  */
 export type Coverage = readonly { fromMs: number; visibility: Visibility }[];
 
@@ -17,7 +18,10 @@ export function worstBetween(coverage: Coverage, fromMs: number, toMs: number): 
   return Math.min(visibilityAt(coverage, fromMs), ...later.map(({ visibility }) => visibility));
 }
 
-/** Returns for how long between two times a coverage is better than another one, less the time for which it is worse. */
+/**
+ * Compares two coverages within a time range. Returns the time for which `a` is better than `b`, minus the
+ * time for which it is worse, in milliseconds.
+ */
 export function leadMs(
   [a, b]: [Coverage, Coverage],
   { fromMs, toMs }: { fromMs: number; toMs: number },
@@ -29,12 +33,15 @@ export function leadMs(
   );
 }
 
-/** Returns a coverage in which everything from `fromMs` on has this visibility. */
+/** Returns a copy of a coverage in which all time from `fromMs` on has the given visibility. */
 export function continued(coverage: Coverage, fromMs: number, visibility: Visibility): Coverage {
   return normalized([...coverage.filter((period) => period.fromMs < fromMs), { fromMs, visibility }]);
 }
 
-/** Returns a coverage in which nothing from `fromMs` on counts as fully seen, so that a node which has seen it fills it in. */
+/**
+ * Returns a copy of a coverage in which no time from `fromMs` on counts as fully observed, so that the
+ * history is fetched from a node that did observe it.
+ */
 export function doubted(coverage: Coverage, fromMs: number): Coverage {
   const later = [
     { fromMs, visibility: visibilityAt(coverage, fromMs) },
@@ -46,7 +53,7 @@ export function doubted(coverage: Coverage, fromMs: number): Coverage {
   ]);
 }
 
-/** Returns the better of two coverages for each time. */
+/** Merges two coverages, taking the better visibility at each point in time. */
 export function bestOf(a: Coverage, b: Coverage): Coverage {
   return normalized(
     changesOf(a, b).map((fromMs) => ({
@@ -65,6 +72,6 @@ function normalized(periods: Coverage): Coverage {
     visibility !== (periods[i - 1]?.visibility ?? Visibility.NONE)
   );
   if (changes.length <= MAX_PERIODS) return changes;
-  // The oldest periods count as covered, so that they are not fetched again and again.
+  // Mark the merged oldest periods as fully observed, so that they are not fetched again and again.
   return [{ fromMs: changes[0].fromMs, visibility: Visibility.FULL }, ...changes.slice(1 - MAX_PERIODS)];
 }

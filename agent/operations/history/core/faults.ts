@@ -8,27 +8,30 @@ export interface Fault {
   id: string;
   node: string;
   state: WorkloadState;
-  /** Milliseconds since the epoch. */
+  /** Start of the fault, in milliseconds since the Unix epoch. */
   sinceMs: number;
-  /** How often it has happened since the last observation. */
+  /** How many times the fault has occurred since the last observation. */
   count: number;
   reason: string;
-  /** Set if this node has not seen it begin. An absence has then begun at `sinceMs` or later, anything else at that time or earlier. */
+  /**
+   * Set if this node did not see the fault begin. A node's absence then began at or after `sinceMs`, and any
+   * other fault at or before `sinceMs`.
+   */
   isUnseen?: boolean;
-  /** See {@linkcode Absence.isProxied}. */
+  /** Set if the node's proxy keeps serving the replica while the agent is down. */
   isProxied?: boolean;
 }
 
-/** What is remembered of a replica from one observation to the next. */
+/** What is remembered about a replica from one observation to the next. */
 export interface Memory {
   node: string;
   generation: bigint;
   crashes: number;
-  /** Kind of its fault then, and its number of restarts; empty if it had none. */
+  /** The replica's fault kind and restart count at the last observation; empty if it had no fault. */
   fault: string;
 }
 
-/** Returns the fault of a replica, if it has one, and what to remember of it. */
+/** Returns a replica's current fault, if any, and the data to remember for the next observation. */
 export function examine(
   { id, instance }: ObservedReplica,
   { before, nowMs }: { before: Memory | undefined; nowMs: number },
@@ -36,11 +39,12 @@ export function examine(
   if (instance === undefined) return {};
   const { node, state, absence, stall } = instance;
   const known = before?.node === node ? before : undefined;
-  // When an update removes a replica that has failed over, the instance on its dead node is the only one again.
+  // Ignore an older instance on a dead node. It becomes the only instance again when an update removes the
+  // replica that had failed over.
   if ((absence ?? stall) !== undefined && before !== known && state.generation < before!.generation) {
     return { memory: before };
   }
-  // A replica that has ended for good loses nothing with its node.
+  // A replica that has already failed permanently is not affected by the loss of its node.
   if (absence !== undefined && state.status !== "failed") {
     return { fault: { id, node, state, ...absence, count: 0, reason: "" }, memory: known };
   }
@@ -58,7 +62,8 @@ export function examine(
     crashes: state.crashes,
     fault: kind === undefined ? "" : `${kind} ${state.restarts}`,
   };
-  // A change of the status counts too, because the Go original publishes no number of crashes.
+  // Also count a change of the status as a crash, because the upstream Go implementation publishes no crash
+  // count.
   const isNew = known !== undefined && kind !== undefined && known.fault !== memory.fault;
   const crashes = Math.max(
     state.crashes - (known?.crashes ?? state.crashes),
@@ -81,7 +86,10 @@ function hasCrashed(state: WorkloadState): boolean {
   return status === "failed" || status === "backing-off" && hasReason(state, "exited");
 }
 
-/** A check that has never passed since the deploy keeps no requests away, and `apps` reports it anyway. */
+/**
+ * Returns whether a replica's health check is failing. Ignores a check that has never passed since the
+ * deploy, because it does not block requests, and `hypercore apps` reports it anyway.
+ */
 function isUnhealthy(state: WorkloadState): boolean {
   const { status, health, exitReason, sourceRequest } = state;
   if (sourceRequest?.replica?.healthIsOptional) return false;

@@ -8,17 +8,22 @@ import { SAME_CLOCK_MS } from "./limits.ts";
 import { isAboutNode, topicOf } from "./observation.ts";
 import { ended } from "./outcomes.ts";
 
-/** The coverages of this node's history and of another node's. Times are milliseconds since the epoch on this node's clock. */
+/**
+ * How completely the local node (`mine`) and another node (`theirs`) observed the cluster. Times are in
+ * milliseconds since the Unix epoch, on the local clock.
+ */
 export interface Comparison {
   mine: Coverage;
   theirs: Coverage;
   nowMs: number;
 }
 
-/** Maximum difference between the times at which two nodes record the same event, milliseconds. */
+/** Maximum difference between the times at which two nodes record the same event, in milliseconds. */
 const SAME_EVENT_MS = 5_000;
 
-/** Reports whether the other node has seen more of a moment than this one. */
+/**
+ * Returns whether the other node observed the cluster more completely than the local node at the given time.
+ */
 export function isBetterCovered(
   atMs: number,
   { mine, theirs }: Pick<Comparison, "mine" | "theirs">,
@@ -26,7 +31,10 @@ export function isBetterCovered(
   return visibilityAt(theirs, atMs) > visibilityAt(mine, atMs);
 }
 
-/** Reports whether this node's events of a moment may be repeated among those that fill its gaps. */
+/**
+ * Returns whether a time is in or near a gap of the local history. Local events at such a time may be
+ * duplicated by the events that fill the gap.
+ */
 export function isNearGap(atMs: number, { mine, theirs }: Comparison): boolean {
   return [-SAME_EVENT_MS, 0, SAME_EVENT_MS].some((shiftMs) =>
     isBetterCovered(atMs + shiftMs, { mine, theirs })
@@ -34,8 +42,9 @@ export function isNearGap(atMs: number, { mine, theirs }: Comparison): boolean {
 }
 
 /**
- * Reports whether one of this node's events gives way to those of the other node, which has covered its time better. A node that was
- * cut off has taken all others for failed, but it knows best about itself, which is `self`.
+ * Returns whether a local event is replaced by the other node's events, because that node observed this time
+ * more completely. A node that was cut off wrongly recorded all other nodes as failed. Events about the local
+ * node itself (`self`) are always kept.
  */
 export function isSuperseded(
   { node, atMs }: StoredEvent,
@@ -44,12 +53,13 @@ export function isSuperseded(
   return node !== comparison.self && isBetterCovered(atMs, comparison);
 }
 
-/** Returns the events of the other node that fill this one's gaps. */
+/** Returns the other node's events that fill gaps in the local history. */
 export function missingEvents(
   [mine, theirs]: [readonly StoredEvent[], readonly StoredEvent[]],
   comparison: Comparison & { self: string },
 ): StoredEvent[] {
-  // Each node reports the notes that all derive under its own name.
+  // Ignore the node of a note when matching events, because every node records the notes that it derives
+  // under its own name.
   const keyOf = ({ kind, node, id, what }: StoredEvent) =>
     `${kind} ${kind === "note" ? "" : node} ${id} ${what}`;
   const known = Map.groupBy(mine.filter((event) => !isSuperseded(event, comparison)), keyOf);
@@ -59,7 +69,10 @@ export function missingEvents(
   );
 }
 
-/** Returns this node's incidents with those of another node. Of two accounts of one incident, the better informed one remains. */
+/**
+ * Merges the local incidents with another node's incidents. If both nodes recorded the same incident, the
+ * better informed record is kept.
+ */
 export function mergeIncidents(
   [mine, theirs]: [readonly StoredIncident[], readonly StoredIncident[]],
   comparison: Comparison,
@@ -90,14 +103,20 @@ export function mergeIncidents(
   return [...merged].sort((a, b) => a.startedAtMs - b.startedAtMs);
 }
 
-/** Reports whether `own` is only what a node that was cut off has seen of an instance that the others have replaced. */
+/**
+ * Returns whether the local incident `own` concerns an instance that the rest of the cluster had already
+ * replaced while the local node was cut off.
+ */
 function isOfReplaced(own: StoredIncident, all: Iterable<StoredIncident>): boolean {
   const topic = topicOf({ ...own, kind: "node-down" });
   const absences = [...all].filter((each) => each.startedAtMs <= own.endedAtMs && topicOf(each) === topic);
   return absences.sort((a, b) => a.startedAtMs - b.startedAtMs).at(-1)?.outcome.startsWith("moved-") ?? false;
 }
 
-/** Recognizes an incident without its times, which differ between nodes once a clock has been set: a run is moved only once. */
+/**
+ * Returns whether two incidents ended by moving the same container run, which can happen only once. This
+ * matches incidents without comparing their times, which differ between nodes after a clock has been set.
+ */
 function endsSameRun(a: StoredIncident, b: StoredIncident): boolean {
   return a.outcome.startsWith("moved-") && a.outcome === b.outcome &&
     Object.entries(a.replicas).some(([id, startedAtMs]) => startedAtMs > 0 && b.replicas[id] === startedAtMs);
@@ -115,7 +134,7 @@ function isBetter(
   { mine, theirs, nowMs }: Comparison,
 ): boolean {
   if (their.visibility !== own.visibility) return their.visibility > own.visibility;
-  // Both starts are only bounds, of which the closer one counts.
+  // Neither node saw the incident begin, so both start times are only bounds. Prefer the tighter bound.
   if (own.visibility === Visibility.NONE && Math.abs(their.startedAtMs - own.startedAtMs) > SAME_CLOCK_MS) {
     return their.startedAtMs > own.startedAtMs === isAboutNode(own);
   }
@@ -126,10 +145,14 @@ function isBetter(
   }) > 0;
 }
 
-/** Returns an incident with the end that another account has, if its own node was away then. */
+/**
+ * Takes the end of an incident from another node's record of it, if the node that recorded `incident` was
+ * down when it ended.
+ */
 function withEndOf(incident: StoredIncident, other: StoredIncident): StoredIncident {
   const { endedAtMs, outcome, outcomeDetail } = other;
-  // Without the margin, each exchange of the same account would shorten it by the delay of the call.
+  // Require a margin. Otherwise, each exchange of the same incident would shorten it by the latency of the
+  // call.
   const isEarlier = endedAtMs > incident.startedAtMs &&
     endedAtMs < (incident.endedAtMs || Infinity) - SAME_CLOCK_MS;
   if (!isAboutNode(incident) || !incident.hasGap || !isEarlier) return incident;
@@ -139,7 +162,7 @@ function withEndOf(incident: StoredIncident, other: StoredIncident): StoredIncid
   return ended({ ...incident, outageMs, downSinceMs: 0 }, { endedAtMs, outcome, outcomeDetail });
 }
 
-/** Returns an incident with its times on a clock that is `offsetMs` ahead. */
+/** Returns an incident with its times converted to a clock that is `offsetMs` ahead. */
 export function shifted(incident: StoredIncident, offsetMs: number): StoredIncident {
   const [startedAtMs, endedAtMs, downSinceMs] = [
     incident.startedAtMs,

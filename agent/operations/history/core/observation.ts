@@ -3,102 +3,131 @@ import type { StoredIncident } from "../../../../proto/gen/hypercore/v1/history_
 import type { FailoverBlocker } from "../../../spec/failover.ts";
 import { MAX_HISTORY_TEXT_LENGTH } from "./limits.ts";
 
-/** An application, or a workload that belongs to none, as a node sees it at one moment. */
+/** A snapshot of an application or a standalone workload, as one node sees it. */
 export interface Observation {
   /** Name of the application, or id of the workload. */
   subject: string;
   /** Name of the application or workload; empty if it has none. */
   name: string;
-  /** Tell the application from an earlier one with its name. There are several only after a partition. */
+  /**
+   * Ids that distinguish the application from an earlier application with the same name. There are several
+   * only after a partition.
+   */
   applicationIds?: readonly string[];
-  /** The services of the revision that serves. A workload is one service without a name. */
+  /**
+   * The services of the serving revision. A standalone workload is represented as one service without a name.
+   */
   services: readonly ObservedService[];
   rollout?: ObservedRollout;
-  /** For a workload: whether the agents start it elsewhere if its node fails. */
+  /** For a standalone workload, whether the agents start it on another node if its node fails. */
   respawns?: boolean;
 }
 
 export interface ObservedService {
   name: string;
-  /** The replicas that should serve: not those that have completed, or that an operator has stopped. */
+  /**
+   * The replicas that are supposed to serve. Excludes replicas that have completed or that an operator has
+   * stopped.
+   */
   replicas: readonly ObservedReplica[];
-  /** Further replicas, as during an update. */
+  /** Additional replicas, for example during an update. */
   others: readonly ObservedReplica[];
-  /** Whether `replicas` is empty because they were stopped. */
+  /** Whether `replicas` is empty because the service was stopped. */
   isStopped?: boolean;
 }
 
 export interface ObservedReplica {
   id: string;
-  /** Whether it can receive requests. */
+  /** Whether the replica can receive requests. */
   isAvailable: boolean;
-  /** Absent if no node has it. `stall` says why its node or volume keeps it from working. */
+  /**
+   * The replica's instance; absent if no node has it. `stall` says why the node or a volume keeps the
+   * instance from working.
+   */
   instance?: { node: string; state: WorkloadState; absence?: Absence; stall?: string };
 }
 
-/** Why a node cannot be counted on. */
+/** Why a node is unavailable: it is down, is shutting down, or its agent was stopped. */
 export interface Absence {
   kind: "node-down" | "node-shutdown" | "agent-stopped";
-  /** When it was last known to be well, milliseconds since the epoch. */
+  /** When the node was last known to be healthy, in milliseconds since the Unix epoch. */
   sinceMs: number;
-  /** Set if this node has not seen it happen, so that `sinceMs` is only the earliest possible time. */
+  /**
+   * Set if the local node did not see the absence begin, so that `sinceMs` is only the earliest possible
+   * time.
+   */
   isUnseen?: boolean;
-  /** Set if its proxy serves the replica without the agent. */
+  /** Set if the node's proxy keeps serving the replica while the agent is down. */
   isProxied?: boolean;
-  /** When the replica's mirrors or proxy have last shown since then that it works, if they have; milliseconds since the epoch. */
+  /**
+   * The latest time during the absence at which the replica's mirrors or proxy showed that it was working, in
+   * milliseconds since the Unix epoch.
+   */
   workedMs?: number;
-  /** Set if the node answers again, but has not yet said whether the container still runs. */
+  /** Set if the node responds again, but has not yet reported whether the container is still running. */
   isEnding?: boolean;
 }
 
 export interface ObservedRollout {
-  /** Number of the revision that it is about, and of the one that serves; 0 for none. */
+  /**
+   * Number of the revision that is being rolled out. `servingRevision` is the number of the serving revision.
+   * Each is 0 if there is none.
+   */
   revision: number;
   servingRevision: number;
-  /** Whether services with data have a later version than `servingRevision`, whose update has failed. */
+  /** Whether a failed update has left services with data on a newer version than `servingRevision`. */
   isPartlyKept?: boolean;
   phase: string;
   problem: string;
-  /** Whether it was written long before this node has got it, or only repeats the failure of an earlier revision. */
+  /**
+   * Whether the rollout record was written long before this node received it, or only repeats the failure of
+   * an earlier revision.
+   */
   isOld: boolean;
   /** Whether replicas of the failed revision still receive requests. */
   isRollingBack: boolean;
-  /** The services that the client has stopped for the revision. Unlike an operator's stop, that is an outage. */
+  /**
+   * The services that the deploying client has stopped for this revision. Unlike a stop by an operator, this
+   * counts as an outage.
+   */
   stoppedServices?: readonly string[];
-  /** Whether the revision replaces containers of Docker, which the client has stopped. */
+  /** Whether the revision replaces Docker containers that the deploying client has stopped. */
   isMigration?: boolean;
 }
 
-/** How an incident has ended, or what it waits for. */
+/** How an incident has ended, or what an ongoing incident is waiting for. */
 export type Outcome =
   /** The container was started again on its node. */
   | "restarted"
   /** The same container serves again. */
   | "recovered"
-  /** It continues on another node: without data, with a mirror, or with a backup. */
+  /** The replica now runs on another node: without data, with mirrored data, or with data from a backup. */
   | `moved-${"none" | "mirror" | "backup"}`
-  /** Another revision, or another replica, has taken its place. */
+  /** Another revision or another replica has taken the replica's place. */
   | "replaced"
-  /** It was stalled until its node failed, which is another incident. */
+  /** The replica was stalled until its node failed. The node's failure is a separate incident. */
   | "node-failed"
-  /** It was stopped or removed. */
+  /** The replica was stopped or removed. */
   | "removed"
-  /** It has ended, and its restart policy allows no further start. */
+  /** The replica has exited, and its restart policy allows no further start. */
   | "gave-up"
-  /** The cluster is at work on it. */
+  /** The cluster is still working on the recovery. */
   | "pending"
-  /** It would fail over, but this node reaches no majority. */
+  /** The replica would fail over, but this node cannot reach a majority. */
   | "no-majority"
-  /** Its next start has failed or must wait. */
+  /** The replica's next start has failed or must wait. */
   | "blocked"
   | FailoverBlocker["reason"];
 
-/** Reports whether an incident is the absence of a node. */
+/** Returns whether an incident is about a node being down or its agent being stopped. */
 export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {
   return kind === "node-down" || kind === "node-shutdown" || kind === "agent-stopped";
 }
 
-/** Reports whether an observation waits for news that has no event: the state of a node that has returned, or its next sign of work. */
+/**
+ * Returns whether an observation must be repeated because it waits for information that triggers no event.
+ * That is the state of a node that has come back, or the next sign that a replica works without its agent.
+ */
 export function awaitsState({ services }: Observation): boolean {
   return services.some(({ replicas, others }) =>
     [...replicas, ...others].some(({ instance }) =>
@@ -107,12 +136,18 @@ export function awaitsState({ services }: Observation): boolean {
   );
 }
 
-/** Reports whether an incident concerns an application that was removed, and whose name the one with these ids has now. */
+/**
+ * Returns whether an incident belongs to a removed application whose name has since been reused by the
+ * application with these ids.
+ */
 export function isOfPredecessor({ applicationId }: StoredIncident, ids: readonly string[] = []): boolean {
   return applicationId !== "" && ids.length > 0 && !ids.includes(applicationId);
 }
 
-/** Returns a text that is the same for incidents which are one if they overlap in time. */
+/**
+ * Returns a key that identifies what an incident is about. Two incidents with the same key are the same
+ * incident if they overlap in time.
+ */
 export function topicOf(
   incident: Pick<StoredIncident, "subject" | "service" | "kind" | "node" | "revision">,
 ): string {
@@ -120,13 +155,19 @@ export function topicOf(
   return `${subject} ${service} ${isAboutNode(incident) ? `node ${node}` : `${kind} ${revision}`}`;
 }
 
-/** Reports whether an incident is nothing that its reader needs: an agent's restart, or an update, that has left a service alone. */
+/**
+ * Returns whether an incident is not worth showing: an agent restart or a failed update that did not affect
+ * the service.
+ */
 export function isHarmless({ kind, service, endedAtMs, outageMs }: StoredIncident): boolean {
   return endedAtMs > 0 && outageMs === 0 &&
     (kind === "agent-stopped" || kind === "failed-update" && service !== "");
 }
 
-/** Returns a text as the history may keep it: short, and without the output or query string of a health check, which can have secrets. */
+/**
+ * Sanitizes a text for the history. Truncates it, and removes the output and query string of a health check,
+ * which can contain secrets.
+ */
 export function withoutSecrets(text: string): string {
   return text.replace(/(exit code \d+): .*/s, "$1").replace(/(GET [^\s?]*)\?\S*?(:? |$)/g, "$1$2")
     .slice(0, MAX_HISTORY_TEXT_LENGTH);

@@ -12,7 +12,9 @@ import {
 
 type Result = { outcome: Outcome; outcomeDetail: string };
 
-/** Returns how an incident has ended. `affected` are those of its replicas that should still serve. */
+/**
+ * Returns how an incident has ended. `affected` are the incident's replicas that are still supposed to serve.
+ */
 export function endOf(
   incident: StoredIncident,
   { affected, service }: { affected: readonly ObservedReplica[]; service: ObservedService | undefined },
@@ -20,14 +22,16 @@ export function endOf(
   const instances = affected.flatMap(({ id, instance }) => instance ? { id, ...instance } : []);
   if (instances.length === 0) return result(service?.replicas.length ? "replaced" : "removed");
   const moved = instances.filter(({ node }) => node !== incident.node);
-  // Other incidents can concern replicas on several nodes, and name only the last of these.
+  // An incident that is not about a node can involve replicas on several nodes but records only the last
+  // node. It counts as moved only if all replicas have moved.
   if (moved.length > 0 && (isAboutNode(incident) || moved.length === instances.length)) {
     const { mirrored, sourceRequest } = moved[0].state;
     const hasData = sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;
     const nodes = [...new Set(moved.map(({ node }) => node))].sort().join(" and ");
     return result(`moved-${mirrored ? "mirror" : hasData ? "backup" : "none"}`, nodes);
   }
-  // The stored request of an absent node does not say when its container has started.
+  // Check whether the same containers are still running. If the start time is unknown, because the node was
+  // known only from its stored requests, compare with the start of the incident.
   const isSame = instances.every(({ id, state }) =>
     incident.replicas[id]
       ? Number(state.startedAtMs) === incident.replicas[id]
@@ -36,7 +40,7 @@ export function endOf(
   return result(isSame && incident.kind !== "crash" ? "recovered" : "restarted");
 }
 
-/** Returns what an incident that is going on waits for. */
+/** Returns what an ongoing incident is waiting for. */
 export function progressOf(
   incident: StoredIncident,
   { affected, visibility, respawns }: {
@@ -65,15 +69,16 @@ function result(outcome: Outcome, outcomeDetail = ""): Result {
   return { outcome, outcomeDetail };
 }
 
-/** Returns an incident with its end. Its outage must be over. */
+/** Returns a copy of an incident that is marked as ended. The incident's outage must already be over. */
 export function ended(
   incident: StoredIncident,
   end: Pick<StoredIncident, "outcome" | "outcomeDetail" | "endedAtMs">,
 ): StoredIncident {
   const { kind, hasHttp, outageMs, startedAtMs } = incident;
-  // Containers outlive their agent. `hasHttp` is set only if their proxy has not.
+  // Containers keep serving while their agent is stopped. `hasHttp` is set only if the proxy did not keep
+  // serving.
   const hasServed = kind === "agent-stopped" && end.outcome === "recovered" && !hasHttp;
-  // The clock may have been set back.
+  // Never end an incident before its start, even if the clock was set back.
   return {
     ...incident,
     ...end,

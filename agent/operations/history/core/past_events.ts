@@ -9,7 +9,10 @@ import type { ClusterEventInit } from "../../../cluster/state/cluster_events.ts"
 import { isPartOf } from "../../../spec/replica_name.ts";
 import { isAboutNode, withoutSecrets } from "./observation.ts";
 
-/** Time after an incident in which the events of its node still belong to it, milliseconds. A failover can precede the verdict. */
+/**
+ * Time after an incident during which the events of its node still belong to the incident, in milliseconds. A
+ * failover can finish before the node is declared failed.
+ */
 const AFTERMATH_MS = 60_000;
 
 /** Returns an event as the history keeps it: without the payload of a user event, and without secrets. */
@@ -39,19 +42,25 @@ export function storedEvent(
   }
 }
 
-/** Returns the application that a note names, itself or by its volume; empty if it names none, or several. */
+/**
+ * Returns the application that a note mentions, directly or through one of its volumes. Returns an empty
+ * string if the note mentions none or several.
+ */
 function applicationIn(note: string, isApplication: (name: string) => boolean): string {
   const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);
   const [only = "", other] = new Set(quoted.map(([, name]) => ownerByName(name)).filter(isApplication));
   return other === undefined ? only : "";
 }
 
-/** Returns an event without the reason of a refusal in its note, which can name the workloads of others, such as the owner of a port. */
+/**
+ * Removes the reason from an event's "Cannot …: reason" note. The reason can name other users' workloads,
+ * such as the owner of a port.
+ */
 export function withoutReason(event: StoredEvent): StoredEvent {
   return event.kind === "note" ? { ...event, what: event.what.replace(/^(Cannot .*?): .*/s, "$1") } : event;
 }
 
-/** Reverses {@linkcode storedEvent}. */
+/** Converts a stored event back to a cluster event; the reverse of {@linkcode storedEvent}. */
 export function clusterEvent({ atMs, node, name, kind, what, id, detail }: StoredEvent): ClusterEventInit {
   const head = { atMs: BigInt(Math.round(atMs)), node, name };
   if (kind === "workload") {
@@ -71,7 +80,10 @@ export function incidentsOf(incidents: readonly StoredIncident[], wanted: string
   );
 }
 
-/** Returns the events about any of these applications, services or workloads, and those of the nodes in their `incidents`. */
+/**
+ * Returns the events about any of the named applications, services or workloads. Also returns the membership
+ * events of the nodes whose failures affected them.
+ */
 export function eventsOf(
   events: readonly StoredEvent[],
   { names, incidents }: { names: readonly string[]; incidents: readonly StoredIncident[] },

@@ -3,10 +3,13 @@ import { fairShare } from "../../../../runtime/lib/fair_share.ts";
 import { MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./limits.ts";
 import { isHarmless } from "./observation.ts";
 
-/** Number of groups into which the workloads outside applications are divided. There can be too many to give each a share. */
+/**
+ * Number of hash groups into which standalone workloads are divided for retention. There can be too many
+ * workloads to give each its own share.
+ */
 const WORKLOAD_GROUPS = 32;
 
-/** Returns a message as a line of a file, without the fields that have their default. */
+/** Serializes an event or incident as one JSON line, omitting fields with default values. */
 export function lineOf(message: StoredEvent | StoredIncident): string {
   return JSON.stringify(
     Object.fromEntries(Object.entries(message).filter(([key, value]) => value && !key.startsWith("$"))),
@@ -14,8 +17,9 @@ export function lineOf(message: StoredEvent | StoredIncident): string {
 }
 
 /**
- * Returns the lines of the events that fit into `maxBytes`. Each application gets an equal share, which its services divide, so a crash
- * loop displaces only its own past. All workloads outside applications get one share together, and so do the events of nodes.
+ * Returns the lines of the events that fit into `maxBytes`. Each application gets an equal share, which is
+ * divided among its services, so that a crash loop displaces only that service's events. All standalone
+ * workloads get one share together, and so do the events of nodes.
  */
 export function keptEvents(
   events: readonly StoredEvent[],
@@ -39,13 +43,17 @@ export function keptEvents(
   return fairShare(lines, maxBytes).kept.map(({ text }) => text);
 }
 
-/** Returns the incidents to keep, oldest first: all that are going on, and of the others an equal share for each application. */
+/**
+ * Returns the incidents to keep, oldest first: all ongoing incidents, and an equal share of finished
+ * incidents for each application.
+ */
 export function keptIncidents(incidents: readonly StoredIncident[], nowMs: number): StoredIncident[] {
   const sorted = incidents.toSorted((a, b) => a.startedAtMs - b.startedAtMs);
-  // Age counts only when room is needed, so that a start with a clock that is ahead deletes nothing.
+  // Delete by age only when the limit is exceeded, so that starting with a clock that is ahead deletes
+  // nothing.
   const oldestMs = sorted.length > MAX_INCIDENTS ? Math.max(0, nowMs - MAX_HISTORY_AGE_MS) : 0;
   const ended = sorted.filter((each) => each.endedAtMs > oldestMs && !isHarmless(each));
-  // An empty line has the size 1, so this counts incidents.
+  // Give each incident an empty text, which has size 1, so that the shares count incidents instead of bytes.
   const lines = ended.map((incident) => ({
     incident,
     party: incident.subject === incident.name ? incident.name : "",

@@ -8,10 +8,13 @@ import { OOM_REASONS } from "../../../spec/resources.ts";
 import { someOf, withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts";
 
-/** An incident for its reader. */
+/** An incident as it is shown to users. */
 export type Incident = Required<Omit<MessageInitShape<typeof IncidentSchema>, "$typeName" | "$unknown">>;
 
-/** Maximum difference between the starts of the parts of one incident, which may come from different nodes; milliseconds. */
+/**
+ * Maximum difference between the start times of the per-service parts of one incident, in milliseconds. The
+ * parts may have been recorded by different nodes.
+ */
 const SAME_START_MS = 30_000;
 
 /** Maximum number of services that a sentence names in full. */
@@ -19,7 +22,10 @@ const MAX_NAMED = 5;
 
 const NOT_OBSERVED = "No outage was seen, but no node was watching during a part of this incident.";
 
-/** Joins the parts that concern several services into one incident each, and words them. Those going on are first, then the latest. */
+/**
+ * Merges the per-service parts of each incident, and describes the incidents in sentences. Ongoing incidents
+ * come first, then the most recent.
+ */
 export function describeAll(stored: readonly StoredIncident[], nowMs: number): Incident[] {
   const groups: StoredIncident[][] = [];
   const latest = new Map<string, StoredIncident[]>();
@@ -37,14 +43,17 @@ export function describeAll(stored: readonly StoredIncident[], nowMs: number): I
     .sort((a, b) => Number(a.endedAtMs > 0n) - Number(b.endedAtMs > 0n));
 }
 
-/** Returns a text that is the same for the parts that one cause makes in the services of an application. */
+/**
+ * Returns a grouping key that is the same for all parts that a single cause produces in an application's
+ * services.
+ */
 function causeOf(part: StoredIncident): string {
   const common = topicOf({ ...part, service: "" });
   if (part.kind === "stalled") return `${common} ${part.node} ${withoutVolumes(part.reason)}`;
   return isAboutNode(part) || part.kind === "failed-update" ? common : topicOf(part);
 }
 
-/** All incidents that are described together, and the present time in milliseconds since the epoch. */
+/** All incidents that are described together, and the current time in milliseconds since the Unix epoch. */
 interface Context {
   stored: readonly StoredIncident[];
   nowMs: number;
@@ -79,7 +88,7 @@ function describe(unordered: readonly StoredIncident[], { stored, nowMs }: Conte
   };
 }
 
-/** Reports whether a crash or a failed check was already there when an agent first looked. */
+/** Returns whether a crash or failed health check was already ongoing when an agent first observed it. */
 function mayBeOlder(part: StoredIncident): boolean {
   return part.visibility === Visibility.NONE && !isAboutNode(part);
 }
@@ -134,7 +143,10 @@ const BLOCKERS: Partial<Record<Outcome, string>> = {
   "no-majority": "a failover needs more than half of the nodes",
 };
 
-/** `it` begins a sentence. It is the name only if the incident has several. */
+/**
+ * Describes how the cluster responded to an incident. `who` names the services. `it` is the word that starts
+ * a sentence about them, which is the name only if the incident has several services.
+ */
 function responseText(part: StoredIncident, { who, it }: { who: string; it: string }): string {
   const { kind, node, outcomeDetail: detail, count } = part;
   const outcome = part.outcome as Outcome;
@@ -216,7 +228,7 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
   const [{ kind, endedAtMs, visibility }] = parts;
   const down = parts.filter((part) => outageOf(part, nowMs) > 0);
   if (down.length === 0 && parts.some(({ hasGap }) => hasGap)) return NOT_OBSERVED;
-  // A single replica serves until it has been handed over.
+  // In a planned shutdown, even a single replica keeps serving until it has been moved.
   if (down.length === 0 && kind === "node-shutdown") {
     return `There ${endedAtMs > 0 ? "was" : "is"} no outage.`;
   }
@@ -238,7 +250,7 @@ function impactText(parts: readonly StoredIncident[], nowMs: number): string {
   ].filter(Boolean).join(" ");
 }
 
-/** Returns a row for each downtime, the longest first. Services with the same one share it. */
+/** Returns one row per downtime, longest first. Services with the same downtime share a row. */
 function downtimesOf(parts: readonly StoredIncident[], nowMs: number): Incident["downtimes"] {
   const down = parts.filter((part) => outageOf(part, nowMs) > 0).sort((a, b) =>
     outageOf(b, nowMs) - outageOf(a, nowMs)
@@ -253,7 +265,8 @@ function outageText(part: StoredIncident, nowMs: number): string {
   const { kind, hasGap, hasHttp, downSinceMs, outcome, count } = part;
   const ms = outageOf(part, nowMs);
   const isOver = downSinceMs === 0;
-  // A node dies between two heartbeats, and a program fails before its check says so.
+  // The measured time is only a bound. A node fails at some point between two heartbeats, and a program fails
+  // before its health check notices.
   const isUpperBound = hasGap || kind === "node-down" || kind === "agent-stopped" && !hasHttp;
   const isLowerBound = kind === "unhealthy" || part.isNoticedLate || mayBeOlder(part);
   const bound = isUpperBound ? "up to" : isLowerBound ? "at least" : "about";
@@ -268,13 +281,19 @@ function outageText(part: StoredIncident, nowMs: number): string {
   return `${kind === "unhealthy" ? "no healthy replica" : "down"} for ${time}`;
 }
 
-/** Reports whether an outage was taken to end with the start of a container. */
+/**
+ * Returns whether an outage was assumed to end when the container started, because the service has no health
+ * check.
+ */
 function isUnchecked({ kind, hasHealthCheck, downSinceMs, outcome }: StoredIncident): boolean {
   return downSinceMs === 0 && kind !== "unhealthy" && !hasHealthCheck && outcome !== "removed" &&
     (outcome !== "recovered" || kind === "failed-update");
 }
 
-/** The writes to a mirror show that the machine ran, but not that the program did. */
+/**
+ * Returns the note about time in which a machine ran without its agent. Writes to a mirror prove that the
+ * machine was running, but not that the program was.
+ */
 function unattendedText({ unattendedMs }: StoredIncident): string {
   return `The downtime does not include ${
     durationText(unattendedMs, Math.round)
@@ -285,7 +304,7 @@ function outageOf({ outageMs, downSinceMs }: StoredIncident, nowMs: number): num
   return outageMs + (downSinceMs > 0 ? Math.max(1, nowMs - downSinceMs) : 0);
 }
 
-/** Words each part, and lets the parts with the same words share one sentence. */
+/** Builds a sentence for each part of an incident. Parts with the same wording share one sentence. */
 function sentences(
   parts: readonly StoredIncident[],
   word: (part: StoredIncident, who: string) => string,

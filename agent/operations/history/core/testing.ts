@@ -27,7 +27,7 @@ export function replica(
   return { id, isAvailable, instance: { node, state, absence, stall: state.stall?.reason } };
 }
 
-/** One node's observations of the application "shop". Times are seconds. */
+/** Test helper that simulates one node's observations of the application "shop". Times are in seconds. */
 export class Witness {
   incidents: StoredIncident[] = [];
   visibility = Visibility.FULL;
@@ -65,7 +65,7 @@ export class Witness {
     return this;
   }
 
-  /** Forgets what an agent has only in memory. */
+  /** Simulates a restart of the agent, which loses its in-memory state. */
   restarts(): this {
     this.#tracker = new IncidentTracker();
     this.incidents = this.incidents.map((each) => ({ ...each, hasGap: each.hasGap || each.endedAtMs === 0 }));

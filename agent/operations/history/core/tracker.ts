@@ -20,25 +20,28 @@ import {
 } from "./observation.ts";
 import { ended, endOf, progressOf } from "./outcomes.ts";
 
-/** The circumstances of an observation. */
+/** The context in which an observation is made. */
 export interface Moment {
-  /** Milliseconds since the epoch. */
+  /** Time of the observation, in milliseconds since the Unix epoch. */
   nowMs: number;
   visibility: Visibility;
-  /** Until when this node was last without a majority. A silence that has begun before may be its own; milliseconds since the epoch. */
+  /**
+   * End of the last period in which this node had no majority, in milliseconds since the Unix epoch. If
+   * another node went silent before then, the cause may be this node's own isolation.
+   */
   cutOffUntilMs?: number;
-  /** The incidents of the observed subject so far. */
+  /** The incidents recorded so far for the observed application or workload. */
   incidents: readonly StoredIncident[];
 }
 
-/** What is remembered of a subject from one observation to the next. */
+/** What is remembered about an application or standalone workload from one observation to the next. */
 interface SubjectMemory {
   replicas: Map<string, Memory>;
-  /** Revision and phase of its rollout. */
+  /** Revision number and phase of the application's rollout. */
   rollout: string;
-  /** When each stopped service began to stop, by its name; milliseconds since the epoch. */
+  /** When each stopped service began to stop, by service name, in milliseconds since the Unix epoch. */
   stoppedMs: Map<string, number>;
-  /** While an update is rolling: the incidents that it becomes if it fails. */
+  /** While an update is in progress, the incidents that will be recorded if it fails. */
   update?: StoredIncident[];
 }
 
@@ -53,7 +56,8 @@ export class IncidentTracker {
       moment.incidents,
       (each) => isOfPredecessor(each, applicationIds) ? "earlier" : "own",
     );
-    // This node has missed the time between the two applications.
+    // Close the open incidents of an earlier application with the same name, whose removal this node has
+    // missed.
     const removal = { ...moment, observation: { subject, name, services: [] }, faults: new Map() };
     return [
       ...earlier.filter(({ endedAtMs }) => endedAtMs === 0).map((each) => advance(each, removal)),
@@ -61,7 +65,7 @@ export class IncidentTracker {
     ];
   }
 
-  /** Follows a step of the clock by `stepMs`. */
+  /** Adjusts the remembered times after the system clock has jumped by `stepMs`. */
   clockStepped(stepMs: number): void {
     for (const memory of this.#subjects.values()) {
       memory.update &&= memory.update.map((each) => shifted(each, stepMs));
@@ -96,9 +100,11 @@ export class IncidentTracker {
     const isPending = rollout !== undefined && before?.update?.[0].revision === rollout.revision;
     const update = () => isPending && before?.update || beginUpdate(observation, { ...moment, before });
     if (rollout?.phase === "rolling") memory.update = update().map(advanced);
-    // A node that has not seen the failure happen, like a new one, gets its incident from others.
+    // Record a failed update only if this node saw it fail. A node that did not, such as a new node, gets the
+    // incident from other nodes.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
-    // A revision that only follows the nodes serves at once, and repeats the failure of an update that is being rolled back.
+    // Ignore a failed rollout whose revision is already serving. Such a revision only adapts to a change of
+    // the nodes, and repeats the failure of an update that is being rolled back.
     if (
       rollout?.phase === "failed" && rollout.revision !== rollout.servingRevision && (isPending || isNews)
     ) {
@@ -119,7 +125,10 @@ function isStoppedOrStopping({ isStopped, replicas }: ObservedService): boolean 
   return replicas.every(({ instance }) => instance?.state.status === "stopping");
 }
 
-/** Returns the faults of the replicas that should serve, and remembers all replicas. */
+/**
+ * Returns the faults of a service's replicas that are supposed to serve. Also stores all of the service's
+ * replicas in `memory`.
+ */
 function faultsOf(
   { replicas, others }: ObservedService,
   { before, memory, nowMs }: { before?: SubjectMemory; memory: SubjectMemory; nowMs: number },
@@ -131,7 +140,10 @@ function faultsOf(
   });
 }
 
-/** Returns the incident to which a fault belongs, with that fault: one that is going on, one that has just ended, or a new one. */
+/**
+ * Adds a fault to the incident that it belongs to, and returns that incident. This is an ongoing incident,
+ * one that has just ended, or a new one.
+ */
 function withFault(
   fault: Fault,
   options: Moment & {
@@ -146,7 +158,8 @@ function withFault(
   const about = { subject, name, service: service.name, kind, node, revision: 0 };
   const topic = topicOf(about);
   const last = incidents.findLast((each) => topicOf(each) === topic && each.endedAtMs <= nowMs);
-  // What a node sees without a majority stays apart, so that the account of the others can replace it.
+  // Do not combine what was seen with and without a majority, so that other nodes' records can replace the
+  // part seen without one.
   const isRelapse = last !== undefined && (kind === "crash" || kind === "unhealthy") &&
     nowMs - last.endedAtMs < RELAPSE_MS &&
     (last.visibility === Visibility.MINORITY) === (visibility === Visibility.MINORITY);
@@ -157,19 +170,21 @@ function withFault(
   const incident = known ?? create(StoredIncidentSchema, {
     ...about,
     applicationId: applicationIds?.[0],
-    // With the start of an incident that has ended, it would replace that one.
+    // Start no earlier than the end of the previous incident, which would otherwise be overwritten.
     startedAtMs: Math.max(sinceMs, last?.endedAtMs ?? 0),
     visibility: fault.isUnseen ? Visibility.NONE : wasCutOff ? Visibility.MINORITY : visibility,
     hasGap: fault.isUnseen && isAboutNode(fault),
     isNoticedLate: kind === "stalled" && !fault.state.stall?.waitedMs,
   });
-  // The outage of a crash can be over before it is seen.
+  // A crash of the only available replica counts as an outage, even if the replica has restarted before this
+  // observation.
   const isAlone = ![...service.replicas, ...service.others].some((each) =>
     each.id !== id && each.isAvailable
   );
   return {
     ...incident,
-    // A machine that shuts down is known as such only after its agent has begun to stop.
+    // Upgrade the kind to a shutdown, because a machine's shutdown becomes known only after its agent has
+    // begun to stop.
     kind: kind === "node-shutdown" ? kind : incident.kind,
     node,
     hasHttp: incident.hasHttp || (!fault.isProxied && sourceRequest !== undefined && usesHttp(sourceRequest)),
@@ -180,7 +195,10 @@ function withFault(
   };
 }
 
-/** Returns the incidents of an update that has not failed yet: one for the update, and one for the outage of each service. */
+/**
+ * Returns the provisional incidents of an update that has not failed yet: one for the update, and one for the
+ * outage of each service.
+ */
 function beginUpdate(
   { subject, name, applicationIds, services, rollout }: Observation,
   { nowMs, visibility, before }: Moment & { before?: SubjectMemory },
@@ -211,13 +229,13 @@ function beginUpdate(
   ];
 }
 
-/** An observation, and the faults that it has shown, by the ids of their replicas. */
+/** An observation, and the faults found in it by replica id. */
 interface Findings extends Moment {
   observation: Observation;
   faults: ReadonlyMap<string, Fault>;
 }
 
-/** Returns an incident that is going on as it is after an observation, which may end it. */
+/** Updates an ongoing incident with a new observation, which may end the incident. */
 function advance(before: StoredIncident, findings: Findings): StoredIncident {
   const { observation: { services, respawns }, nowMs, visibility } = findings;
   const service = services.find(({ name }) => name === before.service);
@@ -241,8 +259,9 @@ function advance(before: StoredIncident, findings: Findings): StoredIncident {
 }
 
 /**
- * Reports whether a replica no longer suffers from the absence of a node, but from a fault that has its own incident. A fault that follows
- * the failure of a node may be its consequence, so that failure goes on while the replica is being restarted.
+ * Returns whether a replica is no longer affected by a node's absence, but by a fault that has its own
+ * incident. A fault that follows a node's failure may be caused by it, so the node's incident continues while
+ * the replica is being restarted.
  */
 function isLeftToOwnIncident(
   { id }: ObservedReplica,
@@ -256,7 +275,7 @@ function isLeftToOwnIncident(
     );
 }
 
-/** Begins or ends the outage of an incident's service. */
+/** Starts or ends the outage of an incident's service, depending on whether any replica is available. */
 function withOutage(
   incident: StoredIncident,
   { observation, service, faults, nowMs }: Findings & { service?: ObservedService },
@@ -279,15 +298,18 @@ function withOutage(
       downSinceMs: 0,
     };
   }
-  // The outage has begun when the last replica was lost, which for a silent node is a while ago.
-  // After a time that no agent has watched, that includes the replicas of which this node has not heard yet.
+  // The outage began when the last replica was lost, which for a silent node was a while ago. After a period
+  // that no agent observed, replicas that this node has not heard of yet also count as lost.
   const isUnwatched = outageMs === 0 && causes.some((fault) => fault.isUnseen && isAboutNode(fault)) &&
     replicas.every(({ id, instance }) => faults.has(id) || instance === undefined);
   const sinceMs = isExplained || isUnwatched ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;
   return { ...incident, hasHealthCheck, downSinceMs: Math.max(sinceMs, startedAtMs + outageMs) };
 }
 
-/** Reports whether the service of an incident is still stopped for an update. That ends with the next rollout that succeeds. */
+/**
+ * Returns whether an incident's service is still stopped for an update. It stays stopped until the next
+ * rollout succeeds.
+ */
 function awaitsStart(
   { isStoppedByClient, service }: StoredIncident,
   { services, rollout }: Observation,
@@ -296,7 +318,7 @@ function awaitsStart(
     services.some(({ name, isStopped }) => name === service && isStopped);
 }
 
-/** Takes the time out of an outage in which only the agent was away. */
+/** Subtracts from an outage the time in which only the agent was down and the replica kept working. */
 function withoutUnattendedTime(
   incident: StoredIncident,
   affected: readonly ObservedReplica[],
@@ -308,7 +330,10 @@ function withoutUnattendedTime(
   return { ...incident, downSinceMs: workedMs, unattendedMs: unattendedMs + workedMs - downSinceMs };
 }
 
-/** A failed update lasts until the revision before it is complete again, or a later one serves. */
+/**
+ * Updates the incident of a failed update. The incident lasts until the previous revision is fully restored,
+ * or a later revision is serving.
+ */
 function advanceUpdate(
   incident: StoredIncident,
   { observation, faults, nowMs }: Findings,
