@@ -2,11 +2,17 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { retry } from "../../../runtime/lib/retry.ts";
 import type { Io } from "../../io.ts";
 
-/** How often a call about a volume that is still in use is tried, and the pause between two attempts in milliseconds. */
+/**
+ * Maximum number of attempts for a call on a volume that is still in use. `PAUSE_MS` is the delay between
+ * attempts.
+ */
 const ATTEMPTS = 30;
 const PAUSE_MS = 500;
 
-/** Repeats a call about a volume, whose node rejects it while it is still removing the last replica, or ending a move or a backup. */
+/**
+ * Retries a call on a volume while the volume's node rejects it as in use. That happens while the node is
+ * still removing the last replica, or finishing a move or a backup.
+ */
 export function whenUnused<T>(
   call: () => Promise<T>,
   { io, signal = new AbortController().signal }: { io: Pick<Io, "sleep">; signal?: AbortSignal },

@@ -26,7 +26,9 @@ export async function webhookSet(options: Options & { after: number }, io: Io): 
   return exitCode.ok;
 }
 
-/** Runs `hypercore webhook status`. Fails without a webhook, and if the latest message was not delivered. */
+/**
+ * Runs `hypercore webhook status`. Fails if no webhook is set, or if the latest message was not delivered.
+ */
 export async function webhookStatus(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const status = await api.client(AlertService).getWebhook({}).catch(api.failure("Cannot show the webhook"));

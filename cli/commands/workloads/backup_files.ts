@@ -34,12 +34,15 @@ import {
   withExtracted,
 } from "./cp.ts";
 
-/** What follows the name of a file that is not a regular one, as with `ls -F`. */
+/** Suffix that marks each file type in a listing, as with `ls -F`. */
 const MARKS: Readonly<Record<string, string>> = { dir: "/", symlink: "@", fifo: "|" };
 
 /** The flags that select a backup. */
 export interface BackupChoice {
-  /** The newest backup up to this time, milliseconds since the epoch; zero or absent for the newest of all. */
+  /**
+   * Selects the newest backup at or before this time, in milliseconds since the epoch. Zero or absent selects
+   * the newest backup.
+   */
   at?: number;
   offsite?: true;
 }
@@ -49,9 +52,12 @@ interface Source {
   request: { source: string; path: string; atMs: bigint; offsite?: true };
   /** The name that a copy gets in a target directory. */
   name: string;
-  /** The absolute path, if the user has named a path in a managed directory. */
+  /** The absolute host path, if the user named a path in a managed directory. */
   hostPath?: string;
-  /** That managed directory. */
+  /**
+   * The managed directory that contains the source, by volume name. Empty if the user did not name a host
+   * path.
+   */
   directories: DirectoryPaths;
 }
 
@@ -87,9 +93,10 @@ export async function listBackupFiles(
 }
 
 /**
- * Runs `hypercore cp --at TIME SOURCE:/PATH TARGET`. The target is a local path, `-` for a tar archive, or a path in a workload. Unlike
- * other copies it overwrites nothing, because what exists is probably newer, and may be in no backup. A file of a managed directory can be
- * restored to its own path, and the present file is then kept under another name.
+ * Runs `hypercore cp --at TIME SOURCE:/PATH TARGET`. The target is a local path, `-` for a tar archive, or a
+ * path in a workload. Unlike a normal `cp`, it never overwrites anything, because an existing file is
+ * probably newer and may be in no backup. A file in a managed directory can be restored to its own path; the
+ * existing file is then kept under another name.
  */
 export async function copyFromBackup(
   { source, target }: { source: string; target: string },
@@ -135,9 +142,9 @@ export async function copyFromBackup(
   }
 }
 
-/** Where the archive of a file or folder goes. */
+/** The destination for the archive of a file or directory from a backup. */
 interface Destination {
-  /** Name that the file or folder must have in the archive. */
+  /** Name that the file or directory must have in the archive. */
   name: string;
   /** Whether the target is a new path that ends with a slash. */
   needsDirectory: boolean;
@@ -153,7 +160,7 @@ function standardOutput(name: string, io: Io): Destination {
   return { name, needsDirectory: false, write: (archive) => writeArchive(archive, io) };
 }
 
-/** Returns a local destination, which appears only once it is complete. */
+/** Returns a destination on this machine. The files appear there only once they are complete. */
 async function onThisMachine(
   target: string,
   { from: { name, hostPath, directories }, copy }: { from: Source; copy: Copy },
@@ -187,11 +194,12 @@ async function onThisMachine(
 }
 
 /**
- * Returns the destination for a file or directory that goes back to its own path. An existing file is kept under a numbered name, as
- * with `cp --backup=numbered`. An existing directory is rejected, because running services would go on using the renamed one.
+ * Returns the destination for restoring a file or directory to its own path. An existing file is kept under a
+ * numbered name, as with `cp --backup=numbered`. An existing directory is rejected, because running services
+ * would keep using the renamed one.
  */
 function inPlace(path: string, { directory, copy }: { directory: string; copy: Copy }): Destination {
-  // Services must be able to read the file as before, and a secret must stay private.
+  // Preserve owners and modes, so that services can read the file as before and a secret stays private.
   const extraction = { ...copy, directory, keepsOwners: Deno.uid() === 0, keepsModes: true };
   const findPresent = async (isDirectory: boolean) => {
     const present = await local(Deno.lstat(path).catch(ignoreMissing));
@@ -213,7 +221,7 @@ function inPlace(path: string, { directory, copy }: { directory: string; copy: C
   };
 }
 
-/** Gives a file the first free name of the form `PATH.~N~` as a second name, and returns that name. */
+/** Hard-links a file to the first free name of the form `PATH.~N~`, and returns that name. */
 async function linkNumbered(path: string): Promise<string> {
   for (let number = 1;; number++) {
     const name = `${path}.~${number}~`;
@@ -226,7 +234,10 @@ async function linkNumbered(path: string): Promise<string> {
   }
 }
 
-/** Returns a destination in a running workload, where files keep their owners. `name` is that of the source. */
+/**
+ * Returns a destination in a running workload, where files keep their owners. `name` is the source's file
+ * name.
+ */
 async function inWorkload(
   { id, path: target }: CopyEndpoint,
   { name, copy: { api, signal } }: { name: string; copy: Copy },
@@ -288,7 +299,7 @@ async function findSource(
   };
 }
 
-/** Returns an agent's error with the path that the user knows instead of the volume's name. */
+/** Rewrites an agent's error to show a managed directory's path instead of its volume name. */
 function withPaths(error: CommandError, { directories }: Source): CommandError {
   return new CommandError(withDirectoryPaths(error.message, directories), error.code, { cause: error.cause });
 }

@@ -14,7 +14,7 @@ import { printable } from "../../output/mod.ts";
 import { type CopyEndpoint, parsePlace } from "../../parse/place.ts";
 import { resolveNames } from "../project.ts";
 
-/** Maximum size of an archive chunk in an upload, bytes. */
+/** Maximum size of an archive chunk in an upload, in bytes. */
 const MESSAGE_BYTES = 128 << 10;
 
 export interface CopyOptions extends ClientOptions {
@@ -65,7 +65,7 @@ export async function cp(source: string, target: string, options: CopyOptions, i
   }
 }
 
-/** Returns the workloads that get a copy: as in Compose, all replicas of a service. */
+/** Returns the workloads to copy to. As in Compose, a service name means all its replicas. */
 async function receiversOf(name: string, { api, signal }: Copy): Promise<string[]> {
   const { workloads = [] } = name.includes("/") ? await expandNames(api, [name], signal) : {};
   return workloads.length > 1 ? workloads.map(({ id }) => id) : [name];

@@ -32,7 +32,8 @@ type ExecMessage = MessageInitShape<typeof ExecRequestSchema>;
  */
 export async function exec(words: readonly string[], options: ExecCommandOptions, io: Io): Promise<number> {
   const id = requireId(options.id ?? await resolveName(words[0], { options, io }));
-  // Only Compose has -T, and its users expect standard input without -i.
+  // Treat -T like a service target: only Compose has that flag, and Compose users expect standard input
+  // without -i.
   const isService = id.includes("/") || options.tty === false;
   const command = options.id === undefined ? words.slice(1) : words;
   const args = command[0] === "--" ? command.slice(1) : command; // `--` is optional, as for spawn

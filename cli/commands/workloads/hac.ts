@@ -2,12 +2,12 @@ import { parse } from "smol-toml";
 import { MAX_CPUS, MAX_MEMORY_MIB, parseImageRef } from "../../parse/values.ts";
 import { printable } from "../../output/mod.ts";
 
-/** Content of a `hac.toml` file, the workload description of the original Go implementation. */
+/** Content of a `hac.toml` file, the workload description format of the upstream Go program. */
 export interface HacFile {
   name?: string;
   description?: string;
   cores?: number;
-  /** Memory size, MiB. */
+  /** Memory size, in MiB. */
   memory?: number;
   /** Path of the guest kernel. */
   kernel?: string;
@@ -55,7 +55,10 @@ export function parseHac(text: string): HacFile {
   return hac;
 }
 
-/** Converts the file's name, which is free text such as "Test Node", to that of a workload; undefined if nothing is left of it. */
+/**
+ * Derives a workload name from the `name` in a `hac.toml` file, which is free text such as "Test Node".
+ * Returns undefined if no valid characters remain.
+ */
 export function workloadName({ name = "" }: HacFile): string | undefined {
   return name.toLowerCase().match(/[a-z0-9]+/g)?.join("-");
 }

@@ -13,7 +13,7 @@ import { resolveName } from "../project.ts";
 /** Maximum length of a value in the output without `--json`. */
 const MAX_VALUE_LENGTH = 2_000;
 
-/** Number of incidents that are shown. */
+/** Maximum number of incidents that `hypercore inspect` shows. */
 const INCIDENTS = 3;
 
 /** Runs `hypercore inspect ID`. With `--json`, prints all data about the workload. */
@@ -30,7 +30,8 @@ export async function inspect(
     throw new CommandError(`Cannot inspect "${id}": the agent's response is empty`);
   }
   const workload = workloadJson(answer.workload, answer.node?.name || answer.node?.id || "");
-  // The restarts of a container say nothing of a failover or an update, after which it is another container.
+  // Look up a replica's incidents by its name rather than its id, because a failover or update replaces the
+  // container.
   const name = answer.workload.sourceRequest?.replica ? workload.name : workload.id;
   const history = await readIncidents(api, { name, limit: INCIDENTS });
   if (!options.json) {

@@ -13,7 +13,10 @@ import { outlineOfFiles, resolveNames } from "../project.ts";
 interface ListOptions extends ClientOptions {
   allApps?: true;
   all?: true;
-  /** States of Docker, from either flag. */
+  /**
+   * Docker container states to list, such as `running`. They come from `--status` here, and from `--filter`
+   * in `filter`.
+   */
   status?: string[];
   filter?: string[];
   services?: true;
@@ -23,7 +26,10 @@ interface ListOptions extends ClientOptions {
   json?: true;
 }
 
-/** Runs `hypercore list [NAME…]` and `ps`. Prints the workloads with these names, or else those of the project, or else all. */
+/**
+ * Runs `hypercore list [NAME…]` and `ps`. Prints the named workloads. Without names, prints the current
+ * project's workloads, or all workloads outside a project.
+ */
 export async function list(given: readonly string[], options: ListOptions, io: Io): Promise<number> {
   const names = options.allApps && given.length === 0
     ? []
@@ -31,7 +37,8 @@ export async function list(given: readonly string[], options: ListOptions, io: I
   const api = connectApi(options, io);
   const { states } = await api.client(ClusterService).list({}).catch(api.failure("Cannot list workloads"));
   const all = states.flatMap(({ workloads }) => workloads);
-  // A service of the project, whose name was replaced, need not have replicas.
+  // Reject only unknown names that were not resolved as services of the project, because such a service may
+  // have no replicas.
   const unknown = names.find((name, index) =>
     name === given[index]?.replace(/\/$/, "") && !all.some((each) => namesOf(each).includes(name))
   );
@@ -65,7 +72,10 @@ function isShown(workload: WorkloadState, { all, status = [], filter = [] }: Lis
   return all || (state !== "exited" && state !== "removing" && !workload.sourceRequest?.job?.application);
 }
 
-/** Prints what `--services` and `--format json` print in Compose, where services have the names of their files. */
+/**
+ * Prints the output of `--services` and `--format json` as Compose does, naming services by their keys in the
+ * Compose files.
+ */
 async function printForCompose(
   workloads: readonly WorkloadState[],
   { options, io }: { options: ListOptions; io: Io },
@@ -124,7 +134,7 @@ function imageNames(workloads: readonly Pick<WorkloadJson, "image" | "imageDiges
   });
 }
 
-/** Formats the ports in the syntax of `--ports` and `--publish`, and consecutive ones as ranges. */
+/** Formats the ports in the syntax of `--ports` and `--publish`. Consecutive ports are shown as ranges. */
 export function portsText(
   { ports, http2Ports = [], published }: Pick<WorkloadJson, "ports" | "http2Ports" | "published">,
 ): string {

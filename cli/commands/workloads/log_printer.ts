@@ -8,7 +8,7 @@ const NEWLINE = 10;
 /** ANSI color codes for the workloads' names. */
 const COLORS = [36, 33, 32, 35, 34, 31];
 
-/** Lines of a container; see `LogLines`. */
+/** A batch of log lines from one container; see `LogLines`. */
 export interface PrintedLines {
   name: string;
   workloadId: string;
@@ -33,10 +33,13 @@ export class LogPrinter {
   readonly #width: number;
   /** For JSON output: the incomplete last line of each container, and the fields of its lines. */
   readonly #rests = new Map<string, { splitter: LineSplitter; id: string; at?: string }>();
-  /** The container whose last printed line is incomplete. Output of another one then starts on a new line. */
+  /**
+   * The container whose last printed line is incomplete. Output from a different container then starts on a
+   * new line.
+   */
   #open: string | undefined;
 
-  /** `names` are the names that are known so far. They determine the width of the prefixes. */
+  /** `names` are the workload names that are known so far. They determine the width of the line prefixes. */
   constructor(io: Io, names: readonly string[], options: LogPrinterOptions) {
     this.#io = io;
     this.#options = options;

@@ -28,7 +28,7 @@ export interface LogsOptions extends ClientOptions {
   json?: true;
 }
 
-/** Maximum number of nodes that one message names. */
+/** Maximum number of node names to list in one message. */
 const MAX_NAMED_NODES = 10;
 const MAX_NOTE_LENGTH = 1_000;
 
@@ -47,8 +47,9 @@ const FINAL = new Set([
 ]);
 
 /**
- * Runs `hypercore logs ID…`. Prints a single log unchanged. Merges several logs by time, with the workload's name before each line.
- * With `--json`, prints one object per line. Fails if the log of a current container is missing, but not for earlier ones.
+ * Runs `hypercore logs ID…`. Prints a single log unchanged. Merges several logs by time, with the workload's
+ * name before each line. With `--json`, prints one object per line. Fails if the log of a current container
+ * is missing; missing logs of earlier containers are not an error.
  */
 export async function logs(given: readonly string[], options: LogsOptions, io: Io): Promise<number> {
   const resolved = await resolveNames(given, { options, io, isReadOnly: true });
@@ -90,7 +91,7 @@ async function print(
     }
     if (event.case === "lines") await printer!.print(event.value);
     if (event.case === "missing") notes.add(event.value);
-    // The notes come after the existing lines, where they are seen.
+    // Print notes about missing logs after the existing lines, so that they do not scroll out of sight.
     isFollowing ||= event.case === "following";
     if (isFollowing && event.case !== "lines") await notes.flush();
   }
@@ -99,7 +100,9 @@ async function print(
   return notes.isCurrentMissing ? exitCode.failed : exitCode.ok;
 }
 
-/** Tells on stderr which nodes could not be asked. */
+/**
+ * Collects notes about logs that could not be fetched from their nodes, and prints them to standard error.
+ */
 class MissingNotes {
   /** Whether the log of a current container was missing. */
   isCurrentMissing = false;
@@ -163,7 +166,8 @@ async function* readLogs(
     } catch (error) {
       const nowMs = performance.now();
       const { code } = ConnectError.from(error);
-      // A call that begins just before the agent is back has no token: see `connectApi`.
+      // Retry an authentication error while reconnecting. A call that starts just before the agent is back
+      // has no token; see `connectApi`.
       const isEarly = failingSinceMs !== undefined && code === Code.Unauthenticated;
       failingSinceMs ??= nowMs;
       const isFinal = (FINAL.has(code) && !isEarly) || nowMs - failingSinceMs > RECONNECT_MS;

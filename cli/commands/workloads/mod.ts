@@ -27,12 +27,18 @@ import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 const MAX_TAIL = 1_000_000;
 const DOCKER_STATES = ["created", "running", "restarting", "paused", "removing", "exited", "dead"];
 
-/** The functions that each add one command which users and scripts run often, by its names. */
+/**
+ * The frequently used commands, by name. Each function adds one command, so that it can start without
+ * building the whole command tree.
+ */
 export const FREQUENT_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
   Object.entries({ list: addList, ps: addList, logs: addLogs, run: addRun, exec: addExec }),
 );
 
-/** Adds the commands spawn, list and logs to `parent`: the top level or, as in the Go original, `cluster`. */
+/**
+ * Adds the commands `spawn`, `list` and `logs` to `parent`, which is the top level or, as in the upstream Go
+ * program, `cluster`.
+ */
 export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): void {
   const spawn = parent.command("spawn").description(
     "start a standalone workload (one container or microVM) from an image, without a Compose file",
@@ -48,7 +54,7 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
   addLogs(parent, io, finish);
 }
 
-/** Adds `list` and Compose's `ps`, which differ only in what has stopped. */
+/** Adds `list` and Compose's `ps`. They differ only in that `ps` hides stopped workloads by default. */
 function addList(parent: Command, io: Io, finish: Finish): void {
   for (
     const [name, subject] of [["list", "all workloads (containers and microVMs)"], [

@@ -8,7 +8,7 @@ import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 import { resolveName } from "../project.ts";
 
-/** Maximum size of a message, bytes. */
+/** Maximum size of one forwarded data message, in bytes. */
 const CHUNK_BYTES = 64 << 10;
 
 /** A port of a workload, and how to reach it. */
@@ -21,8 +21,8 @@ interface Destination {
 }
 
 /**
- * Runs `hypercore port-forward ID PORT…` until it is interrupted. Each connection is a call of its own, so new ones follow a service
- * through updates and moves.
+ * Runs `hypercore port-forward ID PORT…` until it is interrupted. Each connection is a separate API call, so
+ * new connections follow a service through updates and moves.
  */
 export async function portForward(
   given: { id: string; ports: readonly string[] },
@@ -52,14 +52,14 @@ async function serve(listener: Deno.TcpListener, destination: Destination): Prom
   await Promise.all(open);
 }
 
-/** Carries one connection. Prints its failure, which does not concern the others. */
+/** Forwards one connection. A failure is printed, and does not affect other connections. */
 async function carry(connection: Deno.TcpConn, { id, port, api, io, signal }: Destination): Promise<void> {
   using _connection = connection;
   const ended = new AbortController();
   async function* messages() {
     yield { request: { case: "start", value: { id, port } } } as const;
     const buffer = new Uint8Array(CHUNK_BYTES);
-    // Not `readable`, whose end would close both directions.
+    // Use `read` rather than `readable`, because the end of that stream would close both directions.
     for (let count; (count = await connection.read(buffer).catch(() => ended.abort()));) {
       yield { request: { case: "data", value: buffer.slice(0, count) } } as const;
     }

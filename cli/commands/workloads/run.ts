@@ -82,7 +82,7 @@ export async function run(
   if (end.type === "detached") return exitCode.ok;
   if (options.rm) {
     await api.client(ClusterService).stop({ id }, { timeoutMs: CALL_TIMEOUT_MS }).catch((error) => {
-      // Its time to live has removed it.
+      // The workload has already been removed because its time to live expired.
       if (options.ttl !== undefined && ConnectError.from(error).code === Code.NotFound) return;
       throw apiError(`Cannot remove workload "${id}"`, api, error, exitCode.clientError);
     });
@@ -90,7 +90,10 @@ export async function run(
   return end.code;
 }
 
-/** Returns the values of `--volume`. For root on a node, relative paths begin in the working directory. */
+/**
+ * Returns the values of `--volume`. For root on a node, relative paths are resolved against the working
+ * directory.
+ */
 async function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): Promise<RunOptions["volume"]> {
   const isRelative = ({ source }: { source: string }) => source.startsWith(".");
   if (!options.volume?.some(isRelative)) return options.volume;
@@ -101,7 +104,10 @@ async function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): Pro
   );
 }
 
-/** Returns the project's service with this name; undefined for an image. A mistyped service must not run an image of Docker Hub. */
+/**
+ * Returns the project's service with this name, or undefined if `word` is an image. Throws for an unknown
+ * plain name in a project, so that a mistyped service does not run an image from Docker Hub.
+ */
 async function findService(word: string, lookup: Lookup): Promise<string | undefined> {
   const project = /[/:@]/.test(word) ? undefined : await findProject(lookup);
   if (project === undefined || project.services.has(word)) return project?.services.get(word);

@@ -262,8 +262,8 @@ export class DetachScanner {
 }
 
 /**
- * Returns whether a session has standard input and a terminal. As in Compose, a service needs no flags for them. Throws
- * {@linkcode UsageError} if there is no terminal to connect.
+ * Decides whether a session gets standard input and a terminal. As in Compose, a service gets both by
+ * default. Throws {@linkcode UsageError} if a terminal is required but standard input is not one.
  */
 export function streamsOf(
   given: { stdin?: boolean; tty?: boolean; isService: boolean },

@@ -813,7 +813,7 @@ function runtimeOf(options: SpawnOptions, hac: HacFile) {
   return { name: name ?? "runc", options: chosen };
 }
 
-/** Parses `--provider`, which also takes the original's `cloudhypervisor` and `runc`. */
+/** Parses `--provider`. Also accepts the upstream program's values `cloudhypervisor` and `runc`. */
 function parseProvider(text: string): string {
   const known = [...VM_PROVIDERS, "runc"];
   const name = text === "cloudhypervisor" ? "cloud-hypervisor" : text;
