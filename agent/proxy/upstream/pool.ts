@@ -21,10 +21,13 @@ export interface UpstreamPoolOptions {
   workloads: LocalWorkloads;
 }
 
-/** Reason why a request gets no connection to an upstream, or loses it: its client or workload has the largest share. */
+/**
+ * Error message for a request that cannot get a connection to an upstream, or whose connection is evicted,
+ * because the request's client or workload already uses the largest share of the pool.
+ */
 export const UPSTREAM_FULL = "the workload has reached its connection limit";
 
-/** Thrown if a request gets no place among the connections to an upstream. */
+/** Thrown if a request cannot get a slot in the pool of connections to an upstream. */
 export class UpstreamFull extends Undelivered {
   constructor() {
     super(503, UPSTREAM_FULL);
@@ -35,7 +38,7 @@ export class UpstreamFull extends Undelivered {
 interface Target {
   /** Idle connections, reused in LIFO order so that surplus connections reach their idle timeout. */
   readonly idle: UpstreamConnection[];
-  /** Places of all connections, including those that are being opened. */
+  /** Pool slots of all connections to this address, including connections that are still being opened. */
   readonly places: Shares;
   retired: boolean;
   /** Usage counters of the workload at this address; unused if the address is another node's proxy. */
@@ -52,9 +55,12 @@ export class UpstreamConnection implements Watched {
   closed = false;
   /** Whether the current response is long-lived, such as an event stream. */
   isLasting = false;
-  /** Place among the connections to the upstream. It counts for the client and workload of the latest request. */
+  /**
+   * The connection's slot in the upstream's pool. The slot is charged to the client and workload of the
+   * latest request.
+   */
   place?: Place;
-  /** Whether the connection was closed to make room for another client or workload. */
+  /** Whether the connection was evicted to free a pool slot for another client or workload. */
   isEvicted = false;
 
   constructor(
@@ -67,14 +73,14 @@ export class UpstreamConnection implements Watched {
     this.source = new Source(conn, buffers, "responses");
   }
 
-  /** Closes the connection after its idle timeout. */
+  /** Closes the connection when the idle timeout expires. */
   onDeadline(): void {
     this.close();
   }
 
   /**
-   * Handles the end of an idle connection's pending read: the upstream has disconnected or sent unexpected data, so the connection
-   * is closed. Has no effect if the connection is in use again.
+   * Closes an idle connection when the pending read completes, which means that the upstream has disconnected
+   * or sent unexpected data. Has no effect if the connection is in use again.
    */
   readonly onIdleRead = (): void => {
     if (this.deadlineMs !== Infinity) this.close();
@@ -114,7 +120,7 @@ export class UpstreamConnection implements Watched {
   }
 }
 
-/** Occupies the place of a connection to an upstream, from the attempt to open it. */
+/** Occupies the pool slot of an upstream connection, starting with the attempt to open the connection. */
 class UpstreamOccupant {
   constructor(private state: AbortController | UpstreamConnection) {}
 
@@ -157,8 +163,9 @@ export class UpstreamPool {
   }
 
   /**
-   * Reports whether an idle connection was used recently enough for a request that cannot be retried. The upstream may already have
-   * closed an older connection. Streams to other nodes always qualify, because a node drains them before it closes them.
+   * Reports whether an idle connection was used recently enough for a request that cannot be retried. The
+   * upstream may already have closed an older connection. Streams to other nodes always qualify, because a
+   * node drains a stream before closing it.
    */
   #isFresh({ conn, deadlineMs }: UpstreamConnection): boolean {
     const { deadlines, limits: { upstreamIdleTimeoutMs, upstreamFreshMs } } = this.options;
@@ -236,8 +243,8 @@ export class UpstreamPool {
   }
 
   /**
-   * Removes all upstreams except the given ones. Closes the connections to removed upstreams: idle ones immediately, those in use
-   * after the current request.
+   * Removes all upstreams that are not in `upstreams`. Idle connections to removed upstreams are closed
+   * immediately, and busy connections after the current request.
    */
   retain(upstreams: Iterable<Upstream>): void {
     const kept = new Set<Target>();
@@ -251,8 +258,8 @@ export class UpstreamPool {
   }
 
   /**
-   * Returns a connection to the pool. Closes it if it has unread bytes, its upstream was removed, or too many
-   * are idle.
+   * Returns a connection to the pool. Closes the connection instead if it has unread bytes, if the upstream
+   * was removed, or if too many connections are idle.
    */
   park(conn: UpstreamConnection): void {
     const { target, source } = conn;
@@ -277,7 +284,7 @@ export class UpstreamPool {
     else this.#leave(conn);
   }
 
-  /** Sets whether drains ignore a connection. */
+  /** Sets whether a connection is long-lived, so that drains do not wait for it. */
   setLasting(conn: UpstreamConnection, isLasting: boolean): void {
     if (conn.closed || conn.isLasting === isLasting) return; // a closed connection no longer counts
     conn.isLasting = isLasting;
@@ -316,7 +323,8 @@ export class UpstreamPool {
     const key = keyOf(upstream);
     const workload = upstream.kind === "tcp" ? this.options.workloads.of(upstream.hostname) : undefined;
     let target = this.#targets.get(key);
-    // The previous workload at this address woke up at another one. The connections still lead to the previous workload.
+    // The workload that had this address has woken up with a different address. The pooled connections still
+    // lead to that workload, so they must not be reused.
     if (target !== undefined && workload !== undefined && target.workload !== workload) {
       this.#retire(key, target);
       target = undefined;

@@ -13,17 +13,29 @@ const REPLY_TIMEOUT_MS = 15_000;
 const START_TIMEOUT_MS = 60_000;
 /** Interval at which a worker's counters are fetched, milliseconds. After a crash, the last fetched values are used. */
 const SAMPLE_MS = 1_000;
-/** Number of samples that are skipped after one without a change, so that an idle worker sleeps. */
+/**
+ * Number of counter samples that are skipped after a sample without a change, so that an idle worker can
+ * sleep.
+ */
 const IDLE_SKIPS = 4;
-/** The only reason for the end of a worker that is no failure. */
+/**
+ * The close reason for a worker that was stopped on purpose. Any other reason means that the worker has
+ * failed.
+ */
 const STOPPED = "it has been stopped";
 
-/** What the main thread can call in a worker. `start` comes first, and returns the thread's directory below /proc. */
+/**
+ * The methods that the main thread can call in a worker. `start` must be called first, and returns the
+ * thread's directory below /proc.
+ */
 type WorkerMethod = "start" | keyof ProxyWorker;
 
 export interface WorkerHandleOptions {
   createWorker(): Worker;
-  /** Called if the worker crashes or does not respond. `last` contains its last fetched counters, up to five seconds old. */
+  /**
+   * Called if the worker crashes or does not respond. `last` contains the worker's last fetched counters,
+   * which are up to five seconds old.
+   */
   onDeath(reason: string, last?: ProxyStats): void;
   supervisor: SupervisorCalls;
 }
@@ -35,15 +47,18 @@ type Remote<T> = {
     : never;
 };
 
-/** The supervisor's handle to a worker thread: calls its methods, and detects crashes. */
+/** The supervisor's handle to a worker thread. It calls the worker's methods, and detects crashes. */
 export class WorkerHandle {
-  /** The worker's methods. A crash during a call is not an error, because the next worker gets all settings. */
+  /**
+   * The worker's methods. A crash during a call is not an error, because the replacement worker receives all
+   * settings again.
+   */
   readonly remote = this.#remote(REPLY_TIMEOUT_MS);
   readonly #link: Link<Record<WorkerMethod, (...args: unknown[]) => unknown>>;
   #started = false;
   #last?: ProxyStats;
   #skips = 0;
-  /** The worker's directory below /proc, once it has reported that. */
+  /** The worker thread's directory below /proc. Undefined until the worker has reported it. */
   #thread?: string;
 
   constructor({ createWorker, supervisor, onDeath }: WorkerHandleOptions) {
@@ -62,9 +77,10 @@ export class WorkerHandle {
     return this.#started && !this.#link.isClosed;
   }
 
-  /** Throws an Error if the worker crashes during its start. */
+  /** Starts the worker with the given settings. Throws an Error if the worker crashes while starting. */
   async start(settings: WorkerSettings): Promise<void> {
-    // A worker reports its thread only after it has loaded its modules, which is most of its start.
+    // Measures the CPU wait of all threads, because the worker identifies its thread only after loading
+    // modules, which is most of the startup time.
     const timeout = { timeoutMs: START_TIMEOUT_MS, starvedMs: watchStarvation() };
     this.#thread = await this.#call("start", [settings], timeout) as string | undefined;
     if (this.#link.isClosed) throw new Error(`the worker died: ${await this.#link.closed}`);
@@ -92,7 +108,7 @@ export class WorkerHandle {
   async #sample(): Promise<void> {
     if (!this.#started || this.#skips-- > 0) return;
     const before = this.#last;
-    // A worker that is slow to reply gets no further questions.
+    // Suspends sampling until this call returns, so that calls do not pile up on a slow worker.
     this.#skips = Infinity;
     this.#skips = isDeepStrictEqual(await this.stats(), before) ? IDLE_SKIPS : 0;
   }
@@ -104,7 +120,10 @@ export class WorkerHandle {
     });
   }
 
-  /** An exception in the worker ends it too, because it may have applied half of a change. */
+  /**
+   * Calls a method of the worker. An exception in the method terminates the worker, because a change may have
+   * been only half applied.
+   */
   #call(method: WorkerMethod, args: unknown[], timeout: ReplyTimeout): Promise<unknown> {
     return this.#link.callWithin(timeout, method, ...args).catch((error) =>
       this.#link.close(reasonOf(error))

@@ -68,11 +68,11 @@ export interface WorkerRoutes {
   ports: readonly number[];
 }
 
-/** What a worker can call in the main thread. */
+/** The methods that a worker can call in the main thread. */
 export interface SupervisorCalls {
   stale(route: StaleRoute): void;
   notice(notice: Notice): void;
-  /** Complete lines of the access log. */
+  /** Delivers complete lines of the access log. */
   access(lines: string): void;
   /** A request has arrived for the sleeping workload with this address, so the agent must wake the workload. */
   wanted(address: string): void;
@@ -80,8 +80,9 @@ export interface SupervisorCalls {
 }
 
 /**
- * A proxy thread with its own event loop, listeners, upstream connections and counters. The main thread calls its methods through
- * `WorkerHandle.remote`; see `Proxy` and `SleepingWorkloads` for their effects.
+ * A proxy worker thread, which has a separate event loop, listeners, upstream connections and counters. The
+ * main thread calls these methods through `WorkerHandle.remote`. `Proxy` and `SleepingWorkloads` document
+ * what the methods do.
  */
 export class ProxyWorker {
   readonly #context: WorkerContext;
@@ -96,7 +97,10 @@ export class ProxyWorker {
   readonly #balancer = new Balancer({ now: () => performance.now(), random: Math.random });
   /** Ids of the workloads that have routes. */
   readonly #routed = new Tally<string>();
-  /** Upstreams in the route table, whose pooled connections are kept, as JSON. */
+  /**
+   * The upstreams in the route table, each serialized as JSON. Pooled connections are kept only for these
+   * upstreams.
+   */
   readonly #upstreams = new Tally<string>();
   /** Addresses of this node's workloads that accept relayed connections. */
   #relayedAddresses: string[] = [];
@@ -195,7 +199,8 @@ export class ProxyWorker {
       const { added, removed } = this.#upstreams.set(key, texts);
       hasOtherUpstreams ||= added.length + removed.length > 0;
     }
-    // A workload that has moved to another group is still there.
+    // Forgets only workloads that have no route left, because a workload may have moved to another route
+    // group.
     for (const id of removedIds.filter((id) => !this.#routed.has(id))) this.#balancer.forget(id);
     if (removedIds.length > 0) context.counters.workloads.retain(this.#routed);
     const local = [...changes.values()].flatMap(({ routes }) => routes).filter(({ upstream }) =>
@@ -224,7 +229,8 @@ export class ProxyWorker {
     const { upstreams, workloads } = this.#context;
     const used = Array.from(this.#upstreams.keys(), (text): Upstream => JSON.parse(text));
     const addresses = used.flatMap((upstream) => upstream.kind === "tcp" ? [upstream.hostname] : []);
-    // First, because it detects addresses that have a new workload.
+    // Must run before `upstreams.retain`, because it detects addresses that now belong to a different
+    // workload.
     workloads.retain(new Set([...addresses, ...this.#relayedAddresses]));
     upstreams.retain(used);
   }
@@ -244,7 +250,7 @@ export class ProxyWorker {
     }
   }
 
-  /** Replaces the TLS listeners. The replaced ones stay open until {@linkcode closeReplaced}. */
+  /** Replaces the TLS listeners. The old listeners stay open until {@linkcode closeReplaced}. */
   setCertificates(certificates: TlsCertificates): Promise<PortFailure[]> {
     this.#context.sites = this.#context.sites.with(certificates);
     return this.#listeners.renew(certificates.version);
@@ -305,7 +311,10 @@ export class ProxyWorker {
     return this.#context.counters.workloads.snapshot();
   }
 
-  /** Closing an idle connection at once would fail a request that is just being sent, so busy clients are first told to leave. */
+  /**
+   * Closes this worker's listeners so that a new proxy process takes over. Active clients are first told to
+   * reconnect, because closing an idle connection immediately could fail a request that is just being sent.
+   */
   async retire(): Promise<void> {
     this.#context.isRetiring = true;
     await sleep(this.#context.limits.handOverMs);

@@ -21,7 +21,10 @@ export type AttestationType = typeof ATTESTATION_TYPES[number];
 
 /** Length of a challenge's nonce, bytes. */
 export const NONCE_BYTES = 32;
-/** Maximum size of a challenge or response, bytes. Each must fit one packet. A larger one is refused. */
+/**
+ * Maximum size of an attestation challenge or response, in bytes, so that each fits into one packet. A larger
+ * message is rejected.
+ */
 export const MAX_ATTESTATION_BYTES = 1_024;
 
 /** A request to a node for a signed statement. */
@@ -49,7 +52,9 @@ export interface Attested {
 /** Names of the fields that all statements have. Attested attributes must not use these names. */
 const FIXED = ["at_ms", "node", "nonce", "type"] as const;
 
-/** Encodes the nonce and workload of a challenge. Its node and type are sent in the enclosing message. */
+/**
+ * Encodes the nonce and workload of a challenge. The node id and the type are sent in the enclosing message.
+ */
 export function encodeChallenge({ nonce, workload }: Challenge): Uint8Array<ArrayBuffer> {
   return canonicalBytes({ nonce: nonce.toBase64(), ...(workload !== undefined && { workload }) });
 }
@@ -98,8 +103,8 @@ export function attest(
 }
 
 /**
- * Verifies the response to a challenge. Returns the reason if the response is invalid: replayed, modified, from another node, or
- * signed with a key other than the one in `claim`.
+ * Verifies the response to a challenge. Returns the reason if the response is invalid: replayed, modified,
+ * from another node, or not signed with the key in `claim`.
  */
 export function verifyAttestation(
   answer: Uint8Array,

@@ -33,7 +33,9 @@ import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 const ATTEST_WAIT_MS = 3_000;
 /** Maximum number of requests per attestation, including retries. */
 const ATTEST_TRIES = 3;
-/** Maximum number of concurrent attestations requested by clients. Further ones get `resource_exhausted`. */
+/**
+ * Maximum number of concurrent attestations requested by clients. Further requests get `resource_exhausted`.
+ */
 export const MAX_ATTEST_CALLS = 16;
 /**
  * Maximum length of a text value in an attestation, in characters. Longer values are truncated, so that the response fits one
@@ -48,7 +50,7 @@ export interface AttestationsOptions {
   view: Pick<ClusterView, "find" | "nodeId" | "nodeName">;
   /** Returns the verified identity of a node; undefined if the node has published no signed state. */
   claimOf(nodeId: string): IdentityClaim | undefined;
-  /** Returns the latest version of a node's state that this node has received, with its root hash. */
+  /** Returns the latest version of a node's state that this node has received, with the state's root hash. */
   rootOf(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined;
   /** Returns the attributes to attest about a local workload; undefined if this node does not run it. */
   workload(id: string): AttestedAttributes | undefined;
@@ -64,7 +66,9 @@ export interface AttestationsOptions {
 
 type Response = MessageInitShape<typeof AttestResponseSchema>;
 
-/** Requests and verifies attestations of other nodes, and answers their requests. */
+/**
+ * Requests and verifies attestations from other nodes, and responds to attestation requests from other nodes.
+ */
 export class Attestations {
   readonly #options: AttestationsOptions;
   readonly #slots = new Slots("attestations", MAX_ATTEST_CALLS);
@@ -278,7 +282,7 @@ export class Attestations {
     try {
       return this.#options.view.find(workload).workload.proof?.proofHash ?? "";
     } catch {
-      return ""; // removed in the meantime
+      return ""; // the workload was removed in the meantime
     }
   }
 }

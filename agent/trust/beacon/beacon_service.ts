@@ -35,7 +35,7 @@ export function beaconService(options: BeaconServiceOptions): ServiceImpl<typeof
   };
 }
 
-/** Returns a node's beacon with this node's measurements of it. */
+/** Returns a node's beacon, together with this node's own measurements of that node. */
 export function beaconView(
   node: NodeSummary,
   beacon: BeaconServiceOptions["beacon"],
@@ -67,7 +67,10 @@ export function beaconView(
   };
 }
 
-/** Returns the attributes that this node attests about one of its workloads; undefined if there is no such workload. */
+/**
+ * Returns the attributes that this node attests about a local workload, or undefined if there is no such
+ * workload.
+ */
 export function attestedWorkload(workload: Workload | undefined): AttestedAttributes | undefined {
   if (workload === undefined) return undefined;
   const { phase, record, spec, proof } = workload;
@@ -80,7 +83,7 @@ export function attestedWorkload(workload: Workload | undefined): AttestedAttrib
   };
 }
 
-/** Returns the service for this node's identity and its key rotation. */
+/** Returns the service that shows this node's identity and rotates the node's key. */
 export function identityService(
   identity: RotatableIdentity,
   options: { nodeName: string; onRotated: () => void },

@@ -1,11 +1,11 @@
 import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
 import { kvmProblem } from "../../../runtime/vm/host.ts";
 
-/** Properties of a machine from which its capabilities are derived. */
+/** Properties of a machine from which the node's capabilities are derived. */
 export interface MachineInfo {
   /** CPU architecture as in image platforms, such as "amd64". */
   arch: string;
-  /** Absent if containerd does not respond. */
+  /** Version of containerd. Absent if containerd does not respond. */
   containerdVersion?: string;
   /** Names of the usable runtimes. */
   runtimes: readonly string[];

@@ -10,9 +10,9 @@ import {
 } from "node:crypto";
 import { canonicalBytes, canonicalJson, type CanonicalValue } from "../../../runtime/lib/json.ts";
 
-/** Length of an Ed25519 public key (RFC 8032). */
+/** Length of an Ed25519 public key (RFC 8032), in bytes. */
 export const PUBLIC_KEY_BYTES = 32;
-/** Length of an Ed25519 signature. */
+/** Length of an Ed25519 signature, in bytes. */
 export const SIGNATURE_BYTES = 64;
 
 /**
@@ -31,14 +31,17 @@ export type SigningContext =
   | "hypercore/tunnel-key/1"
   | "hypercore/command/1";
 
-/** Identity of this node, which can sign with its private key. */
+/** Identity of this node, with the ability to sign with the node's private key. */
 export interface NodeIdentity extends IdentityClaim {
   sign(context: SigningContext, bytes: Uint8Array): Uint8Array<ArrayBuffer>;
 }
 
 /** Identity claimed by a node; see {@linkcode verifyClaim}. */
 export interface IdentityClaim {
-  /** UUID of version 8, derived from the node's first public key. Key rotations do not change it. */
+  /**
+   * The node id: a UUID of version 8, derived from the node's first public key. Key rotations do not change
+   * the id.
+   */
   readonly nodeId: string;
   /** The node's current Ed25519 key, 32 bytes. */
   readonly publicKey: Uint8Array;
@@ -68,7 +71,7 @@ export function verify(
   try {
     return verifyBytes(null, inContext(context, bytes), publicKeyObject(publicKey), signature);
   } catch {
-    return false; // not a point on the curve
+    return false; // the public key is not a point on the curve
   }
 }
 
@@ -133,11 +136,11 @@ function inContext(context: SigningContext, bytes: Uint8Array): Uint8Array {
 }
 
 /**
- * A key rotation, signed by both the old and the new key. Binary fields are base64. Both signatures cover the canonical JSON of the
- * other fields, in the context `hypercore/rotate/1`.
+ * A key rotation, signed by both the old and the new key. Binary fields are base64. Both signatures are over
+ * the canonical JSON of the other fields, in the context `hypercore/rotate/1`.
  */
 export interface RotationRecord {
-  /** Milliseconds since the epoch, by the node's clock. */
+  /** Time of the rotation by the node's clock, in milliseconds since the epoch. */
   readonly at_ms: number;
   readonly new_key: string;
   readonly new_signature: string;
@@ -190,8 +193,9 @@ export function rotate(
 }
 
 /**
- * Verifies a claimed identity. The node id must be derived from the first key, each key must have signed the next, and the last key
- * must be the claimed one. Returns all keys, oldest first, or the reason if the identity is invalid.
+ * Verifies a claimed identity. The node id must be derived from the first key, each key must have signed the
+ * next, and the last key must be the claimed key. Returns all keys, oldest first, or the reason if the
+ * identity is invalid.
  */
 export function verifyClaim(claim: IdentityClaim): { keys: Uint8Array[] } | { reason: string } {
   const { nodeId, publicKey, rotations } = claim;
@@ -210,7 +214,10 @@ export function verifyClaim(claim: IdentityClaim): { keys: Uint8Array[] } | { re
   return { keys };
 }
 
-/** Parses the records of key rotations without verifying their signatures. Returns the reason if they are invalid. */
+/**
+ * Parses the records of key rotations without verifying the signatures. Returns the reason if a record is
+ * malformed.
+ */
 export function parseRotations(value: unknown): { rotations: RotationRecord[] } | { reason: string } {
   if (!Array.isArray(value)) return { reason: "its key rotations are not a list" };
   if (value.length > MAX_ROTATIONS) return { reason: `it has more than ${MAX_ROTATIONS} rotations` };

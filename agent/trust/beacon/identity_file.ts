@@ -25,7 +25,10 @@ const END_ROTATIONS = "-----END HYPERCORE ROTATIONS-----\n";
 
 /** An identity whose key can be rotated while in use. */
 export interface RotatableIdentity extends NodeIdentity {
-  /** Replaces the node's key with a new key that is signed by the old one. Throws an Error with the reason on failure. */
+  /**
+   * Replaces the node's key with a new key that is signed by the old key. Throws an Error with the reason on
+   * failure.
+   */
   rotate(nowMs: number): Promise<void>;
 }
 
@@ -61,8 +64,9 @@ export class LiveIdentity implements RotatableIdentity {
   }
 
   /**
-   * Rotates the key in the identity file, then switches to the new key. The new key is signed with the key in the file, not the one
-   * in memory, because another process may have rotated the key in the meantime.
+   * Rotates the key in the identity file, then switches to the new key. The new key is signed with the key
+   * from the file rather than the key in memory, because another process may have rotated the key in the
+   * meantime.
    */
   async rotate(nowMs: number): Promise<void> {
     this.#current = await rotateIdentity(this.path, { nowMs, nodeId: this.nodeId });

@@ -44,7 +44,8 @@ export class PinnedPeers {
   accept(claim: IdentityClaim, nowMs: number): PinVerdict {
     const verdict = this.check(claim);
     if (!verdict.accepted) return verdict;
-    // Only a new key has had its rotations verified.
+    // Keeps the stored rotation count for a known key, because the claimed rotations are verified only when
+    // the key changes.
     const known = verdict.change === "none" ? this.#pins.get(claim.nodeId) : undefined;
     this.#put({
       nodeId: claim.nodeId,
@@ -92,7 +93,7 @@ export class PinnedPeers {
     }));
   }
 
-  /** Loads entries from {@linkcode PinnedPeers.dump}; invalid ones are skipped and counted. */
+  /** Loads entries from {@linkcode PinnedPeers.dump}. Invalid entries are skipped and counted. */
   load(entries: readonly unknown[]): { unreadable: number } {
     let unreadable = 0;
     for (const entry of entries) {

@@ -20,7 +20,10 @@ export interface LineMetrics {
   packetLossPercent?: number;
 }
 
-/** Maximum number of measured peers; the least recently probed is evicted. */
+/**
+ * Maximum number of peers with stored measurements. Beyond the limit, the least recently probed peer is
+ * evicted.
+ */
 export const MAX_MEASURED_PEERS = 16_384;
 /** Maximum number of round-trip times stored per peer, from which latency and jitter are calculated. */
 export const RTT_SAMPLES = 10;
@@ -28,9 +31,9 @@ export const RTT_SAMPLES = 10;
 export const LOSS_WINDOW = 50;
 /** Maximum age of the samples for packet loss, in milliseconds. */
 export const LOSS_WINDOW_MS = 1_800_000;
-/** Minimum number of probes for a packet loss value. */
+/** Minimum number of probes that are needed to calculate packet loss. */
 export const MIN_LOSS_SAMPLES = 5;
-/** Minimum number of round-trip times for a jitter value. */
+/** Minimum number of round-trip times that are needed to calculate jitter. */
 const MIN_JITTER_SAMPLES = 3;
 
 interface Line {

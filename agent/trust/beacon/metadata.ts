@@ -29,8 +29,8 @@ const RELATIVE_STEP = 0.5;
 const ABSOLUTE_STEP = { latencyMs: 2, jitterMs: 5, packetLoss: 2, queueDepth: 16, reputation: 0.02 };
 
 /**
- * Creates this node's signed beacon. Signs a new one only after a significant change, so that an idle cluster
- * sends no updates.
+ * Creates this node's signed beacon. A new beacon is signed only after a significant change, so that an idle
+ * cluster sends no updates.
  */
 export class BeaconPublisher {
   readonly #identity: NodeIdentity;
@@ -71,8 +71,9 @@ export class BeaconPublisher {
 }
 
 /**
- * Returns the bytes that a beacon's signature covers: its fields in canonical JSON. Latency, jitter and packet loss are integers in
- * thousandths; price and starting reputation are strings. Returns undefined if a value is invalid, for example negative.
+ * Returns the bytes over which a beacon is signed: the beacon's fields in canonical JSON. Latency, jitter and
+ * packet loss are integers in thousandths; price and starting reputation are strings. Returns undefined if a
+ * value is invalid, for example negative.
  */
 export function beaconBytes(beacon: BeaconMetadata): Uint8Array | undefined {
   const { latencyMs, jitterMs, packetLoss, pricePerGb, startingReputation } = beacon;
@@ -100,7 +101,7 @@ export function beaconBytes(beacon: BeaconMetadata): Uint8Array | undefined {
       starting_reputation: String(startingReputation),
     });
   } catch {
-    return undefined; // text with a lone surrogate
+    return undefined; // a string contains a lone surrogate, which cannot be encoded
   }
 }
 

@@ -1,7 +1,7 @@
 /**
- * Which node is this, and how well does it perform? Identities, signed states and commands, measurements and reputation.
- * The beacon opens before the node joins its cluster, because policies evaluate it; attestations and services follow afterwards.
- * identity.ts has the keys, node_beacon.ts the measurements.
+ * Node identity and performance: identities, signed states and commands, measurements and reputation. The
+ * beacon opens before the node joins the cluster, because policies evaluate the beacon. Attestations and
+ * services open afterwards. identity.ts has the keys, and node_beacon.ts has the measurements.
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
@@ -42,11 +42,15 @@ export interface BeaconOptions {
 export interface Beacon extends Feature {
   beacon: NodeBeacon;
   /**
-   * Handles a published state that this node has rejected, for example because of an invalid signature. Only a state that was
-   * fetched directly from its owner lowers the owner's reputation, because other nodes can forge gossip and relayed states.
+   * Handles a published state that this node has rejected, for example because of an invalid signature. The
+   * publishing node's reputation is lowered only if the state was fetched directly from that node, because
+   * other nodes can forge gossip and relayed states.
    */
   refused(effect: ClusterEffect & { kind: "refused" }): void;
-  /** Starts measuring the network paths to other nodes and verifying samples of their proofs, and opens the services. */
+  /**
+   * Starts measuring the network paths to other nodes and spot-checking the proofs that they publish, and
+   * opens the services.
+   */
   join(
     options: { cluster: Cluster; manager: WorkloadManager; sampleProof: BeaconSources["sampleProof"] },
   ): Feature & { attestations: Attestations };
@@ -120,7 +124,7 @@ export function verifiedClaim(core: Pick<ClusterCore, "nodes">, nodeId: string):
 
 const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
 
-/** Metrics about beacons. They have the same names as in the original Go implementation. */
+/** Metrics about beacons. They have the same names as in the upstream Go project. */
 class BeaconMetrics {
   readonly #connected: Gauge;
   readonly #attestations: Counter;

@@ -30,7 +30,10 @@ export const DEFAULT_BEACON: BeaconConfig = { pricePerGb: 0, reputation: 0.5 };
 
 /** Interval at which this node updates its measurements and its beacon, in milliseconds. */
 const BEACON_REFRESH_MS = 5_000;
-/** Interval of spot checks, in milliseconds. Each one verifies the published proof of a random workload on another node. */
+/**
+ * Interval between spot checks, in milliseconds. Each check verifies the published proof of a random workload
+ * on another node.
+ */
 export const SAMPLE_MS = 60_000;
 /** Interval at which the machine's capabilities are detected again, milliseconds. */
 const DETECT_MS = 600_000;
@@ -165,9 +168,9 @@ export class NodeBeacon implements AsyncDisposable {
   }
 
   /**
-   * Returns the measured quality of the path to a node, and the node's reputation. Without probes, the latency is estimated from
-   * network coordinates. The reputation is omitted if the node's identity is not verified: such a node could escape a bad
-   * reputation by changing its id.
+   * Returns the measured quality of the path to a node, and the node's reputation. Without probes, the
+   * latency is estimated from network coordinates. The reputation is omitted if the node's identity is not
+   * verified, because such a node could escape a bad reputation by changing its id.
    */
   measured(node: Pick<NodeSummary, "id" | "name" | "header" | "isVerified">): Measured {
     const { name } = node;

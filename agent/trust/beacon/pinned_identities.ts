@@ -124,7 +124,9 @@ export async function loadPins(dataDir: string, options: { log: Log }): Promise<
   return pins;
 }
 
-/** Writes the pinned keys of peers to their file atomically. Throws an Error with the file's path on failure. */
+/**
+ * Writes the pinned keys of peers to the file atomically. Throws an Error with the file's path on failure.
+ */
 export async function savePins(dataDir: string, pins: PinnedPeers): Promise<void> {
   const path = `${dataDir}/${PINS_FILE}`;
   try {
