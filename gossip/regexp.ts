@@ -15,7 +15,7 @@ export class RegExpError extends Error {
 
 /** Compiles a regular expression in Go's syntax (RE2). Throws {@linkcode RegExpError}. */
 export function compileRegExp(source: string): RE2JS {
-  // Expressions come from peers: the limit bounds the compilation time.
+  // Limit the size to bound the compilation time, because the expressions come from peers.
   if (sizeOf(source) > MAX_EXPRESSION_SIZE) throw new RegExpError("expression is too large");
   try {
     return RE2JS.compile(source);

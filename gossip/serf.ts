@@ -277,8 +277,9 @@ export class Serf implements AsyncDisposable {
   }
 
   /**
-   * Announces another IP address of this node, with the same port. The transport must receive at it, and the former address must no
-   * longer answer. Throws RangeError if `host` is no IP address.
+   * Announces a new IP address of this node, with the same port. The transport must already receive on the
+   * new address, and the old address must no longer respond. Throws RangeError if `host` is not an IP
+   * address.
    */
   moveTo(host: string): void {
     const endpoint = Endpoint.parse(host, this.#core.memberlist.self.endpoint.port);
@@ -286,7 +287,10 @@ export class Serf implements AsyncDisposable {
     this.#driver.run((nowMs) => this.#core.moveTo(nowMs, endpoint));
   }
 
-  /** Contacts members a few times in the next seconds, also failed ones. Call it when this node's network has returned. */
+  /**
+   * Contacts members, including failed ones, a few times in the next seconds. Call this when this node's
+   * network connectivity is back.
+   */
   reconnect(): void {
     this.#driver.run((nowMs) => this.#core.reconnect(nowMs));
   }
@@ -307,8 +311,9 @@ export class Serf implements AsyncDisposable {
   }
 
   /**
-   * Sends a payload to some members only, which receive the event `direct` unless the packet is lost. Stock Serf does not support
-   * this. Throws {@linkcode SerfError} if the payload fits into no packet.
+   * Sends a payload to the named members only, without gossip. Each member receives the event `direct`,
+   * unless the packet is lost. Stock Serf does not support this. Throws {@linkcode SerfError} if the payload
+   * does not fit into one packet.
    */
   sendDirect(names: readonly string[], payload: Uint8Array): void {
     this.#driver.run(() => this.#core.sendDirect(names, payload));
@@ -362,7 +367,10 @@ export class Serf implements AsyncDisposable {
     return this.#core.rttMs(name);
   }
 
-  /** Returns a datagram that a member answers, for a test of its UDP port from another socket. */
+  /**
+   * Returns an encoded ping packet that the named member acks. Used to test the member's UDP port from
+   * another socket.
+   */
   pingPacket(name: string): Uint8Array<ArrayBuffer> {
     return this.#core.memberlist.pingPacket(name);
   }
@@ -466,7 +474,10 @@ export interface AskOptions {
   payload?: Uint8Array | string;
   /** Only members that match all filters respond. Absent: all members. */
   filters?: readonly QueryFilter[];
-  /** Whether only the nodes that a filter names receive it, each in one packet that may be lost. */
+  /**
+   * Whether to send the query only to the nodes that a filter names, instead of gossiping it. Each node gets
+   * one packet, which may be lost.
+   */
   isDirect?: boolean;
   requestAck?: boolean;
   relayFactor?: number;
@@ -484,7 +495,7 @@ export interface QueryResult {
   responses: { from: string; payload: Uint8Array }[];
 }
 
-/** Size of the sample payload that is encoded to determine the overhead of a message, bytes. */
+/** Size in bytes of the sample payload that is encoded to measure the overhead of a message. */
 const PROBE_BYTES = 256;
 
 /** Maximum sizes of events, queries and responses in bytes. Larger ones are rejected when they are sent. */
@@ -497,11 +508,11 @@ export interface PayloadLimits {
   readonly response: number;
   /** Maximum size of a message that fits into a packet. Larger events are sent by stream, up to {@linkcode userEvent}. */
   readonly packet: number;
-  /** Returns the maximum payload of an event with this name, bytes. */
+  /** Returns the maximum payload size of an event with this name, in bytes. */
   eventPayload(name: string): number;
-  /** Returns the maximum payload of a query with this name, bytes. */
+  /** Returns the maximum payload size of a query with this name, in bytes. */
   queryPayload(name: string, options?: { filters?: readonly QueryFilter[] }): number;
-  /** Returns the maximum payload of a response from this node, bytes. */
+  /** Returns the maximum payload size of a response from this node, in bytes. */
   responsePayload(): number;
 }
 

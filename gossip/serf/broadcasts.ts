@@ -13,7 +13,7 @@ import type { SerfConfig } from "./config.ts";
 import { EventSubjects } from "./event_subjects.ts";
 import type { Members } from "./members.ts";
 
-/** Overhead of a compound message with one part, bytes. */
+/** Overhead of a compound message with one part, in bytes. */
 const COMPOUND_HEADS = 4;
 /**
  * Maximum number of transmissions of a user event with a subject (see `SerfConfig.eventSubject`). Low, because only the newest
@@ -21,13 +21,21 @@ const COMPOUND_HEADS = 4;
  */
 const SUBJECT_SENDS = 2;
 /**
- * Sizes of the clusters in which a sender delivers the messages of `SerfConfig.sentToAll` itself. That costs a member one packet instead
- * of about ten. In a smaller cluster gossip costs little, and in a larger one the sender would need too long.
+ * Range of cluster sizes in which the sender of a message in `SerfConfig.sentToAll` sends it to every member
+ * directly. Each member then receives one packet instead of about ten. In a smaller cluster gossip is cheap
+ * anyway, and in a larger one the sender would take too long.
  */
 export const [MIN_SENT_TO_ALL, MAX_SENT_TO_ALL] = [6, 64];
-/** Number of members by which a receiver's count may be below the sender's, without both leaving a message to the other. */
+/**
+ * Extra members above {@linkcode MAX_SENT_TO_ALL} for which a sender still sends directly. A receiver may
+ * count fewer members than the sender. Without this margin, the receiver could assume direct delivery while
+ * the sender relies on gossip.
+ */
 const COUNT_MARGIN = 8;
-/** Number of times that each member repeats such a message. One whose packet was lost then misses it with a probability of e⁻³. */
+/**
+ * How often each member gossips a message that the sender has already sent to all members directly. A member
+ * whose direct packet was lost then misses the message with a probability of e⁻³.
+ */
 const REPAIR_SENDS = 3;
 /** Number of nodes to which a message is sent over a stream if it is too large for a packet. */
 const STREAM_FANOUT = 4;
@@ -89,7 +97,7 @@ export class Broadcasts {
     this.#queue(this.#intents, message, { onEnd });
   }
 
-  /** Queues a query. `isOwn` says that this node is its sender. */
+  /** Queues a query for gossip. `isOwn` is true if this node is the query's sender. */
   query(message: Uint8Array, origin: { name: string; isOwn: boolean }): void {
     this.#queue(this.#queries, message, this.#sendToAll(message, origin));
   }
@@ -102,7 +110,11 @@ export class Broadcasts {
     this.#queue(this.#events, message, options);
   }
 
-  /** Delivers an own message of `SerfConfig.sentToAll` to each member. Returns how to queue it, or one that was delivered like that. */
+  /**
+   * If this node is the sender of a message in `SerfConfig.sentToAll`, sends it to every member directly.
+   * Returns the queue options for the message, which reduce gossip if the message was sent directly by this
+   * or another node.
+   */
   #sendToAll(message: Uint8Array, { name, isOwn }: { name: string; isOwn: boolean }): QueueOptions {
     const { aliveCount } = this.#members;
     const isApplicable = this.#config.sentToAll?.includes(name) && this.#fitsPacket(message);
@@ -115,7 +127,7 @@ export class Broadcasts {
     return { isRepeat: true, sends: 1 + REPAIR_SENDS };
   }
 
-  /** Maximum size of a Serf message that fits into a packet, bytes. */
+  /** Maximum size of a Serf message that fits into a packet, in bytes. */
   get packetMessageBytes(): number {
     return this.#memberlist.packetCapacity - COMPOUND_HEADS - 1;
   }

@@ -17,10 +17,11 @@ export interface SerfConfig {
   recentIntentTimeoutMs: number;
   reconnectIntervalMs: number;
   /**
-   * Time after which a failed member is removed, milliseconds. Its address is kept (see `rememberedPeers`).
+   * Time after which a failed member is removed from the member list, in milliseconds. The member's address
+   * is still kept for reconnects (see `rememberedPeers`).
    */
   reconnectTimeoutMs: number;
-  /** Time after which a member that left is removed, milliseconds. */
+  /** Time after which a member that left is removed from the member list, in milliseconds. */
   tombstoneTimeoutMs: number;
   /** Maximum number of removed members whose addresses are kept for reconnect attempts. */
   rememberedPeers: number;
@@ -30,7 +31,7 @@ export interface SerfConfig {
   queryTimeoutMult: number;
   queryResponseSizeLimit: number;
   querySizeLimit: number;
-  /** Maximum size of an encoded user event, bytes; at most 9216. */
+  /** Maximum size of an encoded user event, in bytes; at most 9216. */
   userEventSizeLimit: number;
   /**
    * Whether to start name conflict resolution, a vote of the members, when another node claims this node's name. If this node
@@ -43,11 +44,15 @@ export interface SerfConfig {
    * subject.
    */
   eventSubject?: EventSubject;
-  /** Names of user events that push/pulls do not repeat, because the application repairs their loss itself. */
+  /**
+   * Names of user events that are left out of push/pulls, because the application recovers from the loss of
+   * these events by itself.
+   */
   transientEvents?: readonly string[];
   /**
-   * Names of user events and queries that their sender delivers to each member itself, unless the cluster is very small or large. Gossip
-   * then only repairs lost packets, at its periodic pace. All members must list the same names.
+   * Names of user events and queries that the sender sends to every member directly, unless the cluster is
+   * very small or very large. Periodic gossip then only makes up for lost packets. All members must list the
+   * same names.
    */
   sentToAll?: readonly string[];
 }

@@ -26,7 +26,7 @@ export interface UserEvent {
   coalesce: boolean;
 }
 
-/** Payload that a member has sent to this one with `sendDirect`. */
+/** A payload that another member has sent to this node with `sendDirect`. */
 export interface DirectEvent {
   kind: "direct";
   payload: Uint8Array;
@@ -40,7 +40,7 @@ export interface QueryEvent {
   name: string;
   payload: Uint8Array;
   sourceNode: string;
-  /** Deadline for the response, milliseconds on the node's monotonic clock. */
+  /** Deadline for the response, in milliseconds on the node's monotonic clock. */
   deadlineMs: number;
 }
 

@@ -10,7 +10,7 @@ export type KeyOperation = "install-key" | "use-key" | "remove-key" | "list-keys
 
 export interface KeyManagerOptions {
   keyring: Keyring | undefined;
-  /** If set, queries cannot change the ring, and get this text as their error. */
+  /** If set, queries that would change the key ring are rejected with this text as the error. */
   changeRefusal?: string;
   /** Called with the keys after each change, to persist them. */
   changed(keys: Uint8Array[]): void;

@@ -138,7 +138,8 @@ export class Members {
     member.statusLTime = intent.ltime;
     if (member.status === MemberStatus.leaving) {
       member.status = MemberStatus.alive;
-      // Users of events may have seen the member as leaving, and would otherwise never learn of its return.
+      // Emit an update, because listeners may have seen the member as leaving, and would otherwise never
+      // learn that it is alive again.
       this.#emit("member-update", member);
     }
     return true;
@@ -149,7 +150,8 @@ export class Members {
     if (!this.clock.witness(intent.ltime)) return false;
     const member = this.get(intent.node);
     if (member === undefined) return this.#remember(intent.prune ? "prune" : "leave", intent, nowMs);
-    // Each push/pull raises the Lamport time of a member that has left, so a new prune can look old.
+    // Accept a prune of a member that has left, whatever its Lamport time. Each push/pull raises such a
+    // member's time, so a new prune can look outdated.
     const prunesLeft = intent.prune && member.status === MemberStatus.left;
     if (intent.ltime <= member.statusLTime && !prunesLeft) return false;
     if (this.#concernsThisNode(intent)) {
@@ -181,8 +183,9 @@ export class Members {
   }
 
   /**
-   * Erases a member once memberlist has reported it as gone, unless it returns before. Memberlist reports no join of a node that it
-   * considers alive, so a member that was erased earlier would stay unknown.
+   * Erases a member from the list once memberlist has reported it as gone, unless the member comes back
+   * first. Erasing it earlier would lose the member for good, because memberlist reports no join for a node
+   * that it still considers alive.
    */
   #eraseOnceGone(member: Member): void {
     if (member.status === MemberStatus.leaving) this.#options.later(() => this.#eraseOnceGone(member));

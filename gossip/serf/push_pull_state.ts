@@ -90,9 +90,10 @@ export class PushPullState {
   }
 
   /**
-   * Reports whether a leave in a peer's state applies. It is outdated if the member is unknown, or still alive after memberlist has
-   * merged that state: the member may have returned, and would not receive the leave to refute it. A leave of this node applies, so
-   * that this node refutes it.
+   * Reports whether to apply a member's leave that a peer's state contains. The leave is ignored if the
+   * member is unknown, or is still alive after memberlist has merged that state: the member may have
+   * rejoined, and would never receive the leave in order to refute it. A leave of the local node is always
+   * applied, so that the local node refutes it.
    */
   #acceptsLeave(name: string): boolean {
     const { members, selfName } = this.#options;

@@ -39,8 +39,9 @@ export const MAX_UNANSWERED = 4_096;
  */
 const DIRECT_TARGETS = 16;
 /**
- * Interval, in Lamport time, of the direct queries that are broadcast nevertheless. Members ignore a query that is far behind their clock,
- * so the clocks of those that are not asked must keep up.
+ * Every this many Lamport times, a direct query is broadcast to all members anyway. That keeps the query
+ * clocks of all members close together, which matters because a member ignores queries that are far behind
+ * its own clock.
  */
 export const CLOCK_SYNC_INTERVAL = 64;
 /** Name prefix of Serf's internal queries, which are not delivered to applications. */
@@ -49,7 +50,10 @@ const INTERNAL_PREFIX = "_serf_";
 /** Options for a query besides name and payload. */
 export interface QueryOptions {
   filters?: readonly QueryFilter[];
-  /** Whether only the nodes that a filter names receive it, each in one packet that may be lost. Otherwise, and in a very small cluster, all members forward it. */
+  /**
+   * Whether to send the query only to the nodes that a filter names, each in one packet that may be lost.
+   * Otherwise, and always in a very small cluster, all members gossip the query.
+   */
   isDirect?: boolean;
   /** Whether every receiver acks immediately. */
   requestAck?: boolean;
@@ -161,8 +165,9 @@ export class Queries {
   }
 
   /**
-   * Broadcasts an empty query, once after a restart. This node ignores all queries up to its stored clock, and direct ones may have left the clocks
-   * of other members behind that.
+   * Broadcasts an empty query once after a restart, to advance the other members' query clocks. A restarted
+   * node ignores all queries up to the clock value in its snapshot, and direct queries may have left other
+   * members' clocks behind that value.
    */
   announceClock(): void {
     const isNeeded = this.log.minTime > 0 && this.#options.members.aliveCount >= MIN_SENT_TO_ALL;
@@ -504,7 +509,8 @@ function filterMatches(bytes: Uint8Array, node: { name: string; tags: Tags }): b
     const filter = decodeFilter(bytes);
     if (filter.kind === "nodes") return filter.nodes.includes(node.name);
     const value = node.tags.get(filter.tag) ?? "";
-    // Compiling an expression costs more than all else that a query needs, and most only name a value.
+    // Fast path for filters of the form `^value$`, which are the most common. Compiling a regular expression
+    // costs more than all other work for a query.
     const [, literal] = /^\^(\w*)\$$/.exec(filter.expr) ?? [];
     return literal === undefined ? compileRegExp(filter.expr).test(value) : value === literal;
   } catch (error) {

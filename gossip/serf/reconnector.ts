@@ -14,7 +14,10 @@ const MAX_SEED_PAUSE = 16;
  * member list.
  */
 const FAILED_SHARE = 0.8;
-/** Delays before the rounds of {@linkcode Reconnector.hurry}, milliseconds. Several, because routes follow an address with a delay. */
+/**
+ * Delays before each round of {@linkcode Reconnector.hurry}, in milliseconds. There are several rounds,
+ * because an interface gets its routes some time after its address.
+ */
 const HURRY_DELAYS_MS = [0, 1_000, 2_000, 4_000, 8_000];
 
 export interface ReconnectorOptions {
@@ -39,7 +42,10 @@ export class Reconnector {
   readonly #rejoiner: Rejoiner;
   #seedPause = 1;
   #seedWait = 1;
-  /** Number of calls of {@linkcode hurry}. */
+  /**
+   * Counts the calls of {@linkcode hurry}, so that a new call cancels the remaining rounds of the previous
+   * call.
+   */
   #hurries = 0;
 
   constructor(options: ReconnectorOptions) {
@@ -60,12 +66,14 @@ export class Reconnector {
   }
 
   /**
-   * Rejoins the cluster through the members of a snapshot; see {@linkcode Rejoiner}. If there are none, contacts `others` instead.
-   * These are not mixed, because most of the others can be gone for good; otherwise, they are only contacted now and then.
+   * Rejoins the cluster through `former`, the members in the snapshot; see {@linkcode Rejoiner}. The
+   * addresses in `others` are used for the rejoin only if `former` is empty, because most of them may be gone
+   * for good. Otherwise they are only contacted occasionally.
    */
   rejoin(former: readonly Address[], others: readonly Address[]): void {
     const { members, remembered } = this.#options;
-    // This node may have taken over the address of another one. To contact itself would count as a successful rejoin.
+    // Skip addresses that belong to an alive member. This node may have taken over another node's address,
+    // and contacting itself would count as a successful rejoin.
     const isForeign = ({ endpoint }: Address) => isAway({ endpoint }, members);
     const [first, later] = [former.filter(isForeign), others.filter(isForeign)];
     if (first.length > 0) { for (const address of later) this.#forgotten.remember(address); }
@@ -104,8 +112,8 @@ export class Reconnector {
   }
 
   /**
-   * Contacts an alive member, an absent one and a join address a few times in the next seconds, instead of waiting for the next
-   * interval. A later call replaces the remaining rounds.
+   * Speeds up reconnection: contacts an alive member, an absent member and a join address a few times in the
+   * next seconds, instead of waiting for the next interval. A later call replaces the remaining rounds.
    */
   hurry(pickAlive: () => Endpoint | undefined): void {
     const { members, random, later, contact } = this.#options;
@@ -141,9 +149,9 @@ export class Reconnector {
  * doubles each time all of them have been contacted.
  */
 const ROUND = 32;
-/** Initial delay between attempts to contact former members, milliseconds. */
+/** Initial delay between attempts to contact former members, in milliseconds. */
 const FIRST_PAUSE_MS = 100;
-/** Maximum delay between attempts to contact former members, milliseconds. */
+/** Maximum delay between attempts to contact former members, in milliseconds. */
 const LONGEST_PAUSE_MS = 30_000;
 /**
  * Maximum number of former members contacted in parallel. More than one, because an attempt to contact an unresponsive host lasts
