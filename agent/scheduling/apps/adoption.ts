@@ -18,7 +18,7 @@ import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
 import { parseImage } from "../../spec/mod.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { contentKeyAfter } from "./app_changes.ts";
+import { contentKeyAfter } from "./changes/content_names.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import { applicationAddresses, checkApplication } from "./check_application.ts";

@@ -1,6 +1,6 @@
 /**
  * Applications: decides which replicas of which services should exist, and starts and stops them. A deploy
- * writes a record (app_changes.ts). app_watcher.ts then wakes app_controller.ts, which compares the record
+ * writes a record (app_changes.ts and changes/). app_watcher.ts then wakes app_controller.ts, which compares the record
  * with the state of the cluster. core/ makes the controller's decisions, without I/O.
  */
 

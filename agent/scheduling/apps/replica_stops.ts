@@ -7,7 +7,7 @@ import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { findService } from "./app_changes.ts";
+import { findService } from "./changes/current.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
 import { READY_MS } from "./core/limits.ts";
 import { inStages, withDependencies } from "./core/releases.ts";

@@ -11,7 +11,7 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import type { Change } from "./app_changes.ts";
+import type { Change } from "./changes/types.ts";
 import { type AppUrls, keptText } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";

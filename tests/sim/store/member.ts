@@ -6,7 +6,8 @@ import { recordService, RecordSync } from "../../../agent/cluster/records/record
 import type { RecordStore } from "../../../agent/cluster/records/records.ts";
 import type { RecordAuthor } from "../../../agent/cluster/records/signing.ts";
 import { memoryStore } from "../../../agent/cluster/records/testing.ts";
-import { AppChanges, type AppChangesOptions } from "../../../agent/scheduling/apps/app_changes.ts";
+import { AppChanges } from "../../../agent/scheduling/apps/app_changes.ts";
+import type { AppChangesOptions } from "../../../agent/scheduling/apps/changes/types.ts";
 import { AppGarbage } from "../../../agent/scheduling/apps/app_garbage.ts";
 import { AppStore } from "../../../agent/scheduling/apps/app_store.ts";
 import { BY_CLUSTER } from "../../../agent/scheduling/apps/home_node/token_changes.ts";

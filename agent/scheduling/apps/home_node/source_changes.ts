@@ -7,7 +7,8 @@ import type {
 import type { ClusterCore } from "../../../cluster/state/core/cluster_core.ts";
 import { withSource, withSources } from "../../../spec/home/source_changes.ts";
 import type { WorkloadManager } from "../../../workloads/manager.ts";
-import { type ChangeOptions, withKeyedNames } from "../app_changes.ts";
+import type { ChangeOptions } from "../changes/types.ts";
+import { withKeyedNames } from "../changes/content_names.ts";
 import type { AppGarbage } from "../app_garbage.ts";
 import type { AppLocks } from "../app_locks.ts";
 import type { AppStore } from "../app_store.ts";

@@ -1,0 +1,224 @@
+import { create } from "@bufbuild/protobuf";
+import type { AppRevision, Content, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { DockerMigrationSchema } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
+import type { Lock } from "../../../cluster/state/locks.ts";
+import { isAdmin } from "../../../rpc/principal.ts";
+import { type Address, applicationId } from "../../placement/uniqueness.ts";
+import { AppCopies } from "../app_copies.ts";
+import { sourceNodes } from "../managed_directories/app_directories.ts";
+import { applicationAddresses, refusal } from "../check_application.ts";
+import { joinProblem } from "../core/service_groups.ts";
+import { mirroredProject } from "../managed_directories/core/failover_blockers.ts";
+import { paceNotes } from "../core/update_pace.ts";
+import { claimsToStore } from "../inventory/claims.ts";
+import type { LeftVolumes } from "../home_node/left_volumes.ts";
+import type { AppChangesOptions, ApplyOptions, Change, ChangeOptions, Next } from "./types.ts";
+import { type Current, servicesOf } from "./current.ts";
+import { type Draft, Drafter } from "./draft.ts";
+
+type LeftGroups = ReturnType<LeftVolumes["find"]>;
+
+/** The steps that every change of the services takes: lock, draft, check and store. */
+export class ChangeApplier {
+  readonly #options: AppChangesOptions;
+  readonly #drafter: Drafter;
+
+  constructor(options: AppChangesOptions) {
+    this.#options = options;
+    this.#drafter = new Drafter(options);
+  }
+
+  /**
+   * Stores a new desired revision, unless the change has no effect or is a dry run. `next` is called under
+   * the application's lock. It gets the state of the application, and returns the services that it should
+   * have.
+   */
+  async apply(
+    name: string,
+    options: ApplyOptions,
+    next: (current: Current | undefined) => Next,
+  ): Promise<Change> {
+    const { store, leftVolumes, nodeId } = this.#options;
+    const locks = [await this.#options.locks.take(name, options)];
+    let isChanged = false;
+    try {
+      const draft = await this.#drafter.draft(name, options, next);
+      const plan = await this.#drafter.plan(draft, options);
+      const { revision, key, contents } = draft;
+      if (!draft.isNew) {
+        if (!options.isDryRun) isChanged = await this.#storeWithoutRevision(draft, options);
+        return { plan, revision: key };
+      }
+      const left = options.isRepair ? [] : leftVolumes.find(name, revision.services, options.action);
+      this.#checkServiceGroups(draft, { left, action: options.action });
+      const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
+      if (!options.isRepair) await this.#place(draft, { plan, left, options });
+      const growth = store.growthOf(name, { key, value: revision }, contents);
+      using capacity = await this.#options.garbage.reserve(name, growth, options);
+      plan.warnings.push(...capacity.warnings);
+      const conversions = options.convertsFirst
+        ? new AppCopies(name, this.#options).conversions(revision)
+        : [];
+      if (conversions.length > 0) return { plan, revision: key, conversions };
+      if (options.isDryRun) return { plan, revision: key };
+      for (const group of left) await leftVolumes.bring(group, options);
+      isChanged = true;
+      await this.#store(draft, { ...options, addresses });
+      return { plan, revision: key };
+    } finally {
+      await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
+    }
+  }
+
+  /** Throws `precondition` if services that must share a node have their volumes on different nodes. */
+  #checkServiceGroups(
+    { name, current, revision }: Draft,
+    { left, action }: { left: LeftGroups; action: string },
+  ): void {
+    const before = current === undefined ? [] : servicesOf(current);
+    const problem = joinProblem(revision.services.map(({ service }) => service!), {
+      application: name,
+      before,
+      // Volumes that will be moved before the rollout do not tie their services to the nodes that they are
+      // on now.
+      nodesOf: (volume) =>
+        left.some(({ volumes }) => volumes.includes(volume))
+          ? []
+          : this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
+      declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
+    });
+    if (problem !== undefined) throw refusal(action, "precondition", problem);
+  }
+
+  /**
+   * Checks that the nodes can run the revision, and adds the planned placement to the revision and to `plan`.
+   */
+  async #place(
+    { name, key, revision, changes, asked, directories, home }: Draft,
+    { plan, left, options }: { plan: Plan; left: LeftGroups; options: ApplyOptions },
+  ): Promise<void> {
+    const checked = await this.#options.preflight.check(
+      name,
+      {
+        key,
+        value: revision,
+        sourceNodes: sourceNodes(revision.services, { folders: asked.folders, home }),
+        covered: asked.deployed &&
+          mirroredProject(revision.services.map(({ service }) => service!), directories),
+        left,
+        ...options,
+      },
+    );
+    const { plannedNodes, forcedOrders, sharedData, volumeNodes, warnings } = checked;
+    asked.checkOrphans?.(sharedData);
+    revision.sharedData = sharedData;
+    revision.plannedNodes = plannedNodes;
+    revision.forcedOrders = forcedOrders;
+    plan.notes.push(...paceNotes(revision, changes));
+    plan.volumeNodes = volumeNodes;
+    plan.warnings.push(...warnings);
+  }
+
+  /** Writes the records of a change. The write of the application's record commits the change. */
+  async #store(
+    { name, key, revision, contents, author, asked, directories, home, images, inherited }: Draft,
+    { takeOver, addresses }: ChangeOptions & { addresses: string[] },
+  ): Promise<void> {
+    const { store, core, volumeRecords: { homes }, nodeId } = this.#options;
+    await store.putHostnames(name, inherited);
+    const stored = {
+      ...directories,
+      claims: claimsToStore(name, { ...this.#options, next: revision }),
+      dockerMigration: takeOver?.isLocal
+        ? create(DockerMigrationSchema, {
+          node: this.#options.nodeName,
+          nodeId,
+          atMs: this.#options.nowMs(),
+        })
+        : directories.dockerMigration,
+    };
+    // If the deployment has copied data into volumes, mark the copies as complete only after the
+    // application's record is stored. If this agent dies before that, the source data is still the one in
+    // use.
+    const hasCopies = Boolean(asked.sources?.copyId);
+    if (hasCopies) await store.putPendingDirectories(name, { revision: key, folders: stored });
+    else await store.putDirectories(name, stored);
+    await homes.assign(name, home);
+    const byMinority = !core.hasMajority;
+    // Wakes the controller, which starts the replicas.
+    await store.putRecord(name, {
+      revision: key,
+      isRemoving: false,
+      removesVolumes: false,
+      byMinority,
+      addresses,
+    }, { ...author, revision, contents });
+    if (hasCopies) await store.putDirectories(name, stored);
+    await images.commit();
+  }
+
+  /**
+   * Writes the records of a change that leaves the services as they are. Returns whether a record may have
+   * changed.
+   */
+  async #storeWithoutRevision(
+    { name, key, project, asked, directories, home, images }: Draft,
+    options: ApplyOptions,
+  ): Promise<boolean> {
+    const { store, volumeRecords: { homes } } = this.#options;
+    if (project !== undefined && isAdmin(options.client)) {
+      await this.#keepProject(name, { key, project }, options);
+    }
+    await store.putDirectories(name, directories);
+    await homes.assign(name, home);
+    return await images.commit() || asked.sources !== undefined;
+  }
+
+  /**
+   * Stores Compose files whose changes do not affect the services (an edited comment, for example) in the
+   * existing revision.
+   */
+  async #keepProject(
+    name: string,
+    { key, project }: { key: string; project: Content },
+    options: ChangeOptions & { action: string },
+  ): Promise<void> {
+    const { store, garbage } = this.#options;
+    const value = store.revision(name, key)!;
+    // Skip the update during a rollout, because the rollout's controller also writes the revision.
+    if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
+    const { added } = store.growthOf(name, { key, value }, [project]);
+    using _capacity = await garbage.reserve(name, { added, contents: [] }, options);
+    await store.replaceProject(name, key, project);
+  }
+
+  /**
+   * Locks the names, domains, volumes and ports that a revision adds to an application, so that no other
+   * application or workload can take them concurrently. Returns all names, domains, volumes and ports of the
+   * revision, in the format `KIND/VALUE`. Throws `already-exists` with the current owner if one is taken.
+   */
+  async #lockAddresses(
+    name: string,
+    { services }: AppRevision,
+    { locks, action, signal, client }: ChangeOptions & { action: string; locks: Lock[] },
+  ): Promise<string[]> {
+    const { store, uniqueness } = this.#options;
+    let addresses: Address[];
+    try {
+      addresses = applicationAddresses(name, services.map(({ service }) => service!));
+    } catch (error) {
+      throw refusal(action, "invalid", reasonOf(error));
+    }
+    const known = store.record(name)?.addresses ?? [];
+    const added = addresses.filter(({ kind, value }) => !known.includes(`${kind}/${value}`))
+      .map((address) => ({ ...address, sharesDomain: client?.scope === undefined }));
+    try {
+      for await (const lock of uniqueness.lockAll(added, applicationId(name), signal)) locks.push(lock);
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
+      throw refusal(action, error.code, reasonOf(error).replace(/^Cannot [^:]*: /, ""));
+    }
+    return addresses.map(({ kind, value }) => `${kind}/${value}`);
+  }
+}

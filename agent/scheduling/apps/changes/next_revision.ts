@@ -1,0 +1,142 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type AppRevision,
+  AppRevisionSchema,
+  type Content,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { numberOf, revisionKey } from "../../../cluster/state/core/revision_key.ts";
+import { checkHostRole, checkPinnedImage } from "../../../spec/host_privileges.ts";
+import { AppCopies } from "../app_copies.ts";
+import { projectContent } from "../app_projects.ts";
+import { refusal } from "../check_application.ts";
+import { isSameCopies } from "../core/copies.ts";
+import { type InheritedNames, withHostnames } from "../core/host_names.ts";
+import { runsOnce } from "../merge.ts";
+import { changesBetween, isNoChange } from "../core/plan.ts";
+import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts";
+import { isSameBackups, withBackups } from "../core/service_groups.ts";
+import { desiredReplicas } from "../core/situation.ts";
+import { isSuspended, observe } from "../core/problems.ts";
+import { type Author, checkReleases } from "../home_node/token_changes.ts";
+import { checkEntry } from "../managed_directories/token_mounts.ts";
+import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
+import { baseOf, type Current } from "./current.ts";
+import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
+
+/** A revision with the file contents that must be stored for it. */
+export interface NextRevision {
+  revision: AppRevision;
+  key: string;
+  contents: readonly Content[];
+  /** False if the change has no effect on the services. `revision` is then the current desired revision. */
+  isNew: boolean;
+  /** The Compose files of the change. Set only if `isNew` is false; otherwise `contents` includes them. */
+  project?: Content;
+}
+
+/** Returns the next revision. If the change has no effect, returns the current desired revision. */
+export function nextRevision(
+  name: string,
+  next: Next & { current: Current | undefined; inherited: InheritedNames; author: Author },
+  { context, by, client, isDryRun, takeOver }: ChangeOptions & { context: AppChangesOptions },
+): NextRevision {
+  const { store, core, newId, nowMs } = context;
+  const { current, cause, isRenewed, followsNodes, isRerun, inherited } = next;
+  const contentKey = contentKeyAfter(current?.revision);
+  const { services: named, contents } = withKeyedNames(
+    { services: next.services, contents: next.contents ?? [] },
+    { application: name, key: contentKey },
+  );
+  const project = typeof next.project === "object" ? projectContent(next.project, contentKey) : undefined;
+  const earlierProject = typeof next.project === "string" ? next.project : baseOf(current)?.project;
+  const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? baseOf(current)?.backup;
+  const asked = next.copies ?? baseOf(current)?.copies;
+  const copies = asked === 1 ? 0 : asked;
+  const bases = current?.bases ?? [];
+  const earlier = bases.flatMap((base) => base.services);
+  const services = new AppCopies(name, context).apply(withBackups(named, backup), {
+    copies: asked ?? 0,
+    earlier: [...earlier, ...current?.survivors ?? []],
+  });
+  const ended = new Set(
+    core.replicas(name).filter(({ workload }) => workload.status === "failed")
+      .map(({ workload }) => workload.id),
+  );
+  const observed = observe(core.replicas(name), current?.rollout);
+  for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
+    const isLost = isSuspended(id, observed) && !observed.instances.get(id)?.isLive;
+    const isStarted = next.isStarted?.(release.service!.name);
+    if (isLost && isStarted) ended.add(id);
+    const staysFailed = !(isStarted ?? !runsOnce(release.service!.template!));
+    if (staysFailed && current?.rollout?.servingIds.includes(id)) ended.delete(id);
+  }
+  const releases = releasesOf(services, {
+    bases: [...bases, { services: current?.survivors ?? [] }],
+    isRenewed,
+    isRerun,
+    keepsOutdated: (service) => next.sources === undefined || next.isChosen?.(service) === false,
+    isUsable: (id) =>
+      (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
+    liveNodes: context.view.liveNodes(),
+    newId,
+  });
+  // Check this before the client's role. An error about the role would suggest a remedy that does not fix
+  // this problem.
+  checkReleases(name, { ...next.author, store, releases });
+  for (const release of releases) {
+    const template = release.service!.template!;
+    const isStarted = startsReplicas(release, earlier);
+    // Reject a change that would start an inactive service. A client that converts directories to managed
+    // directories has stopped their services itself, so only its dry run is checked.
+    if (
+      isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
+      (isDryRun || !next.folders?.volumes.length)
+    ) {
+      const service = `${name}/${release.service!.name}`;
+      const reason =
+        `this would start ${service}, which is not active in these files; first run "hypercore rm ${service}"`;
+      throw refusal(`deploy "${name}"`, "precondition", reason);
+    }
+    if (isStarted || changesTemplate(release, earlier)) {
+      checkHostRole(template, client);
+      checkEntry(template, { store, application: name, client });
+    }
+    // Reject an unpinned image early. The placer would also reject it, but only after the rollout has
+    // stopped other replicas.
+    if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
+  }
+  const isCurrent = current !== undefined && bases[0] === current.revision &&
+    isSameBackups(current.revision, { services, backup }) &&
+    isSameCopies(current.revision, { services, copies });
+  const changes = changesBetween(current?.revision.services ?? [], releases);
+  if (isCurrent && isNoChange(changes)) {
+    return { revision: current.revision, key: current.key, contents, project, isNew: false };
+  }
+  const number = numberOf(current?.key ?? "") + 1;
+  const revision = create(AppRevisionSchema, {
+    number: BigInt(number),
+    services: releases.map((release) => withHostnames(release, { application: name, inherited })),
+    createdAtMs: BigInt(nowMs()),
+    createdBy: by ?? "",
+    cause,
+    backup,
+    copies,
+    contentKey,
+    project: project ? `content/${name}/${project.digest}` : earlierProject,
+    followsNodes,
+    optionalServices: next.optionalServices,
+    isRepetition: isCurrent && changes.every(({ action }) => ["keep", "recreate"].includes(action)),
+    stoppedServices: next.sources?.stoppedServices.filter((each) =>
+      earlier.some(({ service }) => service!.name === each)
+    ),
+    isWithheld: takeOver !== undefined,
+    opensWith: takeOver?.opensWith,
+    previous: current?.key ?? "",
+  });
+  return {
+    revision,
+    key: revisionKey(number, newId()),
+    contents: contents.concat(project ?? []),
+    isNew: true,
+  };
+}

@@ -1,0 +1,107 @@
+import { create } from "@bufbuild/protobuf";
+import { KeptBackupSchema, PlanSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { AppDirectories } from "../managed_directories/app_directories.ts";
+import type { Removal } from "../app_volumes.ts";
+import { notFound, refusal } from "../check_application.ts";
+import { changesBetween } from "../core/plan.ts";
+import { claimsToStore } from "../inventory/claims.ts";
+import type { AppChangesOptions, ChangeOptions } from "./types.ts";
+import { baseOf, currentOf, inheritedNamesOf } from "./current.ts";
+
+/** Marks applications for removal, and stores what a later deployment of the same name inherits. */
+export class Remover {
+  readonly #options: AppChangesOptions;
+
+  constructor(options: AppChangesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Marks an application for removal. The node that controls it then stops the replicas and deletes the
+   * records. Throws `unavailable` if a volume to delete is on an unreachable node.
+   */
+  async remove(
+    name: string,
+    { removesVolumes, onlyIfWithheld, ...options }: ChangeOptions & {
+      removesVolumes: boolean;
+      onlyIfWithheld?: boolean;
+    },
+  ): Promise<Removal> {
+    const { store, locks, core, appVolumes, nodeId } = this.#options;
+    const action = `remove "${name}"`;
+    const lock = await locks.take(name, { action, ...options });
+    try {
+      const record = store.record(name);
+      if (record === undefined) throw notFound(name);
+      const volumes = appVolumes.of(name);
+      const away = volumes().find((each) =>
+        removesVolumes && each.keptFor === undefined && core.unreachable([each.nodeId]).length > 0
+      );
+      if (away !== undefined) {
+        const reason =
+          `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
+        throw refusal(action, "unavailable", reason);
+      }
+      // Remember the serving images only if no rollout is in progress. During a rollout, a database may
+      // already have been upgraded by the newer image.
+      const rollout = store.rollout(name)?.value;
+      if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
+        const serving = store.revision(name, rollout.serving)?.services ?? [];
+        await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
+      }
+      await this.#options.imageChoice.keepServiceImages(name, store.releases(name));
+      await this.#options.dataImages.noteRemoval(name);
+      await store.putHostnames(name, inheritedNamesOf(name, this.#options));
+      await store.putDirectories(name, this.#directoriesAfterRemoval(name, action));
+      if (onlyIfWithheld && !store.isWithheld(name)) {
+        throw refusal(action, "already-exists", "it may already have served clients");
+      }
+      await this.#leaveHome(name, { keepsVolumes: !removesVolumes && volumes().length > 0 });
+      await store.putRecord(name, {
+        ...record,
+        isRemoving: true,
+        removesVolumes,
+        byMinority: !core.hasMajority,
+      }, { client: options.client, action, definesServices: false });
+      const services = store.revision(name, record.revision)?.services ?? [];
+      const revision = BigInt(numberOf(record.revision));
+      return {
+        plan: create(PlanSchema, { revision, changes: changesBetween(services, []) }),
+        removesVolumes,
+        volumes,
+      };
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+
+  /**
+   * Returns the directory record to keep after an application is removed. It includes the backup policy, so
+   * that a later deployment can inherit it.
+   */
+  #directoriesAfterRemoval(name: string, action: string) {
+    const { store, appVolumes } = this.#options;
+    const directories = {
+      ...new AppDirectories(this.#options).of(name),
+      claims: claimsToStore(name, this.#options),
+    };
+    const { isRemoving, revision } = store.record(name)!;
+    if (isRemoving || store.revision(name, revision) === undefined) return directories;
+    const policy = baseOf(currentOf(name, { ...this.#options, action }))!.backup;
+    const volumeIds = appVolumes.used(name).map(({ id }) => id);
+    return { ...directories, keptBackup: policy && create(KeptBackupSchema, { policy, volumeIds }) };
+  }
+
+  /**
+   * Deletes the home node assignment of an application that is being removed. The assignment is kept for the
+   * next `up` if volumes remain, or if the project was migrated from Docker.
+   */
+  async #leaveHome(name: string, { keepsVolumes }: { keepsVolumes: boolean }): Promise<void> {
+    const { homes } = this.#options.volumeRecords;
+    const home = homes.assigned(name);
+    if (home === undefined) return;
+    const isKept = keepsVolumes || home.isMovedIn;
+    await homes.assign(name, isKept ? { ...home, replicas: {} } : undefined);
+  }
+}
