@@ -2,11 +2,11 @@ import { existsSync } from "node:fs";
 import { directoryForChild } from "../runtime/lib/processes.ts";
 
 /**
- * Starts this program with other arguments, outside this terminal and process group. With systemd it also leaves the login session, whose
- * processes logind may end. Throws if it cannot be started.
+ * Starts this program with other arguments, detached from this terminal and process group. With systemd, it
+ * also leaves the login session, whose processes logind may kill. Throws if it cannot be started.
  */
 export async function startDetached(args: readonly string[]): Promise<void> {
-  // Unlike `Deno.args`, these include the options of Deno and the main module.
+  // The command line before `Deno.args`: Deno's own options and the main module.
   const words = (await Deno.readTextFile("/proc/self/cmdline")).split("\0").slice(1, -1 - Deno.args.length);
   const command = ["setsid", "--fork", Deno.execPath(), ...words, ...args];
   const scope = ["systemd-run", Deno.uid() === 0 ? "--system" : "--user", "--scope", "--collect"];

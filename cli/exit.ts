@@ -1,7 +1,7 @@
 /**
- * Exit codes of `hypercore`. `run`, `exec` and `attach` return the exit code of the workload's process, or `clientError` if the
- * command itself fails. `interrupted` is the usual code after SIGINT. `formerMember` ends the agent of a removed or revoked node,
- * which a service manager should not restart.
+ * Exit codes of `hypercore`. `run`, `exec` and `attach` return the exit code of the workload's process, or
+ * `clientError` if the command itself fails. `interrupted` is the usual code after SIGINT. The agent of a
+ * removed or revoked node exits with `formerMember`, so that a service manager does not restart it.
  */
 export const exitCode = {
   ok: 0,
@@ -12,7 +12,10 @@ export const exitCode = {
   interrupted: 130,
 } as const;
 
-/** Exit codes of `hypercore check`, as monitoring plugins have them. `unknown` is for all failures of the command itself. */
+/**
+ * Exit codes of `hypercore check`, following the convention of monitoring plugins. `unknown` covers all
+ * failures of the command itself.
+ */
 export const checkCode = { ok: 0, warning: 1, critical: 2, unknown: 3 } as const;
 
 /** Error that ends a command with one line on stderr and an exit code. */

@@ -1,7 +1,7 @@
 import { CommandError, exitCode, UsageError } from "./exit.ts";
 import type { Io } from "./io.ts";
 
-/** Maximum length of a typed line, bytes. */
+/** Maximum length of a typed line, in bytes. */
 const MAX_LINE_BYTES = 16_384;
 const [CTRL_C, CTRL_D, BACKSPACE, DELETE, LINE_FEED, RETURN] = [3, 4, 8, 127, 10, 13];
 

@@ -5,7 +5,7 @@ import type { Io } from "./io.ts";
 export interface Interrupt extends Disposable {
   /** Aborted by the first SIGINT or SIGTERM. */
   readonly signal: AbortSignal;
-  /** Options for an API call that has no deadline, and ends with the signal. */
+  /** Options for an API call that has no timeout, and is canceled by SIGINT or SIGTERM. */
   readonly callOptions: { signal: AbortSignal; timeoutMs: 0 };
   /**
    * Returns the error to throw for a failed action. After SIGINT or SIGTERM, its reason is "interrupted". In all other cases, the

@@ -13,15 +13,18 @@ export interface Io {
   /** Writes to standard output. If the reading process has closed the pipe (EPIPE), the program exits silently. */
   out(text: string | Uint8Array): Promise<void>;
   err(text: string | Uint8Array): Promise<void>;
-  /** Shows lines on standard error until the next output or status replaces them. Absent unless that is a terminal. */
+  /**
+   * Shows status lines on standard error until the next output or status replaces them. Absent unless
+   * standard error is a terminal.
+   */
   status?(text: string): Promise<void>;
   stdin(): ReadableStream<Uint8Array>;
   readonly stdinIsTerminal: boolean;
   readonly stdoutIsTerminal: boolean;
   readonly stderrIsTerminal: boolean;
-  /** Whether standard output gets colors, if a flag says so. */
+  /** Whether standard output gets colors. Set only if a flag overrides the default. */
   readonly hasColors?: boolean;
-  /** Whether progress is left out. Warnings and errors are not. */
+  /** Whether to suppress progress output. Warnings and errors are still printed. */
   readonly isQuiet?: boolean;
   /** Returns the size of the terminal; undefined without one. */
   windowSize(): { columns: number; rows: number } | undefined;
@@ -30,14 +33,17 @@ export interface Io {
   env(name: string): string | undefined;
   /** Returns all environment variables. */
   environment(): Record<string, string>;
-  /** Returns the absolute path of the working directory, and enters that anew: its folder may have been covered meanwhile. */
+  /**
+   * Returns the absolute path of the working directory. Also re-enters that directory, because a volume may
+   * have been mounted on it in the meantime.
+   */
   cwd(): string;
   /** Calls `listener` on a signal. Returns a function that removes it. */
   onSignal(signal: Deno.Signal, listener: () => void): () => void;
   /** Waits for `ms` milliseconds. Rejects when the signal aborts. */
   sleep(ms: number, signal: AbortSignal): Promise<void>;
   readTextFile(path: string): string;
-  /** Reports whether another open file has an exclusive lock on a file, see flock(2). */
+  /** Whether a file is locked exclusively through another file descriptor; see flock(2). */
   isLocked(path: string): boolean;
   /** Atomically writes a file that only this user can read. Creates the parent directory if it is missing. */
   writePrivateFile(path: string, text: string): Promise<void>;
@@ -57,7 +63,10 @@ export function hasColors(io: Io): boolean {
   return io.hasColors ?? (io.stdoutIsTerminal && !io.env("NO_COLOR"));
 }
 
-/** Returns the {@linkcode Io} of the real process, and enters its working directory anew. */
+/**
+ * Returns the {@linkcode Io} of the real process, and re-enters the working directory in case a volume has
+ * been mounted on it.
+ */
 export function denoIo(): Io {
   const given = presentDirectory() ?? Deno.env.get("PWD") ?? "/";
   enterAnew(given);
@@ -115,7 +124,8 @@ export function withStatus(
   const status = (text: string) => {
     if (text === "" && !isShown) return drawn;
     isShown = text !== "";
-    // The cursor returns to the first line, so that nothing that another program prints meanwhile is erased.
+    // Move the cursor back to the first status line, so that output that another program prints in the
+    // meantime is not erased.
     const lines = isShown ? `${NO_WRAP}${text}${WRAP}\x1b[${text.split("\n").length - 1}A` : "";
     return drawn = drawn.then(() => err(ERASE_BELOW + lines));
   };

@@ -2,20 +2,26 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { type Finding, LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { type Api, apiError } from "./mod.ts";
 
-/** Time that the agent has for the answers, in milliseconds. In an outage, it may wait for a node that has just failed. */
+/**
+ * Timeout for fetching the cluster's status summary, in milliseconds. During an outage, the agent may be
+ * waiting for a node that has just failed.
+ */
 const TIMEOUT_MS = 5_000;
 
-/** What a command prints before its own output. */
+/** The status summary that a command prints before its own output. */
 export interface Situation {
-  /** One line for each of: Is everything running? Was data lost? How old is the last backup? Not yet safe for a terminal. */
+  /**
+   * One line for each question: Is everything running? Was data lost? How old is the last backup? The text is
+   * not yet sanitized for a terminal.
+   */
   answers: string[];
-  /** What is wrong now, without forecasts. */
+  /** The current problems, excluding forecasts. */
   findings: Finding[];
 }
 
 /**
- * Asks the agent about one application, or about everything that the token may see. Never rejects: if the call fails, `answers` has the
- * reason. An agent of version 0.4.0 sends no answers.
+ * Fetches the status summary of one application, or of everything that the token may see. Never rejects: if
+ * the call fails, `answers` holds the error message. An agent of version 0.4.0 sends no answers.
  */
 export async function readSituation(api: Api, application?: string): Promise<Situation> {
   try {

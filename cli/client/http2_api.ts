@@ -8,7 +8,7 @@ import { openTunnel, proxyFor } from "./proxy_tunnel.ts";
 const PING_INTERVAL_MS = 30_000;
 
 export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
-  /** Environment of the command, which can name a proxy. */
+  /** The command's environment variables, which may configure an HTTP proxy. */
   env: Record<string, string>;
   interceptors: Interceptor[];
   /** Receives a function that closes the connection. */
@@ -22,8 +22,8 @@ export interface Http2Api {
 }
 
 /**
- * Returns a gRPC client on `node:http2`. Supports everything, but loading it takes a third of a short command's CPU time. Import
- * this module lazily.
+ * Returns a gRPC client based on `node:http2`. It supports all calls, but loading it takes a third of a short
+ * command's CPU time, so import this module lazily.
  */
 export function openHttp2Api(url: URL, { env, interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {
   const proxy = proxyFor(url, { env, ownAddresses: Deno.networkInterfaces().map(({ address }) => address) });

@@ -5,7 +5,10 @@ import { createTransport as createGrpcWebTransport } from "@connectrpc/connect/p
 import { createConnectTransport } from "@connectrpc/connect-web";
 import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
 
-/** The streams of short commands. Uploads and long operations use `node:http2`, which can ping the agent. */
+/**
+ * The streaming methods that short commands use. Uploads and long operations go through `node:http2` instead,
+ * which can send keepalive pings.
+ */
 const SHORT_STREAMS = ["Spawn", "StreamLogs", "Exec", "Attach"];
 
 /** Reports whether a streaming method is called through {@linkcode localTransport}. */
@@ -35,11 +38,13 @@ export function localTransport(
     fetch(input, { ...init, client }).catch((error) => {
       throw error.cause ?? error; // the error itself only says "fetch failed"
     });
-  // The URL has no port, because `fetch` blocks some; the client above has it.
+  // Omit the port from the URL, because `fetch` blocks some ports. The HTTP client already connects to the
+  // right one.
   const common = { baseUrl: `http://${url.hostname}`, useBinaryFormat: true, interceptors };
   return {
     unary: createConnectTransport({ ...common, fetch: send }).unary,
-    // gRPC needs trailers, which `fetch` hides, and a stream of the Connect protocol would lose the reason of a refusal.
+    // Use gRPC-Web for streams. Plain gRPC needs trailers, which `fetch` hides, and a Connect stream would
+    // lose the reason for a rejection.
     stream: createGrpcWebTransport({
       ...common,
       ...validateReadWriteMaxBytes(undefined, undefined, undefined),
@@ -50,7 +55,10 @@ export function localTransport(
   };
 }
 
-/** Unlike a browser's `fetch`, for which connect-web is made, Deno's receives a response while it still sends the request. */
+/**
+ * Returns an HTTP client for full-duplex streams. connect-web is made for browsers, whose `fetch` cannot
+ * receive a response while still sending the request, but Deno's can.
+ */
 function duplexClient(send: typeof fetch): UniversalClientFn {
   return async ({ url, method, header, signal, body = [] }) => {
     const response = await send(url, { method, headers: header, signal, body: ReadableStream.from(body) });

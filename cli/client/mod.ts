@@ -50,8 +50,9 @@ export interface Api {
    */
   forward(path: string, headers: Record<string, string>): Promise<ClientHttp2Stream>;
   /**
-   * Returns a handler for the rejection of a call, which throws its {@linkcode apiError}. `action` begins the message, such as
-   * `Cannot list images`. `interrupt` is the one whose signal the call has, if any.
+   * Returns an error handler for a failed call, which throws the matching {@linkcode apiError}. `action` is
+   * the message's prefix, such as `Cannot list images`. Pass `interrupt` if the call uses that interrupt's
+   * signal.
    */
   failure(action: string, interrupt?: Interrupt): (error: unknown) => never;
   /** Address of the agent, for error messages. */
@@ -85,7 +86,7 @@ export function connectApi(options: ClientOptions, io: Io): Api {
   return api;
 }
 
-/** The way to an agent. */
+/** The transports for connecting to an agent, directly or through ssh. */
 interface Route extends Pick<Api, "address"> {
   /** Returns the connection that supports all calls. */
   http2(): Promise<Http2Api>;
@@ -128,11 +129,13 @@ export function apiEndpoint(options: ClientOptions, io: Io) {
   const token = options.token ?? (isLocal ? tokenFromFile(options.dataDir, io) : undefined);
   const ownPin = options.apiPin ?? (isLocal ? localPin(options.dataDir, io) : undefined);
   const pin = ownPin ?? parseToken(token ?? "")?.pin;
-  // A token is never sent unencrypted to another machine. A local agent may listen only on loopback, where it uses no TLS.
+  // Never send a token unencrypted to another machine. A local agent may listen only on loopback, where it
+  // uses no TLS.
   const hasTls = ownPin !== undefined || (token !== undefined && !isLocal);
   if (hasTls && !namesScheme(options)) url.protocol = "https:";
   const usesPin = pin !== undefined && options.apiCa === undefined && url.protocol === "https:";
-  // The agent locks its token while it has its port. Each call checks that, because it may open a new connection.
+  // Send the token file's token without TLS only while that file is locked, which shows that the agent, and
+  // not another program, owns the port. Each call checks again, because it may open a new connection.
   const needsLock = options.token === undefined && url.protocol === "http:";
   const authorization = (): Record<string, string> =>
     token === undefined || (needsLock && !io.isLocked(`${options.dataDir}/${TOKEN_FILE}`))
@@ -142,7 +145,10 @@ export function apiEndpoint(options: ClientOptions, io: Io) {
   return { url, isLocal, trust: { pin: usesPin ? pin : undefined, ca }, authorization };
 }
 
-/** Returns the machine of `--api ssh://…`; undefined for other addresses. Throws {@linkcode UsageError} if it is malformed. */
+/**
+ * Returns the ssh destination of `--api ssh://…`, or undefined for other addresses. Throws {@linkcode
+ * UsageError} if it is malformed.
+ */
 export function sshDestination({ api }: Pick<ClientOptions, "api">): SshDestination | undefined {
   if (!api?.startsWith("ssh://")) return undefined;
   try {
@@ -201,7 +207,7 @@ function callReason(error: ConnectError, api: Api): string {
   // A message that begins with "Cannot" was written by the agent. "Connection refused" in it can refer to another server, such as a
   // registry.
   if (text.startsWith("Cannot ") && error.code !== Code.Unauthenticated) return text;
-  // The token was valid when the call began.
+  // The agent ended a running call whose token was valid when the call began.
   if (text.startsWith("Cannot go on")) return text;
   if (/ECONNREFUSED|connection refused/i.test(text)) {
     return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
@@ -215,7 +221,7 @@ function callReason(error: ConnectError, api: Api): string {
   ) {
     return `the connection to ${api.address} broke: ${text}`;
   }
-  // A TLS server answers plain HTTP/2 with an alert, which is no valid frame.
+  // A TLS server responds to plain HTTP/2 with a TLS alert, which is not a valid HTTP/2 frame.
   if (/frame with invalid size/i.test(text)) {
     return `${api.address} accepts only TLS: use sudo, or --api https://${api.address} and --token`;
   }
@@ -238,7 +244,7 @@ function callReason(error: ConnectError, api: Api): string {
   }
 }
 
-/** Prints the warnings that responses carry, each once. */
+/** Returns an interceptor that prints each distinct warning from the agent's responses once. */
 function printWarnings(io: Io): Interceptor {
   const printed = new Set<string>();
   return (next) => async (request) => {

@@ -6,7 +6,10 @@ import { workloadsJson } from "../output/json.ts";
 import { isWorkloadId } from "../parse/values.ts";
 import { type Api, apiError } from "./mod.ts";
 
-/** Error codes that mean "no such application": also for a token with another scope, and from the Go original. */
+/**
+ * Error codes that are treated as "no such application". They include the responses to a token with another
+ * scope, and from the upstream Go agent.
+ */
 const WITHOUT_APPLICATIONS = new Set([Code.NotFound, Code.PermissionDenied, Code.Unimplemented]);
 
 /** A workload selected by a command's arguments, directly or as a replica of an application. */

@@ -6,25 +6,31 @@ import type { Io } from "../io.ts";
 import { formatLines } from "../output/mod.ts";
 import type { Api } from "./mod.ts";
 
-/** Interval of the reports on a terminal, and elsewhere, milliseconds. A command that ends sooner prints none. */
+/**
+ * Interval between progress reports on a terminal and on other outputs, in milliseconds. A command that
+ * finishes sooner prints none.
+ */
 const [TERMINAL_MS, PIPE_MS] = [1_000, 10_000];
-/** Maximum number of operations in a report. A further line counts the others. */
+/** Maximum number of operations in a progress report. An extra line counts the rest. */
 const MAX_SHOWN = 10;
 
-/** The operations for which a move, a backup and a restore may wait. */
+/** The kinds of volume operations whose progress is shown during a move, a backup and a restore. */
 export const MOVING: readonly OperationKind[] = ["move", "catch-up", "backup-copy"];
 export const BACKING_UP: readonly OperationKind[] = ["backup", "backup-copy"];
 export const RESTORING: readonly OperationKind[] = ["restore", "conversion", "catch-up"];
 
-/** Conditions that an operation must all meet. */
+/** A filter for volume operations. An operation must match all given fields. */
 export interface Selection {
   kinds?: readonly OperationKind[];
   volume?: string;
-  /** Several if it may belong to any of them. */
+  /** The application that the operation belongs to, or a list of which any may match. */
   application?: string | readonly string[];
 }
 
-/** Until disposal, shows the progress of operations on standard error: in place on a terminal, and as further lines elsewhere. */
+/**
+ * Shows the progress of volume operations on standard error until disposed. Updates the lines in place on a
+ * terminal, and appends new lines otherwise.
+ */
 export function showProgress(
   api: Pick<Api, "client">,
   { io, ...selection }: Selection & { io: Pick<Io, "err" | "status" | "isQuiet"> },
@@ -52,7 +58,10 @@ export function showProgress(
   };
 }
 
-/** Returns the running operations of all nodes. Returns none if the call fails: the command's own call reports such trouble. */
+/**
+ * Returns the running volume operations of all nodes. Returns none if the call fails, because the command's
+ * main call reports such problems.
+ */
 export async function readOperations(
   api: Pick<Api, "client">,
   { signal, ...selection }: Selection & { signal?: AbortSignal },
@@ -75,7 +84,8 @@ function isSelected({ kind, volume, workload }: VolumeOperation, wanted: Selecti
   const { kinds, application } = wanted;
   if (kinds?.every((each) => each !== kind) || volume !== (wanted.volume ?? volume)) return false;
   if (application === undefined) return true;
-  // Another application can give its volume a name that begins like one of these.
+  // Prefer the workload's name to find the owner, because another application can give its volume a name with
+  // the same prefix.
   const [owner] = workload.includes("/") ? workload.split("/") : volume.split(/[._]/);
   return [application].flat().includes(owner);
 }

@@ -6,12 +6,13 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { bareHost } from "../../runtime/lib/hosts.ts";
 import { proxySettingsOf } from "../../runtime/lib/proxy_settings.ts";
 
-/** Number of bytes after which a proxy's response must have ended its header. */
+/** Maximum size of the header of a proxy's response, in bytes. */
 const MAX_HEAD_BYTES = 16 << 10;
 
 /**
- * Returns the proxy through which a command reaches an API; undefined for one on this machine, without TLS, or in NO_PROXY.
- * `ownAddresses` are those of this machine. Throws `invalid` for an invalid variable.
+ * Returns the HTTP proxy for connecting to an agent's API. Returns undefined if the API is on this machine,
+ * does not use TLS, or matches NO_PROXY. `ownAddresses` are this machine's IP addresses. Throws `invalid` for
+ * an invalid proxy variable.
  */
 export function proxyFor(
   url: URL,
@@ -45,7 +46,10 @@ export async function openTunnel(url: URL, proxy: URL): Promise<net.Socket> {
   }
 }
 
-/** Makes a socket emit `tunnel` if the proxy agrees, and destroys it otherwise. No data follows the response, because TLS clients begin. */
+/**
+ * Reads a proxy's response to CONNECT. Emits `tunnel` on the socket if the proxy accepts, and destroys the
+ * socket otherwise. No data can follow the response, because in TLS the client speaks first.
+ */
 function readResponse(socket: net.Socket): void {
   let head = "";
   socket.on("data", function read(bytes: Buffer) {

@@ -4,7 +4,10 @@ import type { SshDestination } from "../parse/ssh_destination.ts";
 /** Exit code of a shell that does not find a program. */
 export const NOT_FOUND = 127;
 
-/** Settings that override the user's: a dead machine ends the command, and those for interactive logins do not apply. */
+/**
+ * ssh settings that override the user's configuration, so that a dead machine makes the command fail and
+ * settings for interactive logins do not apply.
+ */
 const SETTINGS = [
   "ConnectTimeout=30",
   "ServerAliveInterval=30",
@@ -12,7 +15,7 @@ const SETTINGS = [
   "RemoteCommand=none",
 ];
 
-/** Returns the arguments with which OpenSSH's client runs a script of one line with `sh`, whatever the login shell is. */
+/** Returns the ssh arguments that run a one-line script with `sh`, whatever the user's login shell is. */
 export function sshArgs({ login, port }: SshDestination, script: string): string[] {
   return [
     ...["-a", "-x", ...SETTINGS.flatMap((setting) => ["-o", setting])],

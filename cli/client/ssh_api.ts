@@ -11,21 +11,27 @@ import type { SshDestination } from "../parse/ssh_destination.ts";
 import type { Http2Api, Http2ApiOptions } from "./http2_api.ts";
 import { asRoot, NOT_FOUND, sshArgs, sshReason } from "./ssh.ts";
 
-/** Start of the line that `node dial-stdio` prints before the agent's bytes. The value of the Authorization header follows, if any. */
+/**
+ * Prefix of the line that `node dial-stdio` prints before it forwards the agent's data. The rest of the line
+ * is the value of the Authorization header, if any.
+ */
 export const GREETING = "hypercore-api ";
-/** Maximum size of what a login shell prints before the greeting, and of the error output that is kept, bytes. */
+/** Maximum size of a login shell's output before the greeting, and of the retained error output, in bytes. */
 const MAX_TEXT_BYTES = 65_536;
 const DIAL = "hypercore node dial-stdio";
-/** The agent accepts this name in the Host header. */
+/** The URL for requests over ssh. The agent accepts `localhost` in the Host header. */
 const URL_OF_AGENT = "http://localhost";
 
 export interface SshApiOptions extends Pick<Http2ApiOptions, "interceptors"> {
   io: Io;
-  /** API token. Without one the node's own is used, which needs root there. */
+  /** API token. If absent, the node's own token is used, which requires root on the node. */
   token?: string;
 }
 
-/** The connection of each running command. Its clients share it, so that ssh asks for a password only once. */
+/**
+ * The ssh connection of each running command. All of a command's API clients share it, so that ssh asks for a
+ * password only once.
+ */
 const connections = new WeakMap<Io, Promise<Http2Api>>();
 
 /** Connects to the agent of a machine through ssh, see docs/explanations/security.md. Throws ConnectError, or {@linkcode CommandError} if interrupted. */
@@ -35,7 +41,7 @@ export function openSshApi(destination: SshDestination, options: SshApiOptions):
 }
 
 async function connect(destination: SshDestination, options: SshApiOptions): Promise<Http2Api> {
-  // Before the first call, whose timeout must not include the typing of a password.
+  // Dial before the first call, so that typing a password does not count against that call's timeout.
   const first = await dial(destination, options);
   const unused = [first];
   const session = new ApiSession(new URL(URL_OF_AGENT), {
@@ -54,21 +60,25 @@ async function connect(destination: SshDestination, options: SshApiOptions): Pro
     transport: createGrpcTransport({
       baseUrl: URL_OF_AGENT,
       interceptors: options.interceptors,
-      // It needs no pings, because ssh sends its own.
+      // No HTTP/2 pings are needed, because ssh sends its own keepalives.
       sessionManager: { authority: session.authority, request, notifyResponseByteRead() {} },
     }),
     request: (path, headers) => request("POST", path, headers, {}),
   };
 }
 
-/** Starts ssh, which ends with the socket or with this process. */
+/**
+ * Starts ssh and returns a socket to the remote agent. ssh exits when the socket closes or this process
+ * exits.
+ */
 async function dial(
   destination: SshDestination,
   { io, token }: SshApiOptions,
 ): Promise<{ socket: Duplex; authorization: string }> {
   const args = sshArgs(destination, token === undefined ? asRoot(DIAL) : DIAL);
   using interrupt = untilInterrupted(io);
-  // The terminal sends Ctrl-C to ssh too, but commands such as `run` still need the connection to pass it on.
+  // Make ssh ignore Ctrl-C, which the terminal sends to it too. Commands such as `run` still need the
+  // connection to forward the signal.
   const ssh = spawn("/bin/sh", ["-c", 'trap "" INT QUIT; exec ssh -T "$@"', "sh", ...args], {
     env: io.environment(),
   });
@@ -90,7 +100,10 @@ async function dial(
   throw new ConnectError(`${action}: ${sshReason(code, stderr)}${hint}`, Code.Unavailable);
 }
 
-/** Returns the input and the paused output of a process as one stream, whose destruction ends the process. */
+/**
+ * Wraps a child process's input and paused output in one duplex stream. Destroying the stream kills the
+ * process.
+ */
 function socketOf(child: ChildProcessWithoutNullStreams): Duplex {
   const socket = new Duplex({
     allowHalfOpen: false,
@@ -103,11 +116,15 @@ function socketOf(child: ChildProcessWithoutNullStreams): Duplex {
   );
   child.stdin.on("error", (error) => socket.destroy(error));
   socket.once("close", () => child.kill());
-  // Deno's HTTP/2 sessions call these on any stream. A command exits without waiting for its connections.
+  // Deno's HTTP/2 sessions call `ref` and `unref` on any stream. They can be no-ops, because a command exits
+  // without waiting for its connections.
   return Object.assign(socket, { ref() {}, unref() {} });
 }
 
-/** Reads up to the end of the greeting, and returns its value; undefined if there is none. */
+/**
+ * Reads the output up to the end of the greeting line, and returns the Authorization value in that line.
+ * Returns undefined if no greeting arrives.
+ */
 function readGreeting(output: Readable): Promise<string | undefined> {
   return new Promise((resolve) => {
     let text = "";
