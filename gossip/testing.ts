@@ -72,7 +72,10 @@ export class Bench {
     else this.#deaf.delete(name);
   }
 
-  /** Drops all that a node sends, which also breaks streams to it. With `isMuted` false, delivers it again. */
+  /**
+   * Drops everything that a node sends, which also breaks streams to that node. With `isMuted` false,
+   * delivers the node's traffic again.
+   */
   mute(name: string, isMuted = true): void {
     if (isMuted) this.#muted.add(name);
     else this.#muted.delete(name);

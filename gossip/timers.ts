@@ -66,7 +66,7 @@ export class TimerHeap {
     this.#entries.push(entry);
     while (i > 0) {
       const parent = (i - 1) >> 1;
-      // Not `<`: timers with the same deadline run in the order in which they were set.
+      // `<=` instead of `<`, so that timers with the same deadline run in the order in which they were set.
       if (times[parent] <= atMs) break;
       this.#move(parent, i);
       i = parent;

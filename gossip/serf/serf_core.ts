@@ -32,7 +32,10 @@ export interface SerfCoreOptions extends WrapOptions {
   memberlist: MemberlistConfig;
   advertise: Endpoint;
   tags?: Tags;
-  /** See `SerfOptions.keyChangeRefusal`. */
+  /**
+   * If set, queries that would change the key ring are rejected with this error text; see
+   * `SerfOptions.keyChangeRefusal`.
+   */
   keyChangeRefusal?: string;
   events?: EventCache;
 }
@@ -161,7 +164,7 @@ export class SerfCore {
     return this.#config;
   }
 
-  /** Maximum size of a Serf message that fits into a packet, bytes. */
+  /** Maximum size of a Serf message that fits into a packet, in bytes. */
   get packetMessageBytes(): number {
     return this.#broadcasts.packetMessageBytes;
   }
@@ -262,14 +265,17 @@ export class SerfCore {
     this.#reconnector.rejoin(former, others);
   }
 
-  /** Announces another address of this node, by gossip and directly to a few members. */
+  /** Announces a new address of this node, by gossip and directly to a few members. */
   moveTo(nowMs: number, endpoint: Endpoint): void {
     if (this.#state !== "alive") return;
     this.reconnect(nowMs);
     this.memberlist.moveTo(endpoint);
   }
 
-  /** Contacts members soon; see {@linkcode Reconnector.hurry}. */
+  /**
+   * Contacts members a few times in the next seconds, instead of waiting for the next reconnect interval; see
+   * {@linkcode Reconnector.hurry}.
+   */
   reconnect(nowMs: number): void {
     this.memberlist.tick(nowMs);
     this.#reconnector.hurry(() => this.memberlist.pick(1)[0]?.endpoint);
@@ -301,8 +307,8 @@ export class SerfCore {
   }
 
   /**
-   * Sends a payload to each of these members in one packet, which may be lost or duplicated. Skips unknown names. Throws
-   * {@linkcode SerfError} if the payload fits into no packet.
+   * Sends a payload to each of the named members in one packet, which may be lost or duplicated. Skips
+   * unknown names. Throws {@linkcode SerfError} if the payload does not fit into one packet.
    */
   sendDirect(names: readonly string[], payload: Uint8Array): void {
     const limit = this.packetMessageBytes - 1;

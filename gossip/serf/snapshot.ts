@@ -1,7 +1,7 @@
 import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { SerfEvent } from "./events.ts";
 
-/** Minimum size at which a snapshot is compacted, bytes. */
+/** Minimum size at which a snapshot file is compacted, in bytes. */
 const COMPACT_MIN_BYTES = 128 * 1024;
 /** Compaction threshold of a snapshot per alive member, in bytes. The total threshold is at least {@linkcode COMPACT_MIN_BYTES}. */
 const COMPACT_MEMBER_BYTES = 256;
@@ -89,7 +89,7 @@ export class SnapshotLog {
         for (const member of event.members) {
           const address = formatHostPort(member);
           const known = this.#alive.get(member.name);
-          // Of updates only a new address is recorded.
+          // A member update is recorded only if it changes the address of a known member.
           if (event.kind === "member-update" && (known === undefined || known === address)) continue;
           this.#alive.set(member.name, address);
           lines += `alive: ${member.name} ${address}\n`;
@@ -135,7 +135,8 @@ export class SnapshotLog {
     for (const [name, address] of this.#alive) text += `alive: ${name} ${address}\n`;
     text +=
       `clock: ${this.#clocks.member}\nevent-clock: ${this.#clocks.event}\nquery-clock: ${this.#clocks.query}\n`;
-    // The members are kept, because a node with `rejoinAfterLeave` needs them after its restart.
+    // The members stay in the snapshot even after a leave, because a node with `rejoinAfterLeave` needs them
+    // after its restart.
     if (this.#hasLeft) text += "leave\n";
     this.#bytes = text.length;
     return text;

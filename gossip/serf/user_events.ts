@@ -24,7 +24,10 @@ interface Slot extends EventSlot {
    * nodes that start at the same time.
    */
   hashes: number[];
-  /** Digests of transient events, and of those beyond {@linkcode MAX_EVENTS_PER_TIME}. */
+  /**
+   * Digests of the events that are not stored in full: transient events, and events beyond {@linkcode
+   * MAX_EVENTS_PER_TIME}.
+   */
   digests?: Set<number>;
 }
 
