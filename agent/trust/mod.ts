@@ -1,6 +1,7 @@
 /**
- * Trust: which node this is (beacon/), what may run where (policy/), and what a workload has used (proof/).
- * All three work before the node has a cluster, because its workloads do; {@linkcode openTrust} then extends them to the other nodes.
+ * Trust: which node this is (beacon/), what may run where (policy/), and what resources a workload has used
+ * (proof/). All three work before the node has joined a cluster, because local workloads already run then.
+ * {@linkcode openTrust} later extends them to the other nodes.
  */
 
 import type { ClusterSubsystem } from "../cluster/mod.ts";
@@ -20,19 +21,19 @@ import { type ClusterProofs, openProofs, type Proofs, type ProofsOptions } from 
 
 export interface LocalTrustOptions extends Pick<BeaconOptions, "identity" | "engine" | "onReload"> {
   later: Pick<BeaconOptions, "onChange"> & {
-    /** Returns the nodes that policies evaluate. `beacon` describes this one. */
+    /** Returns the nodes that policies evaluate. `beacon` describes the local node. */
     candidates(beacon: NodeBeacon): readonly Candidate[];
   };
 }
 
-/** What works without a cluster. */
+/** The parts of the trust subsystem that work before the node has joined a cluster. */
 export interface LocalTrust {
   beacons: Beacon;
   policies: Policies;
   signatures: Signatures;
 }
 
-/** Opens this node's beacon and loads the policies. Throws `invalid` if the file of a policy is. */
+/** Opens this node's beacon and loads the policies. Throws `invalid` if a policy file is invalid. */
 export async function openLocalTrust(node: NodeContext, options: LocalTrustOptions): Promise<LocalTrust> {
   const { config, nodeId, version, stack, registry, log } = node;
   const { identity, engine, onReload, later, later: { onChange } } = options;
@@ -44,7 +45,10 @@ export async function openLocalTrust(node: NodeContext, options: LocalTrustOptio
   return { beacons, policies, signatures: signaturesOf(identity, node) };
 }
 
-/** Begins to record what workloads use. Call it before they are adopted, so that it misses none of their events. */
+/**
+ * Starts recording the resource use of workloads. Call this before the workloads are adopted, so that no
+ * workload event is missed.
+ */
 export function recordUsage(
   { config, stack, registry, log }: NodeContext,
   { identity, manager, engine, later: { onChange } }:
@@ -58,7 +62,10 @@ export function recordUsage(
   return proofs;
 }
 
-/** Applies the policies to the adopted workloads, now and after each change, and continues their proofs once the node has started. */
+/**
+ * Applies the network policies to the adopted workloads, now and after each policy change. Resumes recording
+ * the workloads' proofs once the node has started.
+ */
 export function resumeTrust(
   { stack }: NodeContext,
   { localTrust: { policies }, proofs, manager, later }: Omit<TrustOptions, "cluster"> & {
@@ -84,7 +91,10 @@ export interface TrustSubsystem extends LocalTrust {
   clusterProofs: ClusterProofs;
 }
 
-/** Lets this node verify the commands, measurements and proofs of the others, and serves its own. */
+/**
+ * Enables verifying the commands, measurements and proofs of other nodes, and serves this node's measurements
+ * and proofs.
+ */
 export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions): TrustSubsystem {
   const { localTrust, proofs, manager, cluster } = options;
   const { beacons, beacons: { beacon } } = localTrust;

@@ -14,7 +14,10 @@ import { endpointText } from "./registry_endpoint.ts";
 
 export interface RegistryOptions {
   endpoint: RegistryEndpoint;
-  /** Returns the registration as JSON. Called for each registration, so that it contains the current beacon. */
+  /**
+   * Returns the registration as JSON. Called for each registration, so that the registration contains the
+   * current beacon.
+   */
   registration: () => string;
   onState?: (isConnected: boolean) => void;
   log: Log;
@@ -50,7 +53,7 @@ export class Registry implements AsyncDisposable {
     this.#arm();
   }
 
-  /** Cancels the running request and waits for its end. */
+  /** Cancels the request in progress and waits for it to finish. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new Error("the agent is stopping"));
     clearTimeout(this.#timer);
@@ -145,7 +148,7 @@ export class RegistryLink {
     return nowMs >= this.#dueMs ? "health" : undefined;
   }
 
-  /** Time of the next request. */
+  /** Time at which the next request to the registry is due, on the monotonic clock. */
   get nextMs(): number {
     return this.#state.kind === "disconnected" ? this.#dueMs : Math.min(this.#dueMs, this.#registerMs);
   }
@@ -223,7 +226,7 @@ export function registrationText(identity: NodeIdentity, info: RegistrationInfo)
 
 /** Timeout of a request to the beacon registry, milliseconds. */
 const REGISTRY_CALL_MS = 5_000;
-/** Maximum size of a response of the beacon registry, bytes. A larger one counts as a failure. */
+/** Maximum size of a response from the beacon registry, in bytes. A larger response counts as a failure. */
 export const MAX_REGISTRY_ANSWER_BYTES = 65_536;
 
 /** Client of an external beacon registry. Both methods throw an Error with the reason on failure or abort. */
@@ -292,7 +295,7 @@ async function exchange(
     try {
       connection.close();
     } catch {
-      // Already closed.
+      // The connection was already closed.
     }
   };
   signal.addEventListener("abort", close, { once: true });

@@ -1,7 +1,10 @@
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { RegistryEndpoint } from "../../config.ts";
 
-/** Parses the URL of a beacon registry: `http://…`, `https://…` or `tcp://host:port`. Throws an Error if it is invalid. */
+/**
+ * Parses the URL of a beacon registry: `http://…`, `https://…` or `tcp://host:port`. Throws an Error if the
+ * URL is invalid.
+ */
 export function parseRegistryEndpoint(text: string): RegistryEndpoint {
   const shown = text.slice(0, 200);
   if (!URL.canParse(text)) throw new Error(`"${shown}" is not a URL`);

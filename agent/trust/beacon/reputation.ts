@@ -44,11 +44,14 @@ export const MAX_HEARSAY = 20;
 const HEARSAY_EACH = 4;
 /** Half-life of an event's weight, milliseconds. */
 export const HALF_LIFE_MS = 86_400_000;
-/** Maximum number of nodes whose events are stored; the least recently observed node is evicted. */
+/**
+ * Maximum number of nodes whose reputation events are stored. Beyond the limit, the least recently observed
+ * node is evicted.
+ */
 export const MAX_JUDGED = 16_384;
 /** Maximum number of observations that a node shares. The worst scores take precedence, then the highest weights. */
 export const MAX_SHARED_OBSERVATIONS = 12;
-/** Minimum weight of a shared observation. */
+/** Minimum weight that an observation needs in order to be shared with other nodes. */
 const MIN_SHARED_WEIGHT = 1;
 
 /**
@@ -61,18 +64,18 @@ export interface SharedObservation {
   weight: number;
 }
 
-/** Observations that another node shares in its verified state. */
+/** The observations that another node has published in a verified state. */
 export interface Testimony {
   /** Id of the observing node. */
   by: string;
   observations: readonly SharedObservation[];
 }
 
-/** Reputation of a node, and the observations behind it. */
+/** Reputation of a node, with a summary of the observations that it is based on. */
 export interface ReputationScore {
   /** Score from 0 to 1. */
   score: number;
-  /** Score from this node's own observations alone; absent if it has none. */
+  /** Score based only on this node's own observations. Absent if there are none. */
   own?: number;
   ownWeight: number;
   /** Number of other nodes whose observations are included in the score. */
@@ -96,12 +99,12 @@ interface Hearsay {
 }
 
 /**
- * Calculates the reputation of other nodes from two sources: the events that this node has observed, and the weighted median of the
- * observations that other nodes share. A pure state machine.
+ * Calculates the reputation of other nodes from two sources: the events that this node has observed, and the
+ * weighted median of the observations that other nodes share. A pure state machine.
  *
- * An observer's weight depends on its own reputation and is at most {@linkcode HEARSAY_EACH}. All observers together weigh at most
- * {@linkcode MAX_HEARSAY}. Dishonest observers with less than half of the weight cannot move the median out of the range of the
- * honest scores.
+ * An observer's weight depends on the observer's own reputation, and is at most {@linkcode HEARSAY_EACH}. All
+ * observers together weigh at most {@linkcode MAX_HEARSAY}. Dishonest observers with less than half of the
+ * weight cannot move the median out of the range of the honest scores.
  */
 export class Reputation {
   readonly #selfId: string;
@@ -165,8 +168,8 @@ export class Reputation {
   }
 
   /**
-   * Returns the reputation of a node. `start` is its initial reputation. If `nodeId` is this node, only `start` and the
-   * observations of other nodes count.
+   * Returns the reputation of a node. `start` is the node's initial reputation. If `nodeId` is this node,
+   * only `start` and the observations of other nodes count.
    */
   judge(nodeId: string, start: number, nowMs: number): ReputationScore {
     const { good, bad } = this.#evidence(nodeId, nowMs);
@@ -192,8 +195,8 @@ export class Reputation {
   }
 
   /**
-   * Returns the trust in an observer: a factor from 0 to 1 for the weight of its observations. Calculated from the events that this
-   * node has stored for the observer; 0.5 if there are none.
+   * Returns the trust in an observer: a factor from 0 to 1 for the weight of the observer's reports. It is
+   * calculated from the events that this node has stored about the observer, and is 0.5 if there are none.
    */
   #trust(nodeId: string, nowMs: number): number {
     const { good, bad } = this.#evidence(nodeId, nowMs);

@@ -49,9 +49,9 @@ export interface PinningOptions {
 }
 
 /**
- * Verifies the signature of a node's state. The signing key must be the node's pinned key, or a key to which the node has rotated
- * since. If no key is pinned yet, the node id must be derived from the signing key or from the first key of the rotation history.
- * Once a key is pinned, the node's unsigned states are refused.
+ * Verifies the signature of a node's state. The signing key must be the node's pinned key, or a key to which
+ * the node has rotated since. If no key is pinned yet, the node id must be derived from the signing key or
+ * from the first key of the rotation history. Once a key is pinned, the node's unsigned states are rejected.
  */
 export class PinningVerifier implements StateVerifier {
   readonly #options: PinningOptions;
@@ -97,8 +97,8 @@ export function recordAuthor(identity: NodeIdentity): RecordAuthor {
 }
 
 /**
- * Verifies a record's signature and the identity of its writer: the writer's node id must be derived from the signing key, or from
- * the first key of its rotation history.
+ * Verifies a record's signature and the identity of the writer. The writer's node id must be derived from the
+ * signing key, or from the first key of the writer's rotation history.
  */
 export const verifyRecord: VerifyRecord = ({ version, signature, ...claimed }, bytes) => {
   const claim = stateClaim(

@@ -27,7 +27,10 @@ export interface Candidate {
   reputation?: number;
   workloads: readonly PlacedWorkload[];
   cordoned?: boolean;
-  /** Whether the node runs a different agent that does not enforce policies, such as the original Go implementation. */
+  /**
+   * Whether the node runs a different agent that does not enforce policies, such as the upstream Go
+   * implementation.
+   */
   isForeign?: boolean;
   /** Free capacity of the node. */
   capacity?: { milliCpus: number; memoryBytes: number };
@@ -45,15 +48,18 @@ export interface PlacedWorkload {
 
 /** Workload for which a policy is evaluated. `WorkloadSpec` is assignable to this type. */
 export interface PlacementRequest {
-  /** Id of the workload if it is being moved or rescheduled. Rules and quotas do not count its existing copy. */
+  /**
+   * Id of the workload if it is being moved or rescheduled. Rules and quotas do not count the workload's
+   * existing instance.
+   */
   id?: string;
   name?: string;
   image: string;
   milliCpus: number;
-  /** CPU that a node allocates; by default `milliCpus`. */
+  /** CPU that a node reserves for the workload, in thousandths of a core. `milliCpus` by default. */
   reservedMilliCpus?: number;
   memoryBytes: number;
-  /** Memory that a node allocates; by default `memoryBytes`. */
+  /** Memory that a node reserves for the workload, in bytes. `memoryBytes` by default. */
   reservedBytes?: number;
   /** Whether the workload may exceed `milliCpus` while CPUs are idle. */
   usesIdleCpus?: boolean;
@@ -61,7 +67,7 @@ export interface PlacementRequest {
   usesFreeMemory?: boolean;
   /** Environment variables as `KEY=value`; only the keys are evaluated. */
   env: readonly string[];
-  /** The keys of `secretEnv` are environment variables too. */
+  /** The workload's secrets. The keys of `secretEnv` count as environment variables too. */
   secrets?: { secretEnv: Readonly<Record<string, string>> };
   ports: readonly { hostPort: number; containerPort: number }[];
   published?: readonly { hostPort: number; containerPort: number; count?: number }[];
@@ -84,7 +90,7 @@ export interface Violation {
   advisory: boolean;
 }
 
-/** Properties of this node that its beacon provides. */
+/** The properties of this node that come from the node's beacon. */
 export type LocalNodeInfo = Pick<
   Candidate,
   "capabilities" | "pricePerGb" | "reputation" | "queueDepth" | "latencyMs" | "jitterMs" | "packetLossPercent"
@@ -133,10 +139,10 @@ const MEBIBYTE = 1_048_576;
 
 export interface RemoteCandidateOptions {
   name: string;
-  /** Whether the node signed its state. The reputation in an unsigned state is ignored. */
+  /** Whether the node's state has a verified signature. The reputation in an unsigned state is ignored. */
   isVerified: boolean;
   measured?: Measured;
-  /** Workloads of the node; by default those in its state. */
+  /** Workloads of the node. By default, the workloads in the node's published state. */
   workloads?: readonly PlacedWorkload[];
 }
 
@@ -172,7 +178,10 @@ export function remoteCandidate(state: NodeStateResponse, options: RemoteCandida
   };
 }
 
-/** Converts a workload of a node's published state to the properties that policies evaluate. Omitted fields get their defaults. */
+/**
+ * Converts a workload in a node's published state to the properties that policies evaluate. Omitted fields
+ * get default values.
+ */
 export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkload {
   const name = sourceRequest?.name ?? "";
   const milliCpus = sourceRequest?.milliCpus || (sourceRequest?.cores || DEFAULT_CORES) * 1000;
@@ -186,15 +195,18 @@ export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkloa
   };
 }
 
-/** Parses a reputation score. It is transmitted as text, for compatibility with the original Go implementation. */
+/**
+ * Parses a reputation score, which is transmitted as text for compatibility with the upstream Go
+ * implementation.
+ */
 function scoreOf(text: string): number | undefined {
   const score = text.trim() === "" ? NaN : Number(text);
   return Number.isFinite(score) ? score : undefined;
 }
 
 /**
- * Returns the policy fields of this node's published state: the id and mode of its policy, and the node's tags as sorted
- * `key=value` strings.
+ * Returns the policy fields of this node's published state: the id and mode of the node's policy, and the
+ * node's tags as sorted `key=value` strings.
  */
 export function policyContext(
   policy: Policy | undefined,

@@ -40,7 +40,7 @@ export function convertPolicy(file: PolicyFile, report: Report): Policy {
   };
 }
 
-/** Returns the id of a policy: the SHA-256 digest of its canonical JSON (RFC 8785). */
+/** Returns the id of a policy: the SHA-256 digest of the policy's canonical JSON (RFC 8785). */
 export function policyId(file: PolicyFile): string {
   return `sha256:${createHash("sha256").update(canonicalize(file) as string).digest("hex")}`;
 }
@@ -222,7 +222,10 @@ function convertEgress(
   return cidrs.flatMap((cidr) => protocols.map((protocol) => ({ cidr, protocol, ports })));
 }
 
-/** Returns the canonical form of a network; nothing if it is invalid. */
+/**
+ * Returns the canonical form of a network as a one-element list. If the network is invalid, reports the error
+ * and returns an empty list.
+ */
 function convertCidr(text: string, pointer: string, report: Report): string[] {
   const parsed = text.includes(":") ? canonicalIpv6Cidr(text) : parseCidr(text);
   if (typeof parsed === "string") return [parsed];

@@ -14,7 +14,7 @@ export interface RankedNode {
   /** Score from 0 to 1; higher is better. */
   score: number;
   terms: readonly ScoreTerm[];
-  /** Violations of permissive policies. They do not exclude the node. */
+  /** The node's violations of permissive policies, which do not exclude the node. */
   violations: readonly Violation[];
 }
 
@@ -95,7 +95,7 @@ export function layersOf(policy: Policy): Policy[] {
   return policy.advisory === undefined ? [policy] : [policy, ...layersOf(policy.advisory)];
 }
 
-/** Evaluation result of one node. Its score terms are computed lazily. */
+/** Evaluation result of one node. The score terms are computed lazily. */
 class Verdict implements RefusedNode {
   readonly reasons: Violation[] = [];
   readonly violations: Violation[] = [];
@@ -201,12 +201,16 @@ function mebibytes(bytes: number): number {
 }
 
 /**
- * Result of evaluating a policy for one node: the reason for its refusal, or a score from 0 to 1. If the node violates a permissive
- * policy, its score is reduced by 1, so that it ranks below the compliant nodes.
+ * Result of evaluating a policy for one node: the reason why the node is refused, or a score from 0 to 1. If
+ * the node violates a permissive policy, the score is reduced by 1, so that the node ranks below the
+ * compliant nodes.
  */
 export type Judgement = { refused: string } | { score: number };
 
-/** Returns a function that maps a node id to its result in an evaluation. Nodes that were not evaluated are refused. */
+/**
+ * Returns a function that looks up a node's result in an evaluation by node id. Nodes that were not evaluated
+ * count as refused.
+ */
 export function judgements(evaluation: Evaluation): (nodeId: string) => Judgement {
   const byId = new Map<string, Judgement>();
   for (const { node, score, violations } of evaluation.ranked) {

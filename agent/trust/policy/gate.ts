@@ -51,9 +51,9 @@ export interface ChosenPolicy {
 }
 
 /**
- * Admission control for workloads: combines the cluster's policy with the request's, evaluates the result, counts and logs
- * violations, and converts refusals to errors. If the evaluation throws, the workload is refused by default (fail closed), and
- * admitted if the policy sets `on_failure` to `permissive`.
+ * Admission control for workloads. Combines the cluster's policy with the request's policy, evaluates the
+ * result, counts and logs violations, and converts refusals to errors. If the evaluation throws, the workload
+ * is refused by default (fail closed), and admitted if the policy sets `on_failure` to `permissive`.
  */
 export class PolicyGate {
   readonly #options: PolicyGateOptions;
@@ -163,7 +163,7 @@ export class PolicyGate {
 
   #evaluateHere(policy: Policy, request: PlacementRequest): Evaluation {
     const { nodeId } = this.#options;
-    // The caller checks capacity and whether the node is cordoned.
+    // Ignores this node's capacity and cordon, because the caller checks them.
     const nodes = this.#options.candidates().map((node) =>
       node.id === nodeId ? { ...node, capacity: undefined, cordoned: false } : node
     );
@@ -174,7 +174,10 @@ export class PolicyGate {
     return evaluation;
   }
 
-  /** Runs an evaluation and records its metrics. Returns undefined if the evaluation failed and `on_failure` is `permissive`. */
+  /**
+   * Runs a policy evaluation and records metrics. Returns undefined if the evaluation failed and `on_failure`
+   * is `permissive`.
+   */
   #try(
     policy: Policy,
     work: () => Evaluation,
@@ -207,7 +210,10 @@ export class PolicyGate {
     }
   }
 
-  /** Counts violations. Logs those of permissive policies if `isLogged` is set. */
+  /**
+   * Counts the violations in an evaluation. If `isLogged` is set, also logs the violations of permissive
+   * policies.
+   */
   #report(evaluation: Evaluation, isLogged: boolean): void {
     const { observe } = this.#options;
     const report = (violation: Violation, node?: string) => {
@@ -239,14 +245,14 @@ export interface Ranking {
   chosen(nodeId: string): void;
 }
 
-/** Returns the network rules of an enforcing policy; a permissive one does not restrict the network. */
+/** Returns the network rules of an enforcing policy. A permissive policy does not restrict the network. */
 function networkRulesOf(policy: Policy | undefined): NetworkRules | undefined {
   return policy?.mode === "enforce" ? policy.network : undefined;
 }
 
 /**
- * Creates an error that lists all reasons for a refusal. Its code is `precondition` if only the node violates rules, and `denied`
- * if the request does.
+ * Creates an error that lists all reasons for a refusal. The error code is `precondition` if only the node
+ * violates rules, and `denied` if the request does.
  */
 export function refusal(policy: Policy, reasons: readonly Violation[], node: string): RuntimeError {
   const ofNode = ({ rule }: Violation) =>

@@ -40,7 +40,9 @@ export interface Policies extends Feature {
   context: () => PolicyContext;
 }
 
-/** Loads the cluster's policy, and reloads it when its file changes. Throws `invalid` if the file is invalid. */
+/**
+ * Loads the cluster's policy, and reloads it when the file changes. Throws `invalid` if the file is invalid.
+ */
 export async function openPolicies(options: PoliciesOptions): Promise<Policies> {
   const { config, nodeId, candidates, onReload, registry, log } = options;
   const metrics = new PolicyMetrics(registry);
@@ -66,7 +68,7 @@ export async function openPolicies(options: PoliciesOptions): Promise<Policies> 
     elapsedMs: () => performance.now(),
     observe,
   });
-  // The policies determine the node, so the requested one is ignored.
+  // Ignores the node named in the request, because the policies determine the node.
   const parse = (request: VmSpawnRequest) => parseSpawn({ ...request, node: "" }, parseContext(config));
   const owned = stack.move();
   return {

@@ -217,7 +217,7 @@ function besideCheck(
   const text = selectorText(selector);
   return (node) => {
     const domain = domainOf(node);
-    // A node without the tag is in no domain.
+    // A node without the tag belongs to no topology domain, so no workload counts for the node.
     const found = domain === undefined ? 0 : count(domain);
     if (wanted ? found > 0 : found === 0) return undefined;
     return {
@@ -234,15 +234,18 @@ function rounded(value: number): number {
   return Math.round(value * 10_000) / 10_000;
 }
 
-/** Number of selected workloads by domain. A domain is a single node, or all nodes with the same value of a tag. */
+/**
+ * Number of selected workloads per topology domain. A domain is a single node, or all nodes with the same
+ * value of a tag.
+ */
 export interface Tally {
-  /** Returns the domain of a node; undefined if the node lacks the selector's tag. */
+  /** Returns the topology domain of a node, or undefined if the node lacks the selector's tag. */
   domainOf(node: Candidate): string | undefined;
-  /** Returns the number of workloads in a domain. */
+  /** Returns the number of selected workloads in a topology domain. */
   count(domain: string): number;
 }
 
-/** Counts the workloads that a selector matches, by domain. */
+/** Counts the workloads that a selector matches, per topology domain. */
 export function tally(selector: Selector, request: PlacementRequest, nodes: readonly Candidate[]): Tally {
   const isMeant = compileSelector(selector, request);
   const { tag } = selector;

@@ -14,7 +14,7 @@ export function glob(pattern: string): Match {
   }
   return (text) => {
     if (text.length < least || !text.startsWith(first) || !text.endsWith(last)) return false;
-    // Matching each piece at the leftmost position leaves the most text for the others.
+    // Matching each piece at the leftmost position leaves the most text for the remaining pieces.
     let at = first.length;
     for (const piece of rest) {
       const found = text.indexOf(piece, at);
@@ -72,12 +72,15 @@ function places(units: readonly (string | symbol)[]): Match {
   }
 }
 
-/** Further host names of Docker Hub. */
+/** Alternative host names of Docker Hub, besides `docker.io`. */
 const DOCKER_HUB = ["index.docker.io", "registry-1.docker.io", "registry.hub.docker.com"];
 
 /** Options of image patterns. */
 export interface PatternOptions {
-  /** Also matches other spellings of the registry, such as `Registry.example:443`. For rules that restrict the images that they match. */
+  /**
+   * Whether to also match other spellings of the registry, such as `Registry.example:443`. Set this for rules
+   * that restrict the matched images, so that a different spelling cannot evade the rule.
+   */
   anySpelling?: boolean;
 }
 
@@ -126,7 +129,10 @@ export function repositoryPattern(
     matchPath(repositoryOf(image)) || matchUsual?.(withUsualRegistry(repositoryOf(image))) === true;
 }
 
-/** Spells the registry of `REGISTRY/REPOSITORY` in lower case and without the port of HTTPS, and Docker Hub as `docker.io`. */
+/**
+ * Normalizes the registry in `REGISTRY/REPOSITORY`: lower case, without the default HTTPS port, and with
+ * Docker Hub as `docker.io`.
+ */
 function withUsualRegistry(path: string): string {
   return path.replace(/^[^/]+/, (registry) => {
     const host = registry.toLowerCase().replace(/:0+(?=[0-9]+$)/, ":").replace(/:443$/, "");

@@ -8,7 +8,7 @@ import type { PlacedWorkload, PlacementRequest } from "./candidates.ts";
 import { anyOf, glob, imagePattern, parseImageName, repositoryPattern } from "./pattern.ts";
 import type { Permissions, Policy, Quota } from "./policy.ts";
 
-/** A violated rule with its reason. */
+/** A violated rule, with the reason for the violation. */
 export interface Finding {
   rule: string;
   reason: string;
@@ -255,7 +255,7 @@ function sum<T>(items: readonly T[], of: (item: T) => number): number {
   return items.reduce((total, item) => total + of(item), 0);
 }
 
-/** Truncates a value from the request and replaces its control characters, for a single-line error message. */
+/** Truncates a value from the request and replaces control characters, for a single-line error message. */
 function shown(text: string): string {
   return excerpt(text, MAX_SHOWN);
 }
