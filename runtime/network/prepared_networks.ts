@@ -3,10 +3,13 @@ import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/errors.ts";
 import type { NetworkAttachOptions } from "./contract.ts";
 
-/** Maximum number of networks that are created in advance. Further ones are created with their containers. */
+/** Maximum number of networks that are created in advance. Additional networks are created on demand. */
 export const MAX_PREPARED = 4;
 
-/** Delay before the next network is prepared, in milliseconds. It restarts with each change of a container's network. */
+/**
+ * Delay before the next network is prepared, in milliseconds. The delay restarts with each change of a
+ * container's network.
+ */
 const IDLE_MS = 100;
 
 /** Prefix of the ids of prepared networks. No container id has two hyphens in a row. */
@@ -66,7 +69,7 @@ export class PreparedNetworks implements AsyncDisposable {
    * waits for removals that earlier calls have started.
    */
   clear(): Promise<unknown> {
-    const earlier = this.#clearing.catch(() => {}); // reported to its caller
+    const earlier = this.#clearing.catch(() => {}); // the earlier call reports its own error
     return this.#clearing = allDone([earlier, this.#removeAll()]);
   }
 
@@ -105,7 +108,8 @@ export class PreparedNetworks implements AsyncDisposable {
       this.#creating = undefined;
       this.#plan();
     }, (error) => {
-      // Fails, for example, if all addresses are in use. Retried after the next change of a container's network.
+      // Creation fails if, for example, all addresses are in use. It is retried after the next change of a
+      // container's network.
       this.#creating = undefined;
       if (!cancel.signal.aborted) log.debug("cannot prepare a network", { error: reasonOf(error) });
     });

@@ -13,12 +13,16 @@ export const PRIVATE_IPV4_NETWORKS: readonly string[] = [
   "224.0.0.0/3",
 ];
 const isPrivateIpv4 = matcher("ipv4", PRIVATE_IPV4_NETWORKS);
-/** The same for IPv6, and IPv4 addresses in its notation. */
+/**
+ * Tests for unspecified, loopback, private, link-local and multicast IPv6 addresses, and for IPv4 addresses
+ * in IPv6 notation.
+ */
 const isPrivateIpv6 = matcher("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe80::/10", "ff00::/8"]);
 
 /**
- * Source under which a workload sees a public client whose own address cannot be kept. It is in the former anycast prefix of 6to4
- * (RFC 7526): no client has it, and yet allow lists count it as public (docs/explanations/network.md#the-clients-address).
+ * The SNAT address: the source address that a workload sees for a public client whose own address cannot be
+ * preserved. It is in the former anycast prefix of 6to4 (RFC 7526), so no client has it, and yet allowlists
+ * count it as public. See docs/explanations/network.md#the-clients-address.
  */
 export const SNAT_ADDRESS = "192.88.99.104";
 
@@ -41,15 +45,15 @@ export const METADATA_NETWORKS: Readonly<Record<"ipv4" | "ipv6", readonly string
   ipv6: [
     // AWS: fd00:ec2::254, and fd00:ec2::23 for the identities of pods.
     "fd00:ec2::/64",
-    // Google.
+    // Google's metadata service.
     "fd20:ce::254",
-    // Oracle.
+    // Oracle's metadata service.
     "fd00:c1::a9fe:a9fe",
-    // Akamai (Linode).
+    // Akamai's (Linode's) metadata service.
     "fd00:a9fe:a9fe::1",
-    // Scaleway.
+    // Scaleway's metadata service.
     "fd00:42::42",
-    // Alibaba.
+    // Alibaba's metadata service.
     "fd00:100::100:200",
   ],
 };
@@ -59,7 +63,10 @@ export function isPrivateAddress(address: string): boolean {
   return address.includes(":") ? isPrivateIpv6(address) : isPrivateIpv4(address);
 }
 
-/** Returns a test for these networks. It loads `node:net` at its first use, which most of the proxy's workers never make. */
+/**
+ * Returns a function that tests whether an address is in one of these networks. It loads `node:net` only on
+ * first use, because most of the proxy's workers never call it.
+ */
 function matcher(family: "ipv4" | "ipv6", texts: readonly string[]): (address: string) => boolean {
   let list: BlockList | undefined;
   return (address) => (list ??= subnets(family, texts)).check(address, family);

@@ -28,43 +28,67 @@ import {
 import { PROXY_USER } from "../lib/processes.ts";
 
 const TIMEOUT_MS = 30_000;
-/** Both ends of the loop have this MAC address, so that they need no ARP. */
+/**
+ * MAC address of both ends of the loop, the veth pair for published ports. With the same address, the ends
+ * need no ARP.
+ */
 const LOOP_MAC = "02:68:63:70:00:00";
-/** Address of the loop's exit. Reverse path filtering drops everything on an interface without one. */
+/**
+ * IP address of the loop's exit. The exit needs one, because reverse path filtering drops everything on an
+ * interface without an address.
+ */
 const LOOP_ADDRESS = "127.104.99.1";
 /** Next hop of packets that enter the loop: the dummy address of RFC 7600. */
 const LOOP_HOP = "192.0.0.8";
-/** The same for IPv6: an address of the prefix for packets that are discarded (RFC 6666). */
+/** Next hop of IPv6 packets that enter the loop: an address in the discard prefix of RFC 6666. */
 const LOOP_HOP_IPV6 = "100::6863";
-/** Size of the packets that pass every tunnel, bytes. */
+/** Largest packet size that passes every tunnel, in bytes. */
 const MIN_MTU = 576;
 const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
-/** Key of the sets of ports. */
+/** The nft expression that is the key of the sets of ports. */
 const TO_PORT = "meta l4proto . th dport";
-/** Numbers of the protocols, for elements of sets. nft lists their names only on machines that have /etc/protocols. */
+/**
+ * IP protocol numbers for the elements of nft sets. Numbers are used because nft lists names only on machines
+ * that have /etc/protocols.
+ */
 const PROTOCOLS = { tcp: 6, udp: 17 };
 
-/** `count` consecutive ports of a container, from `containerPort`. */
+/** A range of `count` consecutive ports of a container, starting at `containerPort`. */
 interface ContainerPorts {
   protocol: "tcp" | "udp";
   containerPort: number;
   count: number;
 }
 
-/** Ports of this node, from `hostPort`, that lead to as many ports of containers. */
+/**
+ * A range of this node's ports, starting at `hostPort`, that is forwarded to an equally long range of
+ * container ports.
+ */
 export interface ForwardedPort extends ContainerPorts {
   hostPort: number;
-  /** Addresses of the node, at least one; absent for all. Loopback addresses are never forwarded. */
+  /**
+   * The node's addresses on which the ports are forwarded: at least one, or absent for all addresses.
+   * Loopback addresses are never forwarded.
+   */
   hosts?: readonly string[];
   /** Host ports within the range that are left to other programs. */
   except: readonly number[];
-  /** IPv4 addresses of the containers on any node, which take turns. Without any, connections reach the node's own socket. */
+  /**
+   * IPv4 addresses of the target containers on any node, which are used round-robin. If there are none,
+   * connections reach the node's own socket.
+   */
   targets: readonly string[];
 }
 
-/** A port at IPv6 `hosts`. Its `targets` are on this node, and count only while they listen on IPv6. */
+/**
+ * A port that is forwarded on the IPv6 addresses `hosts`. The `targets` are on this node, and are used only
+ * while they listen on IPv6.
+ */
 export interface Ipv6Port extends ForwardedPort {
-  /** Whether the node has no socket of its own at the port. Then all targets count. */
+  /**
+   * Whether the node has no relay socket on this port. In that case, all targets are used, even if they are
+   * not known to listen on IPv6.
+   */
   hasNoRelay?: boolean;
 }
 
@@ -74,7 +98,7 @@ export interface PortRules {
   forwardedIpv6?: readonly Ipv6Port[];
   /** Ports of this node's containers to which other nodes may forward. */
   exposed: readonly (ContainerPorts & { address: string })[];
-  /** Subnets of the nodes that may do so, IPv4 CIDR; none if absent. */
+  /** Subnets of the nodes that may forward to the `exposed` ports, as IPv4 CIDRs; none if absent. */
   nodeSubnets?: readonly string[];
   waits?: readonly Wait[];
 }
@@ -85,9 +109,9 @@ interface PortForwardingOptions {
   gates: Pick<SleepGates, "setWaits">;
   /** An nft table of the family `netdev`. */
   fragmenting: Pick<ManagedTable, "set" | "restore">;
-  /** Returns the node's end of each container's link, by the container's address. */
+  /** Returns the name of the host's end of each container's link, by the container's address. */
   interfaces: () => ReadonlyMap<string, string>;
-  /** `table` is of the family `ip6`. `isOn` reports whether containers have IPv6 by now. */
+  /** `table` has the family `ip6`. `isOn` returns whether containers currently have IPv6. */
   ipv6: { table: Table; isOn: () => boolean; findListeners: FindListeners };
   run: RunCommand;
   writeSysctl: WriteSysctl;
@@ -97,18 +121,19 @@ interface PortForwardingOptions {
 /**
  * Forwards published ports with DNAT (docs/explanations/network.md).
  *
- * Firewalls of hosts filter the hook input, which forwarded packets do not pass. So the first packet of an outside client is not
- * translated at once. If it gets to the end of that hook, it is sent through the loop, a veth pair, and translated when it arrives again.
+ * Host firewalls filter in the hook `input`, which forwarded packets do not pass. So the first packet of an
+ * outside client is not translated at once. If it reaches the end of that hook, it is sent through "the
+ * loop", a veth pair, and translated when it arrives again.
  *
- * Connections on loopback are left to the proxy. DNAT for them would need `route_localnet` on the node's end of every link, which would leave
- * only a firewall rule between containers and the host's loopback services.
+ * Connections on loopback are left to the proxy. DNAT for them would need `route_localnet` on the host's end
+ * of every link, which would leave only a firewall rule between containers and the host's loopback services.
  */
 export class PortForwarding {
   readonly #lock = new Mutex();
   #rules?: PortRules;
   /** Interface index of the loop's entry; absent unless the loop is known to be ready. */
   #loopIndex?: number;
-  /** The UDP ports for which stale flows were last removed, as JSON, by IP version. */
+  /** The UDP port rules, as JSON, for which stale conntrack entries were last removed, by IP version. */
   readonly #flushed: { 4?: string; 6?: string } = {};
   readonly #listeners: Ipv6Listeners;
 
@@ -117,8 +142,9 @@ export class PortForwarding {
   }
 
   /**
-   * Replaces the rules. Open TCP connections stay with their container; UDP clients leave one that is no target any more. Until the
-   * first call, the rules of an earlier agent apply. Throws `failed`.
+   * Replaces the forwarding rules. Open TCP connections stay with their container. UDP clients are moved away
+   * from a container that is no longer a target. Until the first call, the previous agent's rules apply.
+   * Throws `failed`.
    */
   set(rules: PortRules): Promise<void> {
     return this.#lock.runExclusive(async () => {
@@ -135,14 +161,21 @@ export class PortForwarding {
     });
   }
 
-  /** Follows servers that begin or cease to listen on IPv6. Call it periodically; it does nothing until one is due. Throws `failed`. */
+  /**
+   * Updates the IPv6 rules when servers start or stop listening on IPv6. Call it periodically. It does
+   * nothing until a server is due for a check. Throws `failed`.
+   */
   async followListeners(): Promise<void> {
-    // Without the lock: each container costs a process, and a failover must not wait for hundreds.
+    // Check without the lock, because each container costs a process, and a failover must not wait for
+    // hundreds of them.
     if (!await this.#listeners.check(performance.now())) return;
     await this.#lock.runExclusive(() => this.#writeIpv6(this.#rules!));
   }
 
-  /** Returns the ports whose IPv6 clients are relayed although a target is on this node, because none is known to listen on IPv6. */
+  /**
+   * Returns the ports whose IPv6 clients go through the proxy's relay although a target is on this node,
+   * because no target is known to listen on IPv6.
+   */
   ipv4OnlyPorts(): Ipv6Port[] {
     return (this.#rules?.forwardedIpv6 ?? []).filter((port) =>
       !port.hasNoRelay && port.targets.length > 0 &&
@@ -150,7 +183,9 @@ export class PortForwarding {
     );
   }
 
-  /** Restores the loop if another program has removed or changed it. Throws `failed`. */
+  /**
+   * Restores the veth loop for published ports if another program has removed or changed it. Throws `failed`.
+   */
   restore(): Promise<void> {
     return this.#lock.runExclusive(async () => {
       this.#loopIndex = undefined;
@@ -164,14 +199,17 @@ export class PortForwarding {
     return this.#lock.runExclusive(() => this.#restoreFragmenting());
   }
 
-  /** Returns the sockets of other processes and of the kernel for which `matters` is true. Throws `failed`. */
+  /**
+   * Returns the listening sockets of other processes and of the kernel for which `matters` is true. Throws
+   * `failed`.
+   */
   async foreignSockets(matters: (socket: ListeningSocket) => boolean): Promise<ListeningSocket[]> {
     const own = new RegExp(`,pid=${Deno.readLinkSync("/proc/self")},| uid:${PROXY_USER} ino:`);
     const list = async (flags: string) => {
       const lines = (await this.#run("ss", [flags])).split("\n");
       return lines.filter((line) => !own.test(line)).flatMap(parseSocket).filter(matters);
     };
-    // To name the processes, ss reads all open files of the machine.
+    // Ask for process names only if a socket matches, because ss then reads all open files of the machine.
     return (await list("-Hlntue")).length === 0 ? [] : await list("-Hlntuep");
   }
 
@@ -206,7 +244,7 @@ export class PortForwarding {
     const loopIndex = ports.length === 0 ? undefined : this.#loopIndex ??= await this.#ensureLoop();
     await ipv6.table.set(loopIndex === undefined ? [] : ipv6Chains(ports, { subnet, loopIndex })).catch(
       async (error) => {
-        // Some kernels lack `dup` for IPv6, and the node's own sockets serve the clients too.
+        // Only warn. Some kernels lack `dup` for IPv6, and the proxy's sockets can serve the clients instead.
         await ipv6.table.set([]);
         this.options.log.warn(
           "cannot forward IPv6 in the kernel, so the proxy relays IPv6 connections to published ports",
@@ -218,25 +256,32 @@ export class PortForwarding {
   }
 
   async #restoreFragmenting(): Promise<boolean> {
-    // A chain ends with its interface, and cannot be restored for a container that is gone.
+    // Rewrite the chains before restoring. A netdev chain disappears with its interface, and cannot be
+    // restored for a container that is gone.
     if (this.#rules === undefined || !await this.#writeFragmenting(this.#rules)) return false;
     return await this.options.fragmenting.restore().catch((error) => this.#warnOfFragmenting(error));
   }
 
-  /** Returns whether it has succeeded. */
+  /** Writes the chains that allow large datagrams to be fragmented. Returns whether that succeeded. */
   #writeFragmenting(rules: PortRules): Promise<boolean> {
     const { subnet, fragmenting, interfaces } = this.options;
     return fragmenting.set(fragmentingChains(rules, { subnet, interfaces: interfaces() }))
       .then(() => true, (error) => this.#warnOfFragmenting(error));
   }
 
-  /** The ports work without that table, and some kernels lack its family. */
+  /**
+   * Logs a failure to write the fragmenting table. This is only a warning, because the ports work without
+   * that table, and some kernels lack the family `netdev`.
+   */
   #warnOfFragmenting(error: unknown): false {
     this.options.log.warn("published ports may lose large datagrams", { error: reasonOf(error) });
     return false;
   }
 
-  /** Creates the loop unless it exists, and configures it. Returns the interface index of its entry. */
+  /**
+   * Creates the veth loop unless it exists, and configures it. Returns the interface index of the loop's
+   * entry.
+   */
   async #ensureLoop(): Promise<number> {
     const { subnet, run, writeSysctl } = this.options;
     const { entry, exit } = portLoopNames(subnet);
@@ -250,15 +295,17 @@ export class PortForwarding {
       );
     }
     for (const [name, value] of [entry, exit].flatMap((name) => vethSettings(name, { hasIpv6 }))) {
-      // The packets come from all networks.
+      // Use loose reverse path filtering, because the packets in the loop come from all networks.
       await writeSysctl(name, name.endsWith("rp_filter") ? "2" : value);
     }
-    // The way back to a client may exist only in the routing table of an uplink (policy/rules.ts).
+    // Let reverse path filtering see the mark, because the route back to a client may exist only in the
+    // routing table of an uplink (policy/rules.ts).
     await writeSysctl(`ipv4/conf/${exit}/src_valid_mark`, "1");
     const commands = [
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
-      // Lets the proxy send from it. Unlike an address, a route is not listed as the machine's. Each agent has its own metric.
+      // This route lets the proxy send from the SNAT address, without the address being listed as one of the
+      // machine's. Each agent uses its own metric.
       `route replace local ${SNAT_ADDRESS} dev ${exit} metric ${ipv4Number(subnet.gateway)}`,
       ...hasIpv6
         ? [
@@ -272,10 +319,13 @@ export class PortForwarding {
     return parseInt(listing);
   }
 
-  /** Removes the conntrack entries of unanswered TCP clients of former targets, so that their next packet is translated anew. */
+  /**
+   * Removes the conntrack entries of unanswered TCP connection attempts to former targets, so that the
+   * client's next packet is translated to a current target.
+   */
   async #forgetAttempts(former: ReadonlySet<string>): Promise<void> {
     const { run, interfaces } = this.options;
-    // A container of this node answers for as long as it has entries.
+    // Only remote targets matter. A container on this node responds for as long as it has conntrack entries.
     const remote = former.difference(interfaces());
     if (remote.size === 0) return;
     const attempts = `-p tcp --state SYN_SENT --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}`.split(" ");
@@ -287,7 +337,10 @@ export class PortForwarding {
     }
   }
 
-  /** Removes conntrack entries that would keep UDP clients from the targets for as long as they send. */
+  /**
+   * Removes stale conntrack entries, which would keep UDP clients from reaching the current targets for as
+   * long as the clients keep sending.
+   */
   async #forgetStaleFlows(all: readonly ForwardedPort[], version: 4 | 6): Promise<void> {
     const ports = all.filter(({ protocol }) => protocol === "udp");
     const { run, subnet } = this.options;
@@ -321,14 +374,15 @@ function needsLoop({ forwarded, forwardedIpv6 = [] }: PortRules): boolean {
   return forwarded.length + forwardedIpv6.length > 0;
 }
 
-/** Removes the loop of a subnet, if it exists. */
+/** Removes a subnet's veth loop for published ports, if it exists. */
 async function removePortLoop(subnet: Subnet, run: RunCommand): Promise<void> {
   await run({ program: "ip", args: ["link", "delete", portLoopNames(subnet).entry], timeoutMs: TIMEOUT_MS });
 }
 
 /**
- * Returns the chains that clear the flag "don't fragment" of datagrams that may not fit the tunnel. `dup` sets it on a client's first one,
- * and Linux on replies that fit the container's route. Recent kernels let only the family `netdev` change that flag.
+ * Returns the chains that clear the flag "don't fragment" on datagrams that may not fit into the tunnel.
+ * `dup` sets that flag on a client's first datagram, and Linux sets it on replies that fit the container's
+ * route. Recent kernels let only the family `netdev` change the flag.
  */
 function fragmentingChains(
   { forwarded, exposed }: PortRules,
@@ -354,16 +408,18 @@ function fragmentingChains(
 }
 
 /**
- * Returns the source under which the node with a subnet (IPv4 CIDR) sends public clients through the tunnel: the network address, which
- * is routed back to it and which no container has. Private clients get the next one, the gateway's.
+ * Returns the source address with which the node that has the subnet `cidr` forwards public clients through
+ * the tunnel. This is the subnet's network address, which is routed back to that node and belongs to no
+ * container. Private clients get the next address, the gateway's.
  */
 function transitAddress(cidr: string): string {
   return cidr.split("/")[0];
 }
 
 /**
- * Returns the chains for the clients that other nodes forward. One set both admits a node and gives its public clients the stand-in
- * address, so that those of a node that is not known yet cannot arrive with a private one.
+ * Returns the chains for clients that other nodes forward to this node. The same nft set admits a node and
+ * gives its public clients the SNAT address. So the public clients of a node that is not known yet cannot
+ * arrive with a private source address.
  */
 function exposingChains({ exposed, nodeSubnets = [] }: PortRules): Chain[] {
   return [{
@@ -406,7 +462,8 @@ function forwardingChains(
     "ip daddr 127.0.0.0/8 return",
     `ip daddr ${subnet.gateway} meta l4proto { tcp, udp } th dport 53 return`,
   ];
-  // The node itself answers the packets of a connection that it has forgotten, with a reset.
+  // Do not translate non-SYN packets of a connection that conntrack has forgotten. The node itself answers
+  // them with a reset.
   const notForgotten = "tcp flags & syn == 0 return";
   return [{
     name: "translate",
@@ -452,12 +509,13 @@ function forwardingChains(
     hook: "type nat hook postrouting priority srcnat - 1",
     rules: [
       "ct direction reply return",
-      // Without a route to the target, the packet would take the default route.
+      // Drop the packet if there is no route to the target, because it would otherwise take the default
+      // route.
       `${IS_PUBLISHED} oifname != ${ours} drop`,
       `${IS_PUBLISHED} ip saddr ${nftNetworks(subnet)} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} oifname ${tunnel} ip saddr ${setOf(PRIVATE_IPV4_NETWORKS)} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
-      // The public clients that the proxy relays.
+      // Packets from the SNAT address belong to public clients that the proxy relays.
       `ip saddr ${SNAT_ADDRESS} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
       `ip saddr ${SNAT_ADDRESS} oifname != ${ours} drop`,
       `ip saddr != ${nftNetworks(subnet)} return`,
@@ -469,8 +527,8 @@ function forwardingChains(
 }
 
 /**
- * Like {@linkcode forwardingChains}, for IPv6 `hosts` and `targets`. Clients with a link-local address, which cannot be routed, and
- * containers reach the node's own socket.
+ * Like {@linkcode forwardingChains}, but for IPv6 `hosts` and `targets`. Two kinds of clients reach the
+ * node's own socket instead: containers, and clients with a link-local address, which cannot be routed.
  */
 function ipv6Chains(
   ports: readonly Ipv6Port[],
@@ -532,22 +590,23 @@ function ipv6Chains(
   }];
 }
 
-/** The parts of the chains that depend on the ports. */
+/** The parts of the nft chains that depend on the published ports. */
 interface PortMatches {
   sets: NamedSet[];
-  /** Conditions for the ports at which the node has a socket. */
+  /** nft conditions that match the ports on which the node has a socket. */
   admitted: string[];
-  /** Conditions for the ports that have targets. */
+  /** nft conditions that match the ports that have targets. */
   served: string[];
-  /** Rules that translate those ports. */
+  /** DNAT rules for the ports that have targets. */
   translations: string[];
   /** Rules of {@linkcode reserveSourcePorts}. */
   reservations: string[];
 }
 
 /**
- * Keeps single ports on all addresses in sets, so that a change of one does not rewrite the others. Ranges and ports on certain addresses
- * have their own rules, and so has the choice among several targets.
+ * Returns the nft sets and rules for published ports. Single ports on all addresses go into sets, so that
+ * changing one port does not rewrite the others. Port ranges, ports on specific addresses, and ports with
+ * several targets get their own rules.
  */
 function portMatches(ports: readonly Ipv6Port[], ip: "ip" | "ip6"): PortMatches {
   const { single = [], others = [] } = Object.groupBy(
@@ -592,7 +651,10 @@ function portMatches(ports: readonly Ipv6Port[], ip: "ip" | "ip6"): PortMatches 
   };
 }
 
-/** Returns the rule that keeps other containers from sending from a published port of the node. Its clients' packets would count as replies. */
+/**
+ * Returns the rule that keeps other containers from using a published port of the node as their source port.
+ * Otherwise, packets from that port's clients would count as replies to such a container.
+ */
 function reserveSourcePorts({ protocol, hostPort, count, targets }: ForwardedPort, ip: "ip" | "ip6"): string {
   const others = targets.length === 0 ? "" : `${ip} saddr != ${setOf(targets)} `;
   return `${protocol} sport ${range(hostPort, count)} ${others}masquerade fully-random`;
@@ -623,8 +685,9 @@ function dnat({ targets, protocol, hostPort, containerPort, count }: ForwardedPo
 const FLOW = /dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+) dst=\S+ sport=(\d+) .*?mark=(\d+)/g;
 
 /**
- * Returns filters for `conntrack -D` that cover the UDP flows which do not lead to a target of their port. They name no port of a range,
- * because each filter costs a process. `own` are the node's addresses.
+ * Returns filters for `conntrack -D` that match the UDP flows which do not lead to a current target of their
+ * port. For a port range, the filters do not name individual ports, because each filter costs a process.
+ * `own` are the node's addresses.
  */
 function staleFlows(
   listing: string,

@@ -28,17 +28,18 @@ export interface NetworkRecord {
   connectionsLimit?: number;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;
-  /** Name of the containers that share these ids. */
+  /** Name of the group of containers that share this range of host ids. */
   idGroup?: string;
 }
 
 /**
- * Stores one JSON file per container network. The file is created before the network and removed after it, so that no network lacks
- * a file. Like host-local's leases, the files survive a reboot. They are not synced, because a power failure also ends the networks.
+ * Stores one JSON file per container network. The file is created before the network and removed after it, so
+ * that no network lacks a file. Like host-local's leases, the files survive a reboot. They are not synced,
+ * because a power failure also destroys the networks.
  */
 export class NetworkRecords {
   #ranges: Promise<IdRanges> | undefined;
-  /** Ids of the containers by their addresses, when {@linkcode withAddress} last read all records. */
+  /** Cache of container ids by address, from the last time that {@linkcode withAddress} read all records. */
   #holders = new Map<string | undefined, string>();
 
   constructor(readonly dir: string) {}
@@ -77,8 +78,8 @@ export class NetworkRecords {
   }
 
   /**
-   * Calls `visit` for the id of each record, one at a time. Lists the records twice, so that one that is renamed meanwhile is not
-   * missed. If calls fail, continues and then throws the first error.
+   * Calls `visit` for the id of each record, one at a time. Lists the records twice, so that a record that is
+   * renamed meanwhile is not missed. If calls fail, continues and then throws the first error.
    */
   async forEachId(visit: (id: string) => Promise<void>): Promise<void> {
     const errors: unknown[] = [];
@@ -103,7 +104,10 @@ export class NetworkRecords {
     return (await this.#all()).flatMap((record) => isolatedContainer(record) ?? []);
   }
 
-  /** Returns the record of the container with an IPv4 address. Reads the other records only if that address has changed hands. */
+  /**
+   * Returns the record of the container with an IPv4 address. Reads all records only if the address has moved
+   * to another container since the last lookup.
+   */
   async withAddress(address: string): Promise<NetworkRecord | undefined> {
     const id = this.#holders.get(address);
     const known = id === undefined ? undefined : await this.read(id);
@@ -191,7 +195,7 @@ export async function readLeases(dir: string): Promise<Lease[]> {
 export async function removeEmptyLeases(dir: string, records: NetworkRecords): Promise<void> {
   const find = async () => (await readLeases(dir)).filter(({ id }) => /^\0*$/.test(id));
   if ((await find()).length === 0) return;
-  // host-local holds this lock while it creates a lease, which is empty for a moment.
+  // Take host-local's lock. The plugin holds it while creating a lease, whose file is briefly empty.
   using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
   await lock.lock(true);
   const used = new Set((await records.links()).map(({ address }) => address));

@@ -7,7 +7,10 @@ import { ipv4Bytes } from "../lib/ipv4.ts";
 import { conntrack } from "./forwarding.ts";
 import type { Chain, Table } from "./tables.ts";
 
-/** Packet mark of the segments that {@linkcode resetConnections} sends. They must not be tracked. */
+/**
+ * Packet mark of the TCP segments that {@linkcode resetConnections} sends. Conntrack must not track these
+ * segments.
+ */
 export const PROBE_MARK = 0x0400_0000;
 
 const UNTRACKED_PROBES: Chain = {
@@ -15,7 +18,7 @@ const UNTRACKED_PROBES: Chain = {
   hook: "type filter hook output priority raw",
   rules: [`meta mark ${PROBE_MARK} notrack`],
 };
-/** Time for which {@linkcode resetClients} waits for the answers of servers, milliseconds. */
+/** How long {@linkcode resetClients} waits for the servers' answers, in milliseconds. */
 const ANSWER_MS = 300;
 /** Flags of TCP. */
 const SYN = 0x02, ACK = 0x10;
@@ -23,7 +26,7 @@ const SYN = 0x02, ACK = 0x10;
 const AF_INET = 2, SOCK_RAW = 3, SOCK_CLOEXEC = 0o2000000, IPPROTO_RAW = 255, IPPROTO_TCP = 6;
 const SOL_SOCKET = 1, SO_MARK = 36, MSG_DONTWAIT = 0x40;
 
-/** One direction of a connection, as its sender addresses it. */
+/** The addresses and ports of one direction of a connection, as the sender sees them. */
 interface Tuple {
   source: number[];
   destination: number[];
@@ -32,12 +35,14 @@ interface Tuple {
 }
 
 /**
- * Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends: containers, virtual machines and
- * clients of published ports. Calls with the same `table` must not overlap. Throws `failed`.
+ * Resets the connections with addresses in `cidr`, whose machine is gone, at their remaining ends:
+ * containers, virtual machines and clients of published ports. Calls with the same `table` must not overlap.
+ * Throws `failed`.
  *
- * A reset counts only with the right sequence number, which an end that waits for a response does not reveal. So each end gets an
- * acknowledgment outside of its window in its peer's name, and answers it (RFC 9293 §3.10.7.4). By then the connection is no longer
- * tracked, and the firewall rejects that answer with a reset.
+ * A reset is accepted only with the right sequence number, which an end that is waiting for a response does
+ * not reveal. So each end is sent an out-of-window acknowledgment with its peer's address, which it must
+ * answer (RFC 9293 §3.10.7.4). By then the connection is no longer tracked, and the firewall rejects that
+ * answer with a reset.
  */
 export async function resetConnections(
   cidr: string,
@@ -56,11 +61,13 @@ export async function resetConnections(
 }
 
 /**
- * Ends the connections that this machine has forwarded from clients of an IPv4 `address`, which another machine has now. Otherwise a
- * database would keep the locks of an idle client. Does nothing for IPv6. Calls with the same `table` must not overlap. Throws `failed`.
+ * Resets the connections that this machine has forwarded from clients of the IPv4 `address`, which has moved
+ * to another machine. Otherwise, a database would keep the locks of an idle client. Does nothing for IPv6.
+ * Calls with the same `table` must not overlap. Throws `failed`.
  *
- * A client answers its probe to the new machine, which resets it. A server gets a SYN, because the firewall of its node would drop a
- * segment outside of the window. It answers with an acknowledgment (RFC 5961 §4.2), which is rejected here.
+ * Each client is sent a probe segment, and answers it to the new machine, which resets the connection. Each
+ * server is sent a SYN, because the firewall of the server's node would drop an out-of-window segment. The
+ * server answers with an acknowledgment (RFC 5961 §4.2), which this machine rejects with a reset.
  */
 export async function resetClients(
   address: string,
@@ -85,7 +92,10 @@ export async function resetClients(
   }
 }
 
-/** Returns the addresses in `cidr` to which connections lead. conntrack takes no prefix for them. */
+/**
+ * Returns the addresses in `cidr` that are the server of a tracked connection. The whole table is listed,
+ * because conntrack cannot filter reply sources by prefix.
+ */
 async function serversIn(run: RunCommand, cidr: string): Promise<string[]> {
   const [base, prefix] = cidr.split("/");
   const network = new BlockList();
@@ -122,7 +132,8 @@ function send(ends: readonly Tuple[], flags: number): void {
   for (const end of ends) {
     const address = new Uint8Array(16);
     address.set([AF_INET, 0, 0, 0, ...end.source]);
-    // A window is at most 2^30 bytes wide, so it has at most one of these. If both are lost, the end's next packet is rejected.
+    // Send two sequence numbers. A window is at most 2^30 bytes wide, so at least one is outside of it. If
+    // both packets are lost, the endpoint's next packet is rejected.
     for (const sequence of [0, 2 ** 31]) {
       const packet = emptySegment(end, { sequence, flags });
       sendto(raw, packet, BigInt(packet.length), MSG_DONTWAIT, address, address.length);
@@ -130,7 +141,10 @@ function send(ends: readonly Tuple[], flags: number): void {
   }
 }
 
-/** Returns an IPv4 packet with an empty TCP segment to the sender of a tuple. The kernel adds the packet's length and checksum. */
+/**
+ * Returns an IPv4 packet with an empty TCP segment, addressed to the sender of a tuple. The kernel adds the
+ * packet's length and checksum.
+ */
 function emptySegment(
   to: Tuple,
   { sequence, flags }: { sequence: number; flags: number },

@@ -1,23 +1,29 @@
 import { ipv4Number, ipv4Text } from "../lib/ipv4.ts";
 import { addressCount } from "./subnet.ts";
 
-/** Time for which other nodes may still lead connections to a freed address, milliseconds. */
+/**
+ * How long a freed address is avoided, because other nodes may still route connections to it, in
+ * milliseconds.
+ */
 const REST_MS = 10 * 60_000;
 
 /** A range of addresses in the configuration of the IPAM plugin host-local, inclusive. */
 export interface AddressRange {
-  /** IPv4 CIDR. */
+  /** The subnet that contains the range, as an IPv4 CIDR. */
   subnet: string;
   rangeStart: string;
   rangeEnd: string;
 }
 
-/** The recently freed addresses of a node's subnets, which new containers should not get. At most half of all addresses rest. */
+/**
+ * Tracks the recently freed addresses of a node's subnets, which new containers should not get. At most half
+ * of all addresses are held back.
+ */
 export class RestingAddresses {
-  /** Oldest first. */
+  /** The recently freed addresses, oldest first. */
   #freed: { address: number; atMs: number }[] = [];
 
-  /** `subnets` returns the networks from which containers get addresses, IPv4 CIDR. */
+  /** `subnets` returns the networks from which containers get addresses, as IPv4 CIDRs. */
   constructor(private readonly subnets: () => readonly string[]) {}
 
   add(address: string, nowMs: number): void {
@@ -25,7 +31,10 @@ export class RestingAddresses {
     if (this.#freed.length > addressCount(this.subnets()) / 2) this.#freed.shift();
   }
 
-  /** Returns the ranges between the resting addresses; undefined if none rests. */
+  /**
+   * Returns the address ranges that exclude the recently freed addresses, or undefined if no address was
+   * freed recently.
+   */
   others(nowMs: number): AddressRange[] | undefined {
     this.#freed = this.#freed.filter(({ atMs }) => nowMs - atMs < REST_MS);
     if (this.#freed.length === 0) return undefined;
@@ -34,7 +43,10 @@ export class RestingAddresses {
   }
 }
 
-/** Returns the addresses that containers can have in a subnet (IPv4 CIDR), without those in `except`, which is sorted. */
+/**
+ * Returns the ranges of addresses that containers can have in a subnet (IPv4 CIDR). Omits the addresses in
+ * `except`, which must be sorted.
+ */
 export function addressRanges(subnet: string, except: readonly number[] = []): AddressRange[] {
   const ranges: AddressRange[] = [];
   let start = ipv4Number(subnet.split("/")[0]) + 2;

@@ -8,16 +8,22 @@ import { MAX_LISTING_BYTES } from "./nft.ts";
 import { IS_ADMITTED } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
-/** Names of the settings of the whole machine (`net.ipv4.ip_forward`) and of future interfaces, among those of the interfaces. */
+/**
+ * Pseudo interface names under which the kernel lists the machine-wide setting (`net.ipv4.ip_forward`) and
+ * the default for future interfaces.
+ */
 const ALL = "all", DEFAULT = "default";
 
 /** Interfaces whose packets the machine would route without the agent: their names, or "all" if `net.ipv4.ip_forward` is 1. */
 export type Routed = "all" | readonly string[];
 
 /**
- * Returns the nft chain that keeps the machine from routing for strangers; nothing if the machine is a router. It drops forwarded
- * packets, except those of containers, those from the interfaces in `routed`, and those whose addresses another program translates.
- * It runs after that translation. Bridged packets have no incoming interface there, and packets of local tunnels have a local source.
+ * Returns the nft chain that keeps the machine from routing for other machines, or an empty string if the
+ * machine is a router anyway. The chain drops forwarded packets, unless they belong to containers, come from
+ * the interfaces in `routed`, or are translated by another program's NAT.
+ *
+ * The chain runs after that NAT. At that point, bridged packets have no incoming interface, and packets of
+ * local tunnels have a local source.
  */
 export function routingChain(routed: Routed): string {
   if (routed === "all") return "";
@@ -36,11 +42,14 @@ ${routed.map((name) => `    iifname "${name}" accept\n`).join("")}    drop
 }
 
 /**
- * Enables the forwarding of containers' packets interface by interface, and leaves `net.ipv4.ip_forward` to the machine's owner
- * (docs/explanations/network.md). Every method throws `failed`.
+ * Enables forwarding of containers' packets for each interface separately, and leaves `net.ipv4.ip_forward`
+ * to the machine's owner (docs/explanations/network.md). Every method throws `failed`.
  */
 export class Routing {
-  /** File with the interfaces that forwarded before the agent enabled the others. Absent if there were none. */
+  /**
+   * File that lists the interfaces on which forwarding was already on before the agent enabled it. The file
+   * does not exist if there were none.
+   */
   readonly #file: string;
   #hasEnabled = false;
 
@@ -50,7 +59,10 @@ export class Routing {
     this.#file = `${options.dataDir}/network/routed.json`;
   }
 
-  /** Enables forwarding where it is off. Before that, calls `guard`, which must install {@linkcode routingChain}, and returns its result. */
+  /**
+   * Enables forwarding on all interfaces where it is off. First calls `guard`, which must install {@linkcode
+   * routingChain}, and returns the result of `guard`.
+   */
   async enable<T>(guard: (routed: Routed) => Promise<T>): Promise<T> {
     const { on, off } = await this.#list();
     const isRouter = on.includes(ALL);
@@ -60,7 +72,8 @@ export class Routing {
       else if (existsSync(this.#file)) await Deno.remove(this.#file);
     }
     const result = await guard(isRouter ? "all" : await this.#routed());
-    // The default is first, so that the next agent does not take the other interfaces for those of a router.
+    // Set the default first. If the agent is interrupted, the next agent then does not assume that the
+    // machine's owner enabled the other interfaces.
     const missing = isRouter
       ? []
       : off.filter((name) => name !== ALL).sort((a, b) => +(b === DEFAULT) - +(a === DEFAULT));
@@ -72,7 +85,7 @@ export class Routing {
     return result;
   }
 
-  /** Disables the forwarding that an agent has enabled. Call it before the chain is removed. */
+  /** Disables the forwarding that an agent has enabled. Call this before the nft chain is removed. */
   async disable(): Promise<void> {
     const routed = await this.#routed();
     const { on } = await this.#list();
@@ -114,8 +127,9 @@ export class Routing {
 export type WriteSysctl = (name: string, value: string) => Promise<boolean>;
 
 /**
- * Writes `/proc/sys/net/<name>`. Skips settings that the kernel does not have, such as those of IPv6. Reads synchronously, because
- * a read from /proc never blocks, and the detour through another thread takes five times the CPU time.
+ * Writes `/proc/sys/net/<name>`. Skips settings that the kernel does not have, such as IPv6 settings on a
+ * kernel without IPv6. Reads synchronously, because a read from /proc never blocks, and using another thread
+ * takes five times the CPU time.
  */
 export const writeSysctl: WriteSysctl = async (name, value) => {
   const path = `/proc/sys/net/${name}`;

@@ -4,7 +4,7 @@ import { attributeText, type NetlinkMessage, NetlinkSocket, parseAttributes } fr
 const NETLINK_NETFILTER = 12;
 const NFNLGRP_NFTABLES = 7;
 const SUBSYSTEM_NFTABLES = 10;
-/** Size of `struct nfgenmsg`, bytes. */
+/** Size of `struct nfgenmsg`, in bytes. */
 const FIXED_BYTES = 4;
 /** Kinds of events by netlink message type, and the attributes with the names (linux/netfilter/nf_tables.h). */
 const KINDS: Readonly<Record<number, RuleEvent["kind"]>> = {

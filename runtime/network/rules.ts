@@ -21,13 +21,16 @@ export interface EgressRule {
 export interface NetworkRules {
   /** IPv4 connections that the container may open; empty means none. If absent, it may open all, also over IPv6. */
   egress?: readonly EgressRule[];
-  /** IPv6 connections that it may open if it has `egress`; absent means none. */
+  /** IPv6 connections that the container may open if `egress` is set; absent means none. */
   egressIpv6?: readonly EgressRule[];
   /** Ports at which the container can be reached; absent means all, empty none. */
   ingressPorts?: readonly PortRange[];
   /** Whether the container may connect only to the members of its private networks, and to the node's name server. */
   isInternal?: boolean;
-  /** Whether it may connect only to public addresses that belong to no node or workload, and to the node's name server. Overrides `isInternal`. */
+  /**
+   * Whether the container may connect only to the node's name server, and to public addresses that belong to
+   * no node or workload. Overrides `isInternal`.
+   */
   isInternetOnly?: boolean;
 }
 

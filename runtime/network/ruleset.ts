@@ -33,22 +33,28 @@ export interface IsolatedContainer extends VethLink, LimitedContainer {
 export interface HostAccess {
   /** TCP ports of this host that are open to containers: the ports of the proxy. */
   openPorts: readonly number[];
-  /** TCP and UDP ports of this host that its root has opened to containers. */
+  /** TCP and UDP ports of this host that root has opened to containers through the allowlist. */
   allowedPorts?: readonly number[];
   /** TCP and UDP ports that containers cannot reach on any machine: the ports for communication between nodes. */
   closedPorts: readonly number[];
-  /** TCP ports that containers cannot reach on this host, even if they are allowed, nor at `nodeAddresses`. */
+  /** TCP ports that containers can reach neither on this host, even if allowed, nor at `nodeAddresses`. */
   nodePorts?: readonly number[];
   /** IP addresses of the cluster's nodes, without zones. */
   nodeAddresses?: readonly string[];
-  /** Elements of the sets of egress/cluster_networks.ts; all addresses by default. */
+  /**
+   * The cluster's public networks, which internet-only containers cannot reach; see
+   * egress/cluster_networks.ts. Defaults to all addresses.
+   */
   clusterNetworks?: readonly string[];
 }
 
 /** Default port settings: no port of this host is open to containers, and no port of other machines is closed to them. */
 export const NO_ACCESS: HostAccess = { openPorts: [], closedPorts: [] };
 
-/** An IP version: the suffix of the names of its sets and maps, and the address of the container with an IPv4 address. */
+/**
+ * An IP version. `suffix` is appended to the names of its nft sets and maps, and `addressOf` converts a
+ * container's IPv4 address to this version.
+ */
 interface Family {
   suffix: string;
   addressOf: (address: string) => string;
@@ -518,7 +524,10 @@ function addChains(table: string, container: { address: string; rules?: NetworkR
   ]);
 }
 
-/** Returns the elements that lead both addresses of a container to one of its chains, as the objects of nft commands. */
+/**
+ * Returns the verdict map elements that send a container's IPv4 and IPv6 addresses to one of its chains, as
+ * operands of nft commands.
+ */
 function jumpElements(
   table: string,
   { map, address }: { map: ContainerChain["map"]; address: string },
@@ -558,8 +567,9 @@ function chainName(map: ContainerChain["map"], address: string): string {
 }
 
 /**
- * Returns the nft rules that accept what egress rules allow. The rules for IPv4 also decide about the addresses of NAT64. Other IPv6
- * connections are rejected instead of dropped, so that a client that may use only IPv4 does not wait.
+ * Returns the nft rules that accept what egress rules allow. The IPv4 rules also apply to the corresponding
+ * NAT64 addresses. Other IPv6 connections are rejected instead of dropped, so that a client that may use only
+ * IPv4 does not wait.
  */
 function egressTexts(ipv4: readonly EgressRule[], ipv6: readonly EgressRule[]): string[] {
   return [

@@ -1,9 +1,12 @@
 /**
- * The agent's rules in the routing policy database, see ip-rule(8) and docs/explanations/network.md. They do two things:
+ * The agent's rules in the routing policy database; see ip-rule(8) and docs/explanations/network.md. The
+ * rules have two purposes:
  *
- * - Packets to the subnets of workloads are routed by the main table, before a VPN's rule can send them to its own.
- * - The replies of a published port follow the rules for the address that their client has called. They are routed while they still
- *   have a container's address as their source, so they get a mark, and each rule for a source address gets a copy for that mark.
+ * - Packets to the subnets of workloads are routed by the main table, before a VPN's rule can send them to
+ *   the VPN's table.
+ * - The replies of a published port follow the machine's rules for the address to which the client connected.
+ *   Replies are routed while their source is still a container's address. So they get a mark, and each rule
+ *   for a source address is duplicated for that mark.
  */
 
 import { ipv4Number, ipv4Text, networkBase } from "../../lib/ipv4.ts";
@@ -11,30 +14,43 @@ import { ipv6Network } from "../ipv6/addresses.ts";
 import { type Chain, PUBLISHED_BIT } from "../tables.ts";
 import { ROUTE_PROTOCOL } from "../tunnel/routes.ts";
 
-/** Priority of the rules for subnets, unless another rule has this or a lower one. */
+/**
+ * Default priority of our routing rules for subnets. If another program's rule has this or a lower number,
+ * our rules go before it.
+ */
 const USUAL_PRIORITY = 900;
-/** wg-quick adds two rules without a priority, which need the two numbers below the first rule's. */
+/**
+ * Lowest priority number that our rules use. wg-quick adds two rules without a priority, which need the two
+ * numbers below the first existing rule.
+ */
 const LOWEST_PRIORITY = 2;
 /**
- * Maximum number of rules for the subnets of other nodes. The kernel tries one after the other, for each packet. For more
- * subnets, the rules name wider networks.
+ * Maximum number of routing rules for the subnets of other nodes. The kernel tries the rules one by one for
+ * each packet. If there are more subnets, each rule covers a wider network.
  */
 export const MAX_PEER_RULES = 8;
-/** Bits of the packet mark that number the uplinks. No conntrack mark has them, because wg-quick copies that to the packets. */
+/**
+ * Bits of the packet mark that hold the number of the uplink. Conntrack marks must not use these bits,
+ * because wg-quick copies conntrack marks to the packets.
+ */
 const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
 /**
- * Maximum number of uplinks: of different ways in which the machine's rules route source addresses. Replies of published ports
- * on further ones take the main table.
+ * Maximum number of uplinks, that is, of different ways in which the machine's rules route source addresses.
+ * For further uplinks, the replies of published ports use the main table.
  */
 export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
 /**
- * Packet mark of the IPv6 packets in the loop of published ports, and the table whose only route leads to that loop. Without them, firewalld
- * drops these packets, because the way back to their source is another interface.
+ * Packet mark of the IPv6 packets in the loop of published ports, and the routing table whose only route
+ * leads to that loop. Without these, firewalld would drop the packets, because the route back to their source
+ * uses another interface.
  */
 export const LOOP_MARK = 0x0400_0000, LOOP_TABLE = "26723";
 const MAIN_TABLE = "254", MAIN_PRIORITY = 32_766;
 
-/** A rule, as `ip -Numeric -details -json rule` lists it. Rules with further selectors have further keys. */
+/**
+ * A routing rule, as `ip -Numeric -details -json rule` lists it. Rules with other selectors have additional
+ * keys.
+ */
 export interface ListedRule {
   priority: number;
   src: string;
@@ -52,23 +68,26 @@ const COPIED_KEYS = new Set(
   "priority src srclen dst dstlen iif table suppress_prefixlen protocol".split(" "),
 );
 
-/** Source addresses that the machine's rules route in their own way. */
+/** A range of source addresses for which the machine has separate routing rules. */
 export interface Uplink {
-  /** CIDR. */
+  /** The source addresses, in CIDR notation. */
   source: string;
   /** Packet mark of the connections to these addresses. */
   mark: number;
 }
 
-/** The subnets that the main table must route, CIDR. */
+/** The subnets that the main routing table must route, in CIDR notation. */
 export interface RoutedSubnets {
-  /** Those of this node; at least one. */
+  /** The subnets of this node; at least one. */
   own: readonly string[];
-  /** Those of other nodes; if absent, their rules stay as an earlier agent has left them. */
+  /** The subnets of other nodes. If absent, the rules for them stay as the previous agent left them. */
   peers?: readonly string[];
 }
 
-/** Returns the commands of `ip` that bring the agent's rules up to date, and the uplinks, the most specific source first. */
+/**
+ * Returns the `ip` commands that bring the agent's routing rules up to date. Also returns the uplinks, with
+ * the most specific source first.
+ */
 export function planRules(
   listed: readonly ListedRule[],
   { own, peers }: RoutedSubnets,
@@ -76,7 +95,8 @@ export function planRules(
   const foreign = listed.filter(({ protocol }) => protocol !== `${ROUTE_PROTOCOL}`);
   const present = ownRules(listed, own);
   const isIpv6 = own[0].includes(":");
-  // The first rule of IPv4 makes the kernel route every packet by a slower path, until the next boot.
+  // Add no IPv4 rule unless necessary. After the first rule is added, the kernel routes every packet by a
+  // slower path until the next boot.
   if (!isIpv6 && present.length === 0 && !hasForeignRules(listed)) return { commands: [], uplinks: [] };
   const first = Math.min(...foreign.map(({ priority }) => priority || Infinity));
   const priority = Math.max(LOWEST_PRIORITY, Math.min(USUAL_PRIORITY, first - 1));
@@ -93,7 +113,8 @@ export function planRules(
         table: LOOP_TABLE,
       }]
       : [],
-    // The packets to a container have the mark too, for reverse path filtering.
+    // The rules for marks must come after the rules for subnets, because packets to a container also carry
+    // the mark, for reverse path filtering.
     ...copies.map((rule) => ({ ...rule, priority: Math.max(rule.priority, priority + 1) })),
   ].map(ruleText));
   const texts = present.map(ruleText);
@@ -104,14 +125,20 @@ export function planRules(
   return { commands, uplinks };
 }
 
-/** Reports whether another program has added rules that come before the kernel's own for the main table. */
+/**
+ * Returns whether another program has added routing rules that precede the kernel's default rule for the main
+ * table.
+ */
 export function hasForeignRules(listed: readonly ListedRule[]): boolean {
   return listed.some(({ priority, protocol }) =>
     protocol !== `${ROUTE_PROTOCOL}` && priority > 0 && priority < MAIN_PRIORITY
   );
 }
 
-/** Returns the rules of the agent with the subnets `own`. The rule for the subnet of another agent on the machine is not among them. */
+/**
+ * Returns the routing rules that belong to the agent with the subnets `own`. Excludes the rule for the subnet
+ * of another agent on the same machine.
+ */
 export function ownRules(listed: readonly ListedRule[], own: readonly string[]): ListedRule[] {
   return listed.filter((rule) =>
     rule.protocol === `${ROUTE_PROTOCOL}` &&
@@ -149,12 +176,12 @@ export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
     hook: "type filter hook prerouting priority dstnat + 20",
     rules: [`${isPublished} goto choose`],
   }, {
-    // The node's own ICMP errors and resets.
+    // Also mark the ICMP errors and resets that the node itself sends.
     name: "answering",
     hook: "type route hook output priority mangle",
     rules: [`${isPublished} ct direction reply goto choose`],
   }, {
-    // VXLAN would route its outer packet by the mark.
+    // Clear the mark after routing, or VXLAN would route its outer packet by that mark.
     name: "routed",
     hook: "type filter hook forward priority raw",
     rules: [`${isPublished} meta mark set ${others}`],
@@ -167,7 +194,10 @@ export function contains(outer: string, inner: string): boolean {
     widen(inner, prefixOf(outer)) === widen(outer, prefixOf(outer));
 }
 
-/** Returns rules for networks that cover the subnets. Within these, they take only routes that are as specific as a subnet's. */
+/**
+ * Returns routing rules for a few wider networks that together cover the subnets. The rules use only routes
+ * that are at least as specific as a subnet.
+ */
 function peerRules(subnets: readonly string[]): ListedRule[] {
   for (let prefix = 32;; prefix--) {
     const groups = Map.groupBy(subnets, (cidr) => widen(cidr, Math.min(prefix, prefixOf(cidr))));
@@ -193,7 +223,10 @@ function toMain(cidr: string): ListedRule {
   };
 }
 
-/** Gives a mark to each source that the rules name, the same to those with the same rules. Returns the rules for these marks. */
+/**
+ * Assigns a mark to each source address in other programs' rules. Sources with identical rules share a mark.
+ * Returns the uplinks, and duplicates of the rules that match the marks instead of the sources.
+ */
 function copySourceRules(foreign: readonly ListedRule[]): { uplinks: Uplink[]; copies: ListedRule[] } {
   const rules = foreign.filter((rule) =>
     rule.src !== "all" && rule.table !== undefined && (rule.iif ?? "lo") === "lo" &&

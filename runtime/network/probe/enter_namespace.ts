@@ -3,7 +3,10 @@ import { RuntimeError } from "../../lib/errors.ts";
 
 const O_CLOEXEC = 0o2000000, CLONE_NEWNET = 0x4000_0000;
 
-/** Calls `create` in a network namespace. A socket that it creates before it returns stays in there. Throws `failed`. */
+/**
+ * Calls `create` in another network namespace. A socket that `create` opens synchronously stays in that
+ * namespace. Throws `failed`.
+ */
 export function withinNamespace<T>(netnsPath: string, create: () => T): T {
   const { open, setns, close } = libc;
   const must = (result: number) => {
@@ -14,12 +17,12 @@ export function withinNamespace<T>(netnsPath: string, create: () => T): T {
   const [own, other] = ["/proc/thread-self/ns/net", netnsPath].map((path) =>
     stack.adopt(must(open(cString(path), O_CLOEXEC)), close)
   );
-  // The first call shows that this thread may return to its namespace.
+  // Enter our own namespace first, to prove that this thread will be permitted to switch back.
   for (const fd of [own, other]) must(setns(fd, CLONE_NEWNET));
   try {
     return create();
   } finally {
-    // The agent must not continue in another network.
+    // If switching back fails, kill the agent, which must not continue in another network namespace.
     if (setns(own, CLONE_NEWNET) !== 0) Deno.kill(Deno.pid, "SIGKILL");
   }
 }

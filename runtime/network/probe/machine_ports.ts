@@ -13,7 +13,7 @@ const TIMEOUT_MS = 30_000;
 /** Matches a line of `conntrack -L`. Captures the protocol, and the source, destination and port of the first packet. */
 const FLOW = /^(tcp|udp) .*?src=(\S+) dst=(\S+) sport=\d+ dport=(\d+) /;
 
-/** An IPv4 address of this machine. `cidr` is the address with the length of its network's prefix. */
+/** An IPv4 address of this machine. `cidr` is the address with its prefix length. */
 export interface MachineAddress {
   /** Name of the interface. */
   name: string;
@@ -21,7 +21,9 @@ export interface MachineAddress {
   cidr: string;
 }
 
-/** A connection to this machine that the kernel tracks: an open one, or one that has ended within about two minutes. */
+/**
+ * A connection to this machine that the kernel tracks. It is open, or has closed within about two minutes.
+ */
 export interface Flow {
   protocol: string;
   source: string;
@@ -29,17 +31,32 @@ export interface Flow {
   port: number;
 }
 
-/** What containers can connect to on this machine. Loopback and the interfaces of workloads are left out. */
+/**
+ * The addresses and ports of this machine to which containers can connect. Loopback and the interfaces of
+ * workloads are left out.
+ */
 export interface MachinePorts {
-  /** Includes interfaces without a carrier, such as an unused `docker0`, whose addresses still answer. */
+  /**
+   * The machine's addresses. Includes interfaces without a carrier, such as an unused `docker0`, whose
+   * addresses still answer.
+   */
   addresses: MachineAddress[];
-  /** The sockets on these addresses, except those of the node's proxy. Only root gets the programs of other users. */
+  /**
+   * The listening sockets on the machine's addresses, except for the sockets of the node's proxy. Only root
+   * sees the program names of other users.
+   */
   listeners: ListeningSocket[];
-  /** The connections from `sources` to these addresses, each once. Empty unless root asks. */
+  /**
+   * The tracked connections from `sources` to the machine's addresses, without duplicates. Empty unless the
+   * caller is root.
+   */
   flows: Flow[];
 }
 
-/** `sources` are the IPv4 addresses of the clients whose connections matter. Throws `failed`, or `precondition` without iproute2. */
+/**
+ * Reads the machine's addresses, listening sockets and incoming connections. `sources` are the IPv4 addresses
+ * of the clients whose connections matter. Throws `failed`, or `precondition` without iproute2.
+ */
 export async function readMachinePorts(
   sources: ReadonlySet<string>,
   run: RunCommand = runCommand,

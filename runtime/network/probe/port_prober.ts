@@ -4,11 +4,17 @@ import { RuntimeError } from "../../lib/errors.ts";
 import { parseAddress } from "../../lib/ip_address.ts";
 import { withinNamespace } from "./enter_namespace.ts";
 
-/** Default time for an answer, milliseconds. It is counted in polls, so that a stall of this process decides nothing. */
+/**
+ * Default timeout of a port probe, in milliseconds. It is counted in polls instead of clock time, so that a
+ * stall of this process does not cause a timeout.
+ */
 const ANSWER_MS = 5_000;
-/** Interval between attempts, milliseconds. Earlier attempts stay open, so that a slow link can still answer them. */
+/**
+ * Interval between a probe's attempts, in milliseconds. Earlier attempts stay open, so that a slow link can
+ * still answer them.
+ */
 const ATTEMPT_MS = 1_000;
-/** Interval between polls during the first attempt, and later, milliseconds. */
+/** Polling interval during the first attempt and during later attempts, in milliseconds. */
 const FIRST_POLL_MS = 5, POLL_MS = 20;
 
 const AF_INET = 2, AF_INET6 = 10, SOCK_STREAM = 1, SOCK_DGRAM = 2;
@@ -18,6 +24,8 @@ const POLLIN = 1, POLLOUT = 4;
 const EAFNOSUPPORT = 97, EADDRNOTAVAIL = 99, ENETUNREACH = 101, ECONNREFUSED = 111, EINPROGRESS = 115;
 
 /**
+ * Result of a port probe:
+ *
  * - `open`: a TCP server listens, or a datagram was answered.
  * - `refused`: a reset or "port unreachable" came back. Nothing listens, or a firewall rejects the packet.
  * - `unroutable`: this machine or a router has no route.
@@ -30,14 +38,14 @@ export interface PortTarget {
   /** IPv4 or IPv6 address. Anything else is `unroutable`. */
   host: string;
   port: number;
-  /** A datagram that the server answers. Without it, the probe is the handshake of TCP. */
+  /** A UDP datagram that the server answers. If absent, the probe is a TCP handshake. */
   datagram?: Uint8Array<ArrayBuffer>;
 }
 
 export interface ProbeSettings {
-  /** Path of the network namespace from which to send; that of this process by default. */
+  /** Path of the network namespace from which to send the probe. Defaults to this process's namespace. */
   netnsPath?: string;
-  /** Time for an answer, milliseconds; {@linkcode ANSWER_MS} by default. */
+  /** How long to wait for an answer, in milliseconds; {@linkcode ANSWER_MS} by default. */
   timeoutMs?: number;
   /** Whether to keep trying after a refusal or a missing route, for a port that is known to be open. */
   insists?: boolean;
@@ -45,11 +53,15 @@ export interface ProbeSettings {
 }
 
 /**
- * Tries ports with real packets. Each attempt has a new source port, so a firewall cannot take it for part of an established connection.
- * A TCP server gets no connection, because a reset is sent in place of the last acknowledgment of the handshake.
+ * Probes ports with real packets. Each attempt uses a new source port, so a firewall cannot mistake it for
+ * part of an established connection. A TCP server sees no connection, because a reset is sent instead of the
+ * handshake's last acknowledgment.
  */
 export class PortProber {
-  /** Returns the state of a port. Throws `failed` if this machine has no socket for it, and the signal's reason. */
+  /**
+   * Probes a port and returns its state. Throws `failed` if this machine cannot open a socket, and the
+   * signal's reason if it aborts.
+   */
   async probe(target: PortTarget, settings: ProbeSettings = {}): Promise<PortState> {
     const { netnsPath, timeoutMs = ANSWER_MS, insists, signal } = settings;
     const pending = new Set<number>();
@@ -69,12 +81,18 @@ export class PortProber {
     }
   }
 
-  /** See {@linkcode withinNamespace}. Without a path, `create` is called in the namespace of this process. */
+  /**
+   * Calls `create` in the network namespace at `netnsPath`, or in this process's namespace if there is no
+   * path; see {@linkcode withinNamespace}.
+   */
   within<T>(netnsPath: string | undefined, create: () => T): T {
     return netnsPath === undefined ? create() : withinNamespace(netnsPath, create);
   }
 
-  /** Sends one packet from a new socket, which it adds to `pending`. Returns the error number instead, if that fails at once. */
+  /**
+   * Sends one packet from a new socket, and adds the socket to `pending`. If sending fails at once, returns
+   * the errno instead.
+   */
   #attempt(
     { host, port, datagram }: PortTarget,
     { netnsPath, pending }: { netnsPath?: string; pending: Set<number> },
@@ -103,7 +121,10 @@ export class PortProber {
     return errno === EINPROGRESS ? [] : [errno];
   }
 
-  /** Closes the pending sockets that have a result, and returns their error numbers; 0 for an answer. */
+  /**
+   * Closes the pending sockets that have a result, and returns their errno values. 0 means that the port
+   * answered.
+   */
   #results(pending: Set<number>, event: number): number[] {
     const { poll, getsockopt, close } = libc;
     return [...pending].filter((fd) => poll(Int32Array.of(fd, event), 1n, 0) > 0).map((fd) => {

@@ -11,15 +11,22 @@ export const PROBE_PORT = 7;
 export const PROBE_ID_PREFIX = "probe--";
 
 /**
- * A network like a container's, without a process. It is the only member of its private network, and reaches no workload of another.
- * Disposal removes it. If the agent is killed, the garbage collection of the next one does.
+ * A network like a container's, but without a process, for connectivity probes. It is the only member of its
+ * private network, and cannot reach any workload. Disposal removes it. If the agent is killed, the next
+ * agent's garbage collection removes it.
  */
 export interface ProbeNetwork extends ContainerNetwork, AsyncDisposable {
-  /** A virtual address that leads it to itself, on the way of all connections between workloads. */
+  /**
+   * A virtual address that leads back to the probe network itself, along the same path as connections between
+   * workloads.
+   */
   virtualAddress: string;
 }
 
-/** Returns the nft chains for a probe network at `address`, whose link ends at `hostInterface`, and its virtual address. */
+/**
+ * Returns the nft chains and the virtual address for a probe network at `address`, whose link ends at
+ * `hostInterface`.
+ */
 export function probeRules(
   { address, hostInterface }: { address: string; hostInterface: string },
   ranges: { subnet: Subnet; virtualNetwork: string },
