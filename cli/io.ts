@@ -2,7 +2,7 @@ import { dirname } from "node:path";
 import { sleep } from "../runtime/lib/async.ts";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
 import { writeAll } from "../runtime/lib/streams.ts";
-import { enterAnew, presentDirectory } from "../runtime/lib/processes.ts";
+import { reenterDirectory, workingDirectoryPath } from "../runtime/lib/processes.ts";
 import { CommandError, exitCode } from "./exit.ts";
 
 /**
@@ -68,9 +68,9 @@ export function hasColors(io: Io): boolean {
  * been mounted on it.
  */
 export function denoIo(): Io {
-  const given = presentDirectory() ?? Deno.env.get("PWD") ?? "/";
-  enterAnew(given);
-  const directory = presentDirectory() ?? given;
+  const given = workingDirectoryPath() ?? Deno.env.get("PWD") ?? "/";
+  reenterDirectory(given);
+  const directory = workingDirectoryPath() ?? given;
   const streams: Pick<Io, "out" | "err"> = {
     out: (text) => print(Deno.stdout, text),
     err: (text) => print(Deno.stderr, text),
@@ -93,7 +93,7 @@ export function denoIo(): Io {
     env: (name) => Deno.env.get(name),
     environment: () => Deno.env.toObject(),
     cwd() {
-      enterAnew(directory);
+      reenterDirectory(directory);
       return directory;
     },
     onSignal(signal, listener) {

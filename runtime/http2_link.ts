@@ -1,6 +1,6 @@
 import type { Duplex } from "node:stream";
 import http2 from "./deno/http2.ts";
-import { failWhenCut, readWhole } from "./deno/http2_streams.ts";
+import { failOnConnectionLoss, readWhole } from "./deno/http2_streams.ts";
 import { AbortScope } from "./lib/async.ts";
 
 /** Options for {@linkcode Http2Link}. Times are in milliseconds. */
@@ -124,7 +124,7 @@ export class Http2Link {
       if (this.#isRetired) this.#session.destroy();
       else this.#rest();
     });
-    return readWhole(failWhenCut(stream));
+    return readWhole(failOnConnectionLoss(stream));
   }
 
   /**

@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { ExecStartError, isOfCommand } from "../../runtime/io/exec_error.ts";
+import { ExecStartError, isCommandError } from "../../runtime/io/exec_error.ts";
 import { isDiskFull, reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { MAX_WORKLOADS } from "../spec/limits.ts";
 
@@ -60,6 +60,6 @@ export class StartFailures {
 
 function isOfNode(error: unknown): boolean {
   // A full volume would be as full elsewhere, and a node with a full disk gives up its volumes anyway.
-  if (error instanceof ExecStartError || isOfCommand(error) || isDiskFull(error)) return false;
+  if (error instanceof ExecStartError || isCommandError(error) || isDiskFull(error)) return false;
   return OF_NODE.includes(error instanceof RuntimeError ? error.code : "failed");
 }

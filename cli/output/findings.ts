@@ -5,7 +5,7 @@
  */
 import type { CheckResponse, Finding } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { countOf } from "../../runtime/lib/wording/amounts.ts";
-import { likeGroups } from "../../runtime/lib/wording/repeats.ts";
+import { groupSimilar } from "../../runtime/lib/wording/repeats.ts";
 import { type Cause, causesOf, sharedOf, worstStatus } from "../../agent/operations/loss/list/grouping.ts";
 import { statementOf } from "../../agent/operations/loss/list/sentences.ts";
 import { printable } from "./mod.ts";
@@ -117,7 +117,7 @@ function problemLines(cause: Cause, advice?: string): string[] {
 /** An effect ends with its cause, and so needs no remedy of its own. */
 function effectLines(effects: readonly Finding[], advice?: string): string[] {
   const ordered = effects.toSorted((a, b) => Number(a.isForecast) - Number(b.isForecast));
-  return shortened(likeGroups(ordered, (each) => `${each.topic} ${sharedOf(each).text}`), {
+  return shortened(groupSimilar(ordered, (each) => `${each.topic} ${sharedOf(each).text}`), {
     keyOf: ([{ topic, isForecast }]) => `${topic} ${isForecast}`,
     linesOf: (like) => [`${like[0].isForecast ? "Forecast: " : ""}${sentence(statementOf(like).text)}`],
     advice,

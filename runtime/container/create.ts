@@ -2,10 +2,10 @@ import type { Container } from "../../proto/gen/containerd/services/containers/v
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/retries.ts";
+import { retryWhileUnavailable } from "../containerd/retries.ts";
 import type { ContainerInfo, ContainerSpec, CreateOptions } from "../engine.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
-import { execStartError, isOfCommand } from "../io/exec_error.ts";
+import { execStartError, isCommandError } from "../io/exec_error.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
@@ -108,7 +108,7 @@ export class Creation {
         },
       });
     } catch (error) {
-      throw isOfCommand(error) ? execStartError(error, this.#command, id) : error;
+      throw isCommandError(error) ? execStartError(error, this.#command, id) : error;
     }
     return this.#info();
   }
@@ -139,7 +139,9 @@ export class Creation {
         name: "container",
         run: () => this.#createRecord(),
         undo: async () =>
-          void await untilDone(() => ignoreNotFound(client.containers.delete({ id })), { absenceMs }),
+          void await retryWhileUnavailable(() => ignoreNotFound(client.containers.delete({ id })), {
+            absenceMs,
+          }),
       },
       { name: "task", run: (signal) => this.#createTask(signal), undo: () => this.#endTask() },
       { name: "start", run: (signal) => this.#start(signal) },

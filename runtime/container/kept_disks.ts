@@ -1,6 +1,6 @@
 import { DEFAULT_CALL_TIMEOUT_MS, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/retries.ts";
+import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { KEPT_DISK_MS } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
@@ -37,7 +37,7 @@ export async function keepDisk(
     // Protects the snapshot from containerd's garbage collection.
     "containerd.io/gc.root": new Date(nowMs).toISOString(),
   };
-  await untilDone(async () => {
+  await retryWhileUnavailable(async () => {
     const commit = { snapshotter, name: layer, key: snapshotKey(id), labels };
     try {
       // No timeout, because containerd visits every file to measure the layer.

@@ -1,7 +1,7 @@
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import { anyJson, RUNTIME_SPEC_TYPE_URL } from "../containerd/any.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/retries.ts";
+import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { KEEP_DISK_LABEL } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -38,7 +38,7 @@ export async function removeContainer(
     await context.observe?.("remove", name, id);
     await work();
   };
-  const container = await untilDone(
+  const container = await retryWhileUnavailable(
     async () => await findContainer(context, id, signal) ?? await standInFor(context, id, signal),
     { signal, absenceMs },
   );
@@ -48,7 +48,7 @@ export async function removeContainer(
     await step(
       "mark",
       () =>
-        untilDone(() => ignoreNotFound(setPhase(context, id, { phase: "removing", signal })), {
+        retryWhileUnavailable(() => ignoreNotFound(setPhase(context, id, { phase: "removing", signal })), {
           signal,
           absenceMs,
         }),
@@ -96,7 +96,10 @@ export async function removeContainer(
   await step(
     "record",
     () =>
-      untilDone(() => ignoreNotFound(client.containers.delete({ id }, { signal })), { signal, absenceMs }),
+      retryWhileUnavailable(() => ignoreNotFound(client.containers.delete({ id }, { signal })), {
+        signal,
+        absenceMs,
+      }),
   );
 }
 

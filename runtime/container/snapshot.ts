@@ -1,7 +1,7 @@
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { DEFAULT_CALL_TIMEOUT_MS, inLease } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
-import { prepareWithRetry, untilDone } from "../containerd/retries.ts";
+import { prepareWithRetry, retryWhileUnavailable } from "../containerd/retries.ts";
 import { layerDirectory, syncLayerName } from "../image/unpack.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { isDirectory } from "../lib/files.ts";
@@ -45,7 +45,7 @@ export async function deleteLease(
   { client, absenceMs }: Pick<EngineContext, "client" | "absenceMs">,
   leaseId: string,
 ): Promise<void> {
-  await untilDone(() => ignoreNotFound(client.leases.delete({ id: leaseId })), { absenceMs });
+  await retryWhileUnavailable(() => ignoreNotFound(client.leases.delete({ id: leaseId })), { absenceMs });
 }
 
 /** Returns all existing leases that were created by {@linkcode createLease}, with the ids of their containers. */
@@ -143,7 +143,10 @@ export async function removeSnapshot(
 ): Promise<void> {
   const { client, snapshotter, absenceMs } = context;
   const request = { snapshotter, key: snapshotKey(id) };
-  await untilDone(() => ignoreNotFound(client.snapshots.remove(request, { signal })), { signal, absenceMs });
+  await retryWhileUnavailable(() => ignoreNotFound(client.snapshots.remove(request, { signal })), {
+    signal,
+    absenceMs,
+  });
 }
 
 /** Returns the ids of the containers that have a snapshot. */

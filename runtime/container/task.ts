@@ -4,7 +4,7 @@ import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import { type Process, Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/retries.ts";
+import { retryWhileUnavailable } from "../containerd/retries.ts";
 import { sleep } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { isUncertain, RuntimeError } from "../lib/errors.ts";
@@ -114,7 +114,7 @@ type TaskContext = Pick<EngineContext, "client" | "io" | "runtimeStateRoot" | "l
 export async function endTask(context: TaskContext, id: string, options: EndTaskOptions): Promise<void> {
   using _resumed = await resumeForStop(context, id, options);
   const killAtMs = performance.now() + options.graceMs;
-  await untilDone(async () => {
+  await retryWhileUnavailable(async () => {
     let failure: unknown;
     let wasStarted = true;
     for (let round = 0; round < MAX_ROUNDS; round++) {
@@ -151,7 +151,10 @@ async function resumeForStop(
   { graceMs, signal }: EndTaskOptions,
 ): Promise<Disposable | undefined> {
   if (graceMs === 0 || !context.vms.isSuspended(id)) return undefined;
-  const task = await untilDone(() => findTask(context, id, signal), { signal, absenceMs: context.absenceMs });
+  const task = await retryWhileUnavailable(() => findTask(context, id, signal), {
+    signal,
+    absenceMs: context.absenceMs,
+  });
   if (task?.status === Status.RUNNING) return await context.vms.resumeForStop(id, { pid: task.pid, signal });
 }
 

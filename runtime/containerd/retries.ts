@@ -11,7 +11,7 @@ const CONTAINERD_ABSENCE_MS = 30_000;
 /** Exponential backoff between attempts while containerd is unreachable, in milliseconds. */
 const RETRY_BACKOFF = { firstMs: 20, maxMs: 500 };
 
-export interface UntilDoneOptions {
+export interface RetryWhileUnavailableOptions {
   signal?: AbortSignal;
   /** Time limit for retries, in milliseconds; {@linkcode CONTAINERD_ABSENCE_MS} by default. */
   absenceMs?: number;
@@ -21,7 +21,10 @@ export interface UntilDoneOptions {
  * Runs an idempotent operation. While it fails with `unavailable`, retries it with exponential backoff for up to `absenceMs`. This
  * error means that containerd or a dying shim does not respond.
  */
-export async function untilDone<T>(work: () => Promise<T>, options: UntilDoneOptions = {}): Promise<T> {
+export async function retryWhileUnavailable<T>(
+  work: () => Promise<T>,
+  options: RetryWhileUnavailableOptions = {},
+): Promise<T> {
   const { signal, absenceMs = CONTAINERD_ABSENCE_MS } = options;
   return await retry(work, {
     isRetryable: (error) => error instanceof RuntimeError && error.code === "unavailable" && !signal?.aborted,

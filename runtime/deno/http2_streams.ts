@@ -61,7 +61,7 @@ function chunksOf(stream: http2.ClientHttp2Stream): NodeJS.AsyncIterator<unknown
  *
  * Remove when such a stream emits an error, as in Node.
  */
-export function failWhenCut(stream: http2.ClientHttp2Stream): http2.ClientHttp2Stream {
+export function failOnConnectionLoss(stream: http2.ClientHttp2Stream): http2.ClientHttp2Stream {
   let isAnswered = false;
   stream.once("response", () => isAnswered = true);
   stream.once("close", () => {

@@ -100,7 +100,7 @@ export function requireAllowedTarget(
   };
   if (from.protocol === "https:" && to.protocol !== "https:") refuse("which is not HTTPS");
   requireAllowedScheme(to, insecureRegistries);
-  if (isOfMachine(to.hostname) && !isOfMachine(from.hostname) && !insecureRegistries.includes(to.host)) {
+  if (isLocalHost(to.hostname) && !isLocalHost(from.hostname) && !insecureRegistries.includes(to.host)) {
     refuse("which is this machine");
   }
 }
@@ -138,7 +138,7 @@ async function resolve(hostname: string): Promise<string[]> {
 }
 
 /** Reports whether a host is a loopback, unspecified or link-local name or address. */
-function isOfMachine(hostname: string): boolean {
+function isLocalHost(hostname: string): boolean {
   return /^(?:(?:.+\.)?localhost\.?|127\..+|0\.0\.0\.0|169\.254\..+)$/.test(hostname) ||
     /^\[(?:::1?|fe[89ab][0-9a-f]:.*|::ffff:(?:7f[0-9a-f]{2}|a9fe|0):.*)\]$/.test(hostname);
 }

@@ -1,6 +1,6 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
-import { untilDone } from "../containerd/retries.ts";
+import { retryWhileUnavailable } from "../containerd/retries.ts";
 
 /**
  * Label of the containerd leases that image pulls and loads create. If the agent is killed, the next agent finds the remaining
@@ -33,14 +33,14 @@ export async function withLease<T>(
     return result;
   } finally {
     // After a failure, garbage is collected immediately, because the disk may be full.
-    await untilDone(() => client.leases.delete({ id, sync: failed })).catch((error) => {
+    await retryWhileUnavailable(() => client.leases.delete({ id, sync: failed })).catch((error) => {
       if (!failed && !isNotFound(error)) throw error;
     });
   }
 }
 
 /** Deletes the leases that a killed agent left in this containerd namespace. Returns their number. */
-export async function endLeftLeases(client: ContainerdClient, signal?: AbortSignal): Promise<number> {
+export async function deleteOrphanedLeases(client: ContainerdClient, signal?: AbortSignal): Promise<number> {
   const { leases } = await client.leases.list({ filters: [`labels."${LEASE_LABEL}"`] }, { signal });
   for (const { id } of leases) await client.leases.delete({ id }, { signal });
   return leases.length;

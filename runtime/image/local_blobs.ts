@@ -164,7 +164,7 @@ export interface Download {
   readonly change: Promise<void>;
 }
 
-class OwnDownload implements Download {
+class MutableDownload implements Download {
   storedBytes: number | undefined;
   hasEnded = false;
   /** Number of image pulls in progress that need the blob. */
@@ -185,13 +185,13 @@ class OwnDownload implements Download {
 
 /** Tracks the download progress of blobs, so that this node can send them to other nodes while it still receives them. */
 export class Downloads {
-  readonly #blobs = new Map<string, OwnDownload>();
+  readonly #blobs = new Map<string, MutableDownload>();
 
   /** Registers the blobs of a pull as planned downloads. Disposal of the result ends the registration. */
   plan(blobs: Iterable<Pick<Descriptor, "digest" | "size">>): Disposable {
     const planned = new Map(Array.from(blobs, ({ digest, size }) => [digest, size]));
     for (const [digest, size] of planned) {
-      const download = this.#blobs.get(digest) ?? new OwnDownload(size);
+      const download = this.#blobs.get(digest) ?? new MutableDownload(size);
       download.pulls++;
       this.#blobs.set(digest, download);
     }
@@ -216,7 +216,7 @@ export class Downloads {
       download.storedBytes = bytes;
       return download.changed();
     }
-    const next = new OwnDownload(download.sizeBytes);
+    const next = new MutableDownload(download.sizeBytes);
     next.pulls = download.pulls;
     next.storedBytes = bytes;
     this.#blobs.set(digest, next);
@@ -228,7 +228,7 @@ export class Downloads {
   }
 }
 
-function end(download: OwnDownload): void {
+function end(download: MutableDownload): void {
   download.hasEnded = true;
   download.changed();
 }

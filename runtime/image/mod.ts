@@ -16,7 +16,7 @@ import { addLabels, hasContent, readContent } from "./content.ts";
 import { removeNamelessIngests } from "./content_files.ts";
 import { checkPlatform, type PullContext, pullImage } from "./pull.ts";
 import { Downloads, LocalBlobs } from "./local_blobs.ts";
-import { endLeftLeases, withLease } from "./lease.ts";
+import { deleteOrphanedLeases, withLease } from "./lease.ts";
 import { loadArchive, type LoadOptions } from "./load.ts";
 import {
   chainIds,
@@ -135,7 +135,7 @@ export class ImageStore implements AsyncDisposable {
 
   /** Deletes orphaned containerd leases and downloads of a killed agent process. Call it once, before the first pull. */
   async start(signal?: AbortSignal): Promise<void> {
-    await endLeftLeases(this.#options.client, signal);
+    await deleteOrphanedLeases(this.#options.client, signal);
     await removeNamelessIngests(this.#options.client, signal);
   }
 

@@ -13,7 +13,7 @@ import { ImageStore, type ImageStoreOptions, type UnpackedImage } from "./mod.ts
 export const SNAPSHOTTER = "overlayfs";
 
 /** Names of all objects in a containerd instance, sorted. */
-export interface Holdings {
+export interface ContainerdContents {
   images: string[];
   blobs: string[];
   ingests: string[];
@@ -51,7 +51,7 @@ export class ImageBench implements AsyncDisposable {
     return store;
   }
 
-  async holdings(): Promise<Holdings> {
+  async holdings(): Promise<ContainerdContents> {
     const blobs: string[] = [];
     for await (const { info } of this.client.content.list({})) {
       blobs.push(...info.map(({ digest }) => digest));

@@ -45,7 +45,7 @@ export interface LayerToUnpack {
  * snapshot exists, repairs it if its files have changed. Throws `failed` if the digest of the unpacked layer differs from its diff id.
  */
 export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
-  return context.chains.run(layer.chainId, () => unpackAlone(context, layer), { signal: context.signal });
+  return context.chains.run(layer.chainId, () => unpackLocked(context, layer), { signal: context.signal });
 }
 
 /**
@@ -62,7 +62,7 @@ export function unpackUntrustedLayer(context: UnpackContext, layer: LayerToUnpac
         async ({ key }) => void await client.snapshots.remove({ snapshotter, key }),
       );
     }
-    await unpackAlone(context, layer);
+    await unpackLocked(context, layer);
   }, { signal });
 }
 
@@ -95,7 +95,7 @@ function appliedType(mediaType: string): string {
   return `application/vnd.oci.image.layer.v1.tar+${mediaType.endsWith("zstd") ? "zstd" : "gzip"}`;
 }
 
-async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
+async function unpackLocked(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
   const { client, snapshotter, leaseId, signal } = context;
   const existing = await findLayer(context, layer.chainId);
   if (existing !== undefined) {
@@ -114,7 +114,7 @@ async function unpackAlone(context: UnpackContext, layer: LayerToUnpack): Promis
       // Free as much disk space as possible, because the number of bytes and inodes that the layer needs is
       // unknown.
       await context.reclaim("layers", Infinity);
-      return await unpackAlone({ ...context, reclaim: undefined }, layer);
+      return await unpackLocked({ ...context, reclaim: undefined }, layer);
     }
     // Another client, such as ctr, has unpacked the same layer in the meantime.
     if (!(error instanceof RuntimeError && error.code === "already-exists")) throw error;

@@ -6,7 +6,7 @@ import { retry } from "../lib/retry.ts";
  * The delay between attempts to exec in a paused container, and the total time after which the exec fails, in
  * milliseconds.
  */
-const [RETRY_MS, PATIENCE_MS] = [250, 60_000];
+const [RETRY_MS, MAX_PAUSE_WAIT_MS] = [250, 60_000];
 
 /**
  * Calls `exec` to start a process in a container, and retries while the container is paused, as during a
@@ -16,7 +16,7 @@ const [RETRY_MS, PATIENCE_MS] = [250, 60_000];
 export async function afterPause<T>(exec: () => Promise<T>, signal?: AbortSignal): Promise<T> {
   return await retry(exec, {
     isRetryable: (error) => reasonOf(error).includes("cannot exec in a paused"),
-    giveUpAfterMs: PATIENCE_MS,
+    giveUpAfterMs: MAX_PAUSE_WAIT_MS,
     pause: () => sleep(RETRY_MS, signal),
   });
 }

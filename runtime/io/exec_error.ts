@@ -37,7 +37,7 @@ export function execStartError(error: unknown, command: string, containerId: str
  * Reports whether runc or crun failed to start a container because the container's command is missing or not
  * executable.
  */
-export function isOfCommand(error: unknown): boolean {
+export function isCommandError(error: unknown): boolean {
   return error instanceof RuntimeError &&
     /exec: "|executable file `|open executable|the path `.*` (exists but it is not executable|is not a regular file)/
       .test(error.message);

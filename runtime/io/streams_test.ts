@@ -3,7 +3,7 @@ import { fake } from "../../tests/support/fake.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
-import { ExecStartError, execStartError, isOfCommand } from "./exec_error.ts";
+import { ExecStartError, execStartError, isCommandError } from "./exec_error.ts";
 import { FifoReader, FifoWriter, makeFifo, MAX_PENDING_WRITE_BYTES, openFifo } from "./fifo.ts";
 import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./piped_process.ts";
@@ -201,7 +201,7 @@ Deno.test("the errors of crun 1.8 and 1.21 about a command have the same exit co
   ];
   for (const [text, exitCode] of table) {
     const said = new RuntimeError("failed", text), error = execStartError(said, "cmd", "c");
-    assert(isOfCommand(said) && error instanceof ExecStartError, text);
+    assert(isCommandError(said) && error instanceof ExecStartError, text);
     assert.equal(error.exitCode, exitCode, text);
   }
 });

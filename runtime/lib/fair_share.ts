@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 
 /** A log line, together with the party that it is attributed to for fair sharing of space. */
-export interface PartyLine {
+export interface AttributedLine {
   party: string;
   /** Subdivides the lines of one party. The groups divide that party's share of space fairly. */
   group: string;
@@ -13,7 +13,7 @@ export interface PartyLine {
  * does not need is divided among the others. The groups of a party divide its share in the same way. A party or group with many
  * lines therefore takes no space that another needs for its share. The order of the lines is kept.
  */
-export function fairShare<L extends PartyLine>(
+export function fairShare<L extends AttributedLine>(
   lines: readonly L[],
   maxBytes: number,
 ): { kept: L[]; removed: L[] } {
@@ -34,7 +34,7 @@ export function fairShare<L extends PartyLine>(
 }
 
 /** Returns the number of bytes that the lines occupy in a file. */
-export function sizeOf(lines: readonly PartyLine[]): number {
+export function sizeOf(lines: readonly AttributedLine[]): number {
   return lines.reduce((sum, { text }) => sum + Buffer.byteLength(text) + 1, 0);
 }
 

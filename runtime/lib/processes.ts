@@ -17,16 +17,16 @@ export function parseStat(text: string): { state: string; threads: number; start
  * Fallback working directory for when the real one cannot be entered. Nobody can create files in it.
  * tools/launcher.sh uses the same path.
  */
-const NOWHERE = "/proc/fs";
+const FALLBACK_DIRECTORY = "/proc/fs";
 
 /**
  * Returns the path of this process's working directory, or undefined if that directory is gone. That happens
  * when it is converted to a managed directory, or its volume moves to another node. Without a working
  * directory, Deno can neither start up nor spawn programs.
  */
-export function presentDirectory(): string | undefined {
+export function workingDirectoryPath(): string | undefined {
   try {
-    return Deno.cwd() === NOWHERE ? undefined : Deno.cwd();
+    return Deno.cwd() === FALLBACK_DIRECTORY ? undefined : Deno.cwd();
   } catch {
     return undefined; // the working directory was deleted or unmounted
   }
@@ -36,14 +36,14 @@ export function presentDirectory(): string | undefined {
  * Changes the working directory to whatever is at `path` now, for example after something was mounted there.
  * If that fails, every later use of a relative path fails too.
  */
-export function enterAnew(path: string): void {
+export function reenterDirectory(path: string): void {
   try {
     Deno.chdir(path);
   } catch (error) {
     // Stay in the current directory if it is still the right one and only permission is lacking, as in
     // another user's home directory after `sudo -u`.
-    const isOnlyClosed = error instanceof Deno.errors.PermissionDenied && presentDirectory() === path;
-    if (!isOnlyClosed && Deno.build.os === "linux") Deno.chdir(NOWHERE);
+    const isOnlyClosed = error instanceof Deno.errors.PermissionDenied && workingDirectoryPath() === path;
+    if (!isOnlyClosed && Deno.build.os === "linux") Deno.chdir(FALLBACK_DIRECTORY);
   }
 }
 
@@ -55,6 +55,6 @@ export function directoryForChild(): string | undefined {
   try {
     Deno.statSync(Deno.cwd());
   } catch {
-    return Deno.build.os === "linux" ? NOWHERE : undefined;
+    return Deno.build.os === "linux" ? FALLBACK_DIRECTORY : undefined;
   }
 }

@@ -6,7 +6,7 @@ import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing } from "../lib/files.ts";
-import { COMPLETE } from "../lib/tar_options.ts";
+import { TAR_METADATA_OPTIONS } from "../lib/tar_options.ts";
 import { FileHelper } from "./file_helper.ts";
 import { OPENED_DIRECTORY } from "./sandbox.ts";
 
@@ -89,7 +89,7 @@ export async function* packFiles(
   // The sandbox, and with it `OPENED_DIRECTORY`, is used only when running as root.
   const path = isPath ? source : Deno.uid() === 0 ? OPENED_DIRECTORY : source.path;
   const access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
-  const args = ["--create", ...COMPLETE, "--directory", path, "."];
+  const args = ["--create", ...TAR_METADATA_OPTIONS, "--directory", path, "."];
   await using process = new FileHelper("tar", args, { ...access, signal });
   yield* process.output;
   await process.end();
@@ -110,7 +110,7 @@ export async function unpackFiles(
     ...options,
     "--preserve-permissions",
     "--same-owner",
-    ...COMPLETE,
+    ...TAR_METADATA_OPTIONS,
     "--directory",
     path,
   ];

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { dirname } from "node:path";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { fairShare, type PartyLine, sizeOf } from "../../../runtime/lib/fair_share.ts";
+import { type AttributedLine, fairShare, sizeOf } from "../../../runtime/lib/fair_share.ts";
 import { readIfExists, syncDirectory, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import {
@@ -35,7 +35,7 @@ export interface AuditLogOptions {
   nowMs?: () => number;
 }
 
-interface Line extends PartyLine {
+interface Line extends AttributedLine {
   atMs: number;
 }
 

@@ -2,7 +2,7 @@ import { create } from "@bufbuild/protobuf";
 import { FindingSchema } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import { likeGroups, someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { groupSimilar, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { type Headcount, isMajority } from "../../cluster/state/core/rank.ts";
 import { type Alert, causeOf } from "./alert_plan.ts";
 import type { Answers } from "../loss/core/answers.ts";
@@ -43,7 +43,7 @@ export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount, 
     ? ""
     : ` (as seen by ${node}, which reaches only ${headcount.alive} of ${headcount.known} nodes)`;
   // Sort node failures first, because they are the likely cause of the other alerts.
-  const groups = likeGroups(
+  const groups = groupSimilar(
     alerts.toSorted((a, b) => Number(FAILURES.includes(b.topic)) - Number(FAILURES.includes(a.topic))),
     (each) => each.state === "resolved" ? each.topic : causeOf(each),
   );

@@ -17,7 +17,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { HomeNodeRecords } from "../volumes/home_node_records.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { presentDirectory } from "../../../runtime/lib/processes.ts";
+import { workingDirectoryPath } from "../../../runtime/lib/processes.ts";
 import { inspectOldDirectory } from "../../../runtime/managed_directories/inspection.ts";
 import { ManagedDirectoryTransitions } from "../../../runtime/managed_directories/transitions.ts";
 import { isWithin } from "../../../runtime/volumes/names.ts";
@@ -69,7 +69,7 @@ export class Reconciler {
     let managed = lock && await transitions.recover(id);
     if (managed === undefined) return;
     // An agent that was started by hand could run no program once its working directory has gone.
-    if (isWithin(presentDirectory() ?? "/", locationOf(managed))) Deno.chdir("/");
+    if (isWithin(workingDirectoryPath() ?? "/", locationOf(managed))) Deno.chdir("/");
     if (!managed.isTaken) {
       if (!managed.isAsked && !apps.servesWith(managed.application, managed)) return;
       managed = await transitions.take(managed);

@@ -5,7 +5,7 @@ import {
   type ServiceState,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { homeDirectoryText } from "../../../agent/spec/home/home_text.ts";
-import { likeGroups, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
+import { groupSimilar, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
 import { readSituation } from "../../client/answers.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
@@ -101,7 +101,7 @@ function volumeLines(applications: readonly AppState[]): string[] {
   );
   const sorted = (states: string) => states.split(", ").sort().join(", ");
   return restores.concat(
-    likeGroups([...copies], ([, states]) => sorted(states)).map((same) => {
+    groupSimilar([...copies], ([, states]) => sorted(states)).map((same) => {
       const [[volume, states]] = same;
       if (same.length === 1) return `copies of volume ${volume}: ${states}`;
       return `copies of ${same.length} volumes (${someOf(same.map(([name]) => name))}): ${sorted(states)}`;
@@ -153,7 +153,7 @@ function details(
 }
 
 function serviceRow({ name, image, replicas, ready, stopped, workloadIds, volumes }: ServiceState): string[] {
-  const data = likeGroups(Object.entries(volumes), ([, node]) => node)
+  const data = groupSimilar(Object.entries(volumes), ([, node]) => node)
     .map((same) => `${someOf(same.map(([volume]) => volume))} on ${same[0][1]}`);
   return [
     name,

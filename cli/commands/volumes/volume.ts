@@ -25,7 +25,7 @@ import {
 import { BACKING_UP, operationLines, showProgress } from "../../client/operations.ts";
 import { remainingSeconds } from "../../../runtime/lib/wording/progress_text.ts";
 import {
-  likeGroups,
+  groupSimilar,
   mergeSentences,
   MIN_MERGED,
   someOf,
@@ -307,7 +307,7 @@ function copyLines(volumes: readonly Volume[]): string[] {
   const statesOf = ({ copies }: Volume) => copies.map(({ node, state }) => `${node} ${state}`).sort();
   const warnings = volumes.flatMap(({ name, warnings }) => warnings.map((text) => ({ name, text })));
   return [
-    ...likeGroups(images, (each) => `${each.wantedCopies} ${each.minCopies} ${statesOf(each)}`).map(
+    ...groupSimilar(images, (each) => `${each.wantedCopies} ${each.minCopies} ${statesOf(each)}`).map(
       (same) => {
         const [{ name, copies, wantedCopies, minCopies }] = same;
         const isOne = same.length === 1;
@@ -336,7 +336,7 @@ function copyLines(volumes: readonly Volume[]): string[] {
           }: ${dataPathReason}`
         ),
     ),
-    ...likeGroups(warnings, ({ name, text }) => withoutSubject(text, name)).map((same) => {
+    ...groupSimilar(warnings, ({ name, text }) => withoutSubject(text, name)).map((same) => {
       const [{ name, text }] = same;
       return `${someOf(same.map(({ name }) => name))}: ${
         same.length === 1 ? text : withoutSubject(text, name)

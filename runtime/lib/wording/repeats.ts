@@ -24,7 +24,7 @@ export function someOf(names: Iterable<string>): string {
  * Groups items by key, in order of first appearance. Groups with fewer than {@linkcode MIN_MERGED} items are
  * split into single items.
  */
-export function likeGroups<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
+export function groupSimilar<T>(items: readonly T[], keyOf: (item: T) => string): T[][] {
   const keys = items.map(keyOf);
   const groups = Map.groupBy(items.keys(), (at) => keys[at]);
   return items.flatMap((item, at) => {
@@ -56,7 +56,7 @@ export function withoutVolumes(reason: string): string {
 export function mergeSentences(sentences: readonly string[]): string[] {
   const parts = sentences.map((text) => ({ text, subject: text.split(" ", 1)[0] }));
   const restOf = ({ text, subject }: typeof parts[number]) => withoutVolumes(text.slice(subject.length));
-  return likeGroups(parts, restOf).map((group) =>
+  return groupSimilar(parts, restOf).map((group) =>
     group.length === 1
       ? group[0].text
       : `each of ${someOf(group.map(({ subject }) => subject))}${restOf(group[0])}`

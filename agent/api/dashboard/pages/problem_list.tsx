@@ -1,7 +1,7 @@
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
 import type { Answers, Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { likeGroups } from "../../../../runtime/lib/wording/repeats.ts";
+import { groupSimilar } from "../../../../runtime/lib/wording/repeats.ts";
 import { type Cause, causesOf, sharedOf } from "../../../operations/loss/list/grouping.ts";
 import { api } from "../api.ts";
 import type { Cluster } from "../cluster.ts";
@@ -171,7 +171,7 @@ function Statement({ like, text, cluster, limit }: View & { like: readonly Findi
 }
 
 function linesOf(findings: readonly Finding[]): Finding[][] {
-  return likeGroups(findings, (each) => JSON.stringify(sharedOf(each)));
+  return groupSimilar(findings, (each) => JSON.stringify(sharedOf(each)));
 }
 
 function wordingOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy"> {

@@ -4,7 +4,7 @@
  * @module
  */
 import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
-import { likeGroups, withoutSubject } from "../../../../runtime/lib/wording/repeats.ts";
+import { groupSimilar, withoutSubject } from "../../../../runtime/lib/wording/repeats.ts";
 
 /** The most severe first. */
 export const STATUSES = ["critical", "warning", "ok"] as const;
@@ -25,7 +25,7 @@ export function causesOf(findings: readonly Finding[]): Cause[] {
   const byCause = Map.groupBy(findings, ({ cause }) => roots.has(cause) ? cause : "");
   // A node that holds volumes fails with a worse status than another, but for the same reason.
   const kindOf = (each: Finding) => `${each.topic === "unreachable" ? "" : each.status} ${likenessOf(each)}`;
-  return likeGroups(byCause.get("") ?? [], kindOf).map((like) => {
+  return groupSimilar(byCause.get("") ?? [], kindOf).map((like) => {
     const effects = like.flatMap((each) => byCause.get(keyOf(each)) ?? []);
     return { status: worstStatus([...like, ...effects]), findings: like, effects };
   }).sort((a, b) => STATUSES.indexOf(a.status) - STATUSES.indexOf(b.status));
