@@ -8,7 +8,7 @@ export interface ExtractOptions {
    * Whether files keep the owners and permissions from the archive. Otherwise they belong to the current user, whose umask applies.
    */
   keepsOwners: boolean;
-  /** Whether they keep their permissions in any case. */
+  /** Whether files keep their permissions even without `keepsOwners`. */
   keepsModes?: boolean;
   signal: AbortSignal;
 }
@@ -34,7 +34,7 @@ export async function extract(
     // BrokenPipe means that tar exited before it read all input. The reason is on its standard error.
     if (!(error instanceof Deno.errors.BrokenPipe)) {
       kill(child);
-      await Promise.all([child.status, errors, writer.abort().catch(() => {})]); // the process has ended
+      await Promise.all([child.status, errors, writer.abort().catch(() => {})]); // abort fails if tar has already exited
       throw error;
     }
   }
@@ -90,7 +90,7 @@ function kill(child: Deno.ChildProcess): void {
   try {
     child.kill("SIGKILL");
   } catch (error) {
-    // Both errors mean that the process has already ended.
+    // Both errors mean that the process has already exited.
     if (!(error instanceof TypeError) && !(error instanceof Deno.errors.NotFound)) throw error;
   }
 }

@@ -19,7 +19,8 @@ import { hideSecretArguments } from "./process_arguments.ts";
 
 /** Runs the command line of this process. Returns the exit code. */
 export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
-  // `cluster` is an alias of `agent`. First, because this can start the process again with its arguments.
+  // Do this first, because it may re-execute the process with the same arguments. `cluster` is an alias of
+  // `agent`.
   try {
     if (["agent", "cluster"].includes(Deno.args[0])) pollSocketsEveryTurn();
   } catch (error) {
@@ -33,7 +34,7 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
 
 /** Runs a command line. Returns the exit code, and throws only for programming errors. */
 export async function run(args: readonly string[], given: Io): Promise<number> {
-  // The commands get it before the flags that change it are parsed.
+  // Make a mutable copy, because the commands receive `io` before the output flags that modify it are parsed.
   const io = { ...given };
   let code: number = exitCode.failed;
   const pending: Promise<void>[] = [];
@@ -72,8 +73,8 @@ export async function run(args: readonly string[], given: Io): Promise<number> {
 }
 
 /**
- * Returns the exit code of a usage error. For `exec` and `run` it is 125, to distinguish it from the exit code of the executed
- * command. For `check`, 1 and 2 would be taken for the state of the cluster.
+ * Returns the exit code of a usage error. For `exec` and `run` it is 125, to distinguish it from the exit
+ * code of the executed command. For `check` it is 3, because 1 and 2 report the state of the cluster.
  */
 function usageCode(args: readonly string[]): number {
   if (args[0] === "check") return checkCode.unknown;
@@ -116,14 +117,17 @@ function usageError(text: string, parent: CommandUnknownOpts): string {
   return `hypercore: ${reason}${hint}\n`;
 }
 
-/** Returns what to say instead of Commander's message, if the word that it does not know is one of Docker Compose. */
+/**
+ * Returns a replacement for Commander's error message if the unknown command or flag is one of Docker
+ * Compose's. Otherwise returns undefined.
+ */
 function refusalOf(message: string, command: CommandUnknownOpts): string | undefined {
   if (command.parent?.parent) return undefined;
   const word = UNKNOWN_COMMAND.exec(message)?.[1];
   if (word !== undefined) return command.parent === null ? commandRefusal(word) : undefined;
   const flag = UNKNOWN_FLAG.exec(message)?.[1];
   if (flag === undefined) return undefined;
-  // Compose also takes a switch as --flag=false.
+  // Compose also accepts boolean flags in the form --flag=false.
   if (command.options.some(({ long }) => long === flag)) {
     return `${flag} takes no value: give it alone, or leave it out`;
   }

@@ -2,7 +2,7 @@ import { Option } from "@commander-js/extra-typings";
 import type { Io } from "../io.ts";
 import { onlyFlag } from "./settings.ts";
 
-/** `--ansi` of Docker Compose. */
+/** Returns the option `--ansi`, as in Docker Compose. */
 export function ansiOption() {
   return onlyFlag(
     new Option("--ansi <when>", "when to use colors and redraw progress lines").choices([
@@ -13,14 +13,14 @@ export function ansiOption() {
   );
 }
 
-/** `--progress` of Docker Compose. */
+/** Returns the option `--progress`, as in Docker Compose. */
 export function progressOption() {
   return onlyFlag(
     new Option("--progress <type>", "how to show progress").choices(["auto", "tty", "plain", "quiet"]),
   );
 }
 
-/** Returns what `--ansi`, `--progress` and `--no-color` change in the output of a command. */
+/** Returns the overrides of `Io` that `--ansi`, `--progress` and `--no-color` select. */
 export function displayOf({ ansi, progress, color }: Record<string, unknown>): Partial<Io> {
   const isPlain = ansi === "never" || progress === "plain" || progress === "quiet";
   return {

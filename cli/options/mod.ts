@@ -79,7 +79,7 @@ export function jsonOption() {
   return new Option("--json", "print the output as JSON");
 }
 
-/** Returns the flag of the commands that change an application. */
+/** Returns the option `--verbose` of the commands that change an application. */
 export function verboseOption() {
   return new Option("--verbose", "print all notes, including those that need no action");
 }
@@ -93,7 +93,7 @@ export interface ClientOptions {
   token?: string;
   dataDir: string;
   context?: string;
-  /** Flags that stand before the command, as in `hypercore -p shop logs`. */
+  /** The global flags given before the command, as in `hypercore -p shop logs`. */
   project?: ProjectOptions;
 }
 
@@ -104,7 +104,10 @@ export interface ProjectOptions {
   projectDirectory?: string;
   profile?: string[];
   envFile?: string[];
-  /** No flag: the directory that `~` means, once a command has read the project. See `ComposeApplication.userHome`. */
+  /**
+   * Not a flag. The directory that `~` expands to, set once a command has read the project. See
+   * `ComposeApplication.userHome`.
+   */
   userHome?: string;
 }
 
@@ -146,7 +149,10 @@ export function switchOption<const Flags extends string>(flags: Flags, descripti
   return onlyFlag(new Option(flags, description));
 }
 
-/** Creates a flag of Docker's that asks for what Hypercore does anyway. It is accepted, and not shown. */
+/**
+ * Creates a hidden flag that is accepted for compatibility with Docker, and that requests what Hypercore does
+ * anyway.
+ */
 export function impliedOption<const Flags extends string>(flags: Flags) {
   return onlyFlag(new Option(flags).hideHelp());
 }
@@ -165,8 +171,8 @@ export const DEFAULT_API = "127.0.0.1:8000";
 export const DEFAULT_DATA_DIR = "/var/lib/hypercore";
 
 /**
- * `--grpc-bind-addr`: address of the agent's API. Client commands also accept this flag of the agent, for compatibility with the
- * original Go implementation.
+ * `--grpc-bind-addr`: address of the agent's API. Client commands also accept this agent flag, for
+ * compatibility with the upstream Go program.
  */
 function grpcBindAddrOption() {
   return parsed(
@@ -284,7 +290,10 @@ function invalidArgument<T>(parse: () => T): T {
 /** The flags with which a user consents in advance. */
 export interface ConsentOptions {
   yes?: true;
-  /** The items that `--yes` allows although a workload could have written the project's files. */
+  /**
+   * Values of `--grant`: the accesses that `--yes` may allow even though a workload could have written the
+   * project's files.
+   */
   grant?: string[];
 }
 

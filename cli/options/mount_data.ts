@@ -2,7 +2,10 @@ import { parseMountData } from "../parse/mounts.ts";
 import { collected } from "./mod.ts";
 import { onlyFlag } from "./settings.ts";
 
-/** Returns the flag with which `deploy`, `rollback` and `run` choose between two sources of a mount. */
+/**
+ * Returns the option `--mount-data`, with which `deploy`, `rollback` and `run` choose between the current and
+ * the new source of a mount.
+ */
 export function mountDataOption() {
   return onlyFlag(collected(
     "--mount-data <service:path=choice>",

@@ -26,7 +26,8 @@ export async function applySettings(
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
   const { config, stopWorkloads, releaseFolders, guardFolders } = command.opts();
-  // An operator runs these in place of the installed agent, but without the environment of its service.
+  // With these flags, read the installed agent's settings. An operator runs them by hand, without the
+  // environment of the systemd service.
   const ofService = stopWorkloads || releaseFolders ? installedSettings(io) : {};
   const env = (name: string) => io.env(name) ?? ofService[name];
   const path = typeof config === "string" ? config : env(envName("config"));
@@ -36,7 +37,8 @@ export async function applySettings(
   for (const option of command.options) {
     const flag = option.name();
     if (!isSetting(option) || command.getOptionValueSource(option.attributeName()) === "cli") continue;
-    // A mistake in another setting must not leave covered folders bare.
+    // `--guard-folders` reads only the data directory, so that a mistake in another setting cannot leave
+    // managed directories unprotected.
     if (guardFolders && flag !== "data-dir") continue;
     const fromEnv = env(envName(flag));
     if (fromEnv !== undefined && fromEnv !== "") {
@@ -51,9 +53,10 @@ export async function applySettings(
   if (command.options.some(({ long }) => long === "--context")) applyContext(command, io);
 }
 
-/** Applies flags that stand before the subcommand, as in `members --api … revoke`. */
+/** Copies flags given before a subcommand to that subcommand, as in `members --api … revoke`. */
 function inheritFlags(command: CommandUnknownOpts): void {
-  // Those of the program select a project, and can mean something else for a command, as `--profile` does for `agent`.
+  // Skip the root command's flags. They select a project, and can mean something else for a subcommand, as
+  // `--profile` does for `agent`.
   for (let group = command.parent; group?.parent; group = group.parent) {
     for (const name of command.options.map((option) => option.attributeName())) {
       if (command.getOptionValueSource(name) === "cli" || group.getOptionValueSource(name) !== "cli") {

@@ -2,14 +2,18 @@ import { Buffer } from "node:buffer";
 import type { Io } from "../io.ts";
 
 const BLOCK_BYTES = 512;
-/** Amount that is written only once the archive is known to be whole, bytes. It is more than the padding at its end. */
+/**
+ * Number of trailing bytes that are held back until the archive is known to be complete. It exceeds the
+ * padding at the end of an archive.
+ */
 const HELD_BYTES = 32 * BLOCK_BYTES;
-/** The text that marks a block as the header of an entry, and its offset. */
+/** The magic string that marks a tar block as an entry's header, and its offset in the block. */
 const [MAGIC, MAGIC_AT] = ["ustar", 257];
 
 /**
- * Writes a tar archive to standard output. If its source throws, so does this, and the output is one that tar rejects. tar notices an
- * end within a file, but accepts one between two entries, so that gets an invalid header.
+ * Writes a tar archive to standard output. If the source throws, rethrows the error and makes sure that tar
+ * will reject the output. tar detects truncation inside a file but not between entries, so in that case an
+ * invalid header is written.
  */
 export async function writeArchive(
   archive: AsyncIterable<{ data: Uint8Array }>,

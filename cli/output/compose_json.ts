@@ -1,9 +1,12 @@
-/** Workloads in the words of Docker Compose, for scripts that read `ps`. */
+/** Describes workloads in Docker Compose's terms, for scripts that parse the output of `ps`. */
 
 import type { WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { workloadJson } from "./json.ts";
 
-/** Docker's state of a container, by the status of a workload. A sleeping one answers requests, so it counts as running. */
+/**
+ * Maps a workload's status to Docker's container state. A sleeping workload still responds to requests, so it
+ * counts as running.
+ */
 const STATES: Readonly<Record<string, string>> = {
   starting: "created",
   scheduled: "created",

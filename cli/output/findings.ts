@@ -1,5 +1,6 @@
 /**
- * The output of `hypercore check`: the answers to the three questions, and then each problem once, with its effects and its fix.
+ * Formats the output of `hypercore check`. It first answers three questions: Is everything running? Was data
+ * lost? How old is the last backup? Then it lists each problem once, with its effects and its fix.
  *
  * @module
  */
@@ -10,15 +11,24 @@ import { type Cause, causesOf, sharedOf, worstStatus } from "../../agent/operati
 import { statementOf } from "../../agent/operations/loss/list/sentences.ts";
 import { printable } from "./mod.ts";
 
-/** Maximum number of problems with the same status and topic, and of the effects of one cause with the same topic. */
+/**
+ * Maximum number of similar items that are listed: problems with the same status and topic, or effects of one
+ * cause with the same topic.
+ */
 const MAX_SIMILAR = 10;
 /** Maximum length of the text of a finding, and of its remedy. */
 const MAX_TEXT_LENGTH = 2_000;
-/** Maximum length of the worst problem's description in the first line. A longer one is only counted there. */
+/**
+ * Maximum length of the worst problem's description in the first line. If the description is longer, the line
+ * only gives the number of problems.
+ */
 const MAX_HEADLINE_LENGTH = 80;
 const NO_ANSWERS = "This agent is too old to report whether data was lost, or how old the last backup is.";
 
-/** Formats the report of a check. With `isWhole`, it has every finding by itself, also the forecasts and details that need no action. */
+/**
+ * Formats the report of `hypercore check`. With `isWhole`, lists every finding separately, including
+ * forecasts and details that need no action.
+ */
 export function checkText(
   { findings, answers }: Pick<CheckResponse, "findings" | "answers">,
   { isWhole }: { isWhole: boolean },
@@ -50,7 +60,10 @@ export function checkText(
   return paragraphs.filter(({ length }) => length > 0).map((lines) => `${lines.join("\n")}\n`).join("\n");
 }
 
-/** Formats the answers to the three questions, and then each problem with its fix. Each of these paragraphs ends with an empty line. */
+/**
+ * Formats the status summary (what runs, data loss, last backup), and then each problem with its fix. Each
+ * paragraph ends with an empty line.
+ */
 export function situationText(
   { answers, findings = [] }: { answers: readonly string[]; findings?: readonly Finding[] },
 ): string {
@@ -64,7 +77,7 @@ export function situationText(
     .map((lines) => `${lines.join("\n")}\n\n`).join("");
 }
 
-/** Formats a text with its remedy, and the commands to which that refers in further lines. */
+/** Formats a finding's text and remedy, followed by the remedy's commands on indented lines. */
 export function adviceText(
   { text, remedy, commands }: Pick<Finding, "text" | "remedy" | "commands">,
 ): string {
@@ -72,10 +85,10 @@ export function adviceText(
   return [parts.join(". Fix: "), ...commands.map(shown)].join("\n    ");
 }
 
-/** Groups what needs action by its cause: first what is wrong now, and then the forecasts. */
+/** Groups the findings that need action by cause. Current problems come first, and then forecasts. */
 function problemsOf(findings: readonly Finding[]): Cause[] {
   const wrong = findings.filter(({ status }) => status !== "ok");
-  // The forecast for a node repeats those for its applications and workloads.
+  // Prefer the forecasts for applications and workloads, because the forecast for a node only repeats them.
   const own = wrong.filter(({ topic }) => topic !== "node");
   const causes = causesOf(worstStatus(own) === worstStatus(wrong) ? own : wrong);
   return [...causes.filter((each) => !isForecast(each)), ...causes.filter(isForecast)];
@@ -85,14 +98,17 @@ function isForecast({ findings }: Cause): boolean {
   return findings[0].isForecast;
 }
 
-/** Returns the sentence of the first line that says why the status is not `ok`; empty if it is. */
+/**
+ * Returns the sentence for the report's first line that says why the status is not `ok`. Returns an empty
+ * string if there are no problems.
+ */
 function headline(problems: readonly Cause[]): string {
   if (problems.length === 0) return "";
   const current = problems.filter((each) => !isForecast(each));
   if (current.length === 0) {
     return "Nothing has failed, but the cluster is not prepared for the loss of a node.";
   }
-  // The first clause after the subject is the claim, and the rest explains it.
+  // Use only the first clause of the finding's text. It states the problem, and the rest explains it.
   const [like] = current.map(({ findings }) => findings);
   const claims = like.map((each) => ({ ...each, text: each.text.split(/: |; | \(/)[0], summary: undefined }));
   const claim = sentence(statementOf(claims).text);
@@ -114,7 +130,10 @@ function problemLines(cause: Cause, advice?: string): string[] {
   ];
 }
 
-/** An effect ends with its cause, and so needs no remedy of its own. */
+/**
+ * Returns the lines about the effects of a problem. They have no remedies, because an effect goes away with
+ * its cause.
+ */
 function effectLines(effects: readonly Finding[], advice?: string): string[] {
   const ordered = effects.toSorted((a, b) => Number(a.isForecast) - Number(b.isForecast));
   return shortened(groupSimilar(ordered, (each) => `${each.topic} ${sharedOf(each).text}`), {
@@ -130,7 +149,10 @@ function remarkLines(like: readonly Finding[]): string[] {
   return [[`${label}:`, sentence(text), ...remedy === "" ? [] : [sentence(remedy)]].join(" ")];
 }
 
-/** Returns the lines of each item. Of the items with the same key, those beyond {@linkcode MAX_SIMILAR} are only counted. */
+/**
+ * Returns the lines of each item. For each key, only the first {@linkcode MAX_SIMILAR} items are shown, and
+ * the rest are counted.
+ */
 function shortened<T>(
   items: readonly T[],
   { keyOf, linesOf, advice = "Add --all" }: {

@@ -15,7 +15,10 @@ export async function readIncidents(
     .catch(api.failure(`Cannot read the incidents of "${request.name}"`));
 }
 
-/** Formats incidents as paragraphs. The latest, and those that are going on, come last, where the reader of a terminal looks. */
+/**
+ * Formats incidents as paragraphs. The latest and ongoing incidents come last, where they are most visible in
+ * a terminal.
+ */
 export function incidentsText(
   { incidents, truncated, recordedSinceMs }: ListIncidentsResponse,
   { name, nowMs }: { name: string; nowMs: number },

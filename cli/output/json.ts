@@ -21,9 +21,9 @@ export interface WorkloadJson {
   node: string;
   status: string;
   url: string;
-  /** Limit; 0 if it may use all idle CPUs. */
+  /** CPU limit, in CPUs; 0 if the workload may use all idle CPUs. */
   cpus: number;
-  /** Limit, or the share of its node; 0 until that is known. */
+  /** Memory limit in MiB, or else the workload's share of its node's memory; 0 until that share is known. */
   memoryMib: number;
   /** Container ports by host port. */
   ports: Record<string, number>;
@@ -39,7 +39,7 @@ export interface WorkloadJson {
   restarts: number;
   createdAt?: string;
   startedAt?: string;
-  /** When its time to live ends. */
+  /** When the workload's time to live expires. */
   expiresAt?: string;
   exitCode?: number;
   /** Why the workload last exited, if the exit code does not show it: for example "out of memory" or "unhealthy". */
@@ -55,7 +55,7 @@ export interface WorkloadJson {
   backupProblem?: string;
   /** Warning for the operator about a running workload, such as the loss of its disk. */
   notice?: string;
-  /** Whether its virtual machine has kept its memory in its latest sleep, or why not. */
+  /** Whether the workload's microVM kept its memory during its latest sleep, or else why not. */
   lastSleep?: string;
   proof?: ProofJson;
   /** Present if the entry is a schedule instead of a workload. Its status is "scheduled". */
@@ -157,7 +157,7 @@ function proofJson({ proofHash, proofTimestamp, metrics }: WorkloadProof): Proof
   };
 }
 
-/** Converts a member for `members --json`. */
+/** Converts a member for `node list --json`. */
 export function memberJson(member: Member) {
   const {
     name,

@@ -76,7 +76,7 @@ export function formatAttributes(attributes: readonly (readonly [name: string, v
   return shown.map(([name, value]) => `${name.padEnd(width)}${GAP}${value}\n`).join("");
 }
 
-/** Formats a time of the API, in milliseconds since the epoch, by ISO 8601. */
+/** Formats an API timestamp, in milliseconds since the epoch, as ISO 8601. */
 export function formatTime(ms: bigint): string {
   return new Date(Number(ms)).toISOString();
 }

@@ -1,12 +1,13 @@
 /**
- * How much a note matters, which decides when it is printed:
+ * The importance of a note, which decides when it is printed:
  *
- * - `problem`: something that the user asks for does not work now, or this deployment puts data at risk. Every deployment prints it.
- * - `warning`: data is at stake as long as the files stay as they are. Who deploys them has answered it, so it is printed until a
- *   deployment with it has succeeded. Later ones only count it.
- * - `exposure`: something becomes reachable or privileged, so the user must get the chance to object. It is never left for `--verbose`,
- *   and is printed until a deployment with it has succeeded.
- * - `action`: the application may not work until the user acts. It is printed as long as an exposure, but at most
+ * - `problem`: something that the user asked for does not work, or this deployment puts data at risk. Every
+ *   deployment prints it.
+ * - `warning`: data is at risk as long as the Compose files stay as they are. Deploying them acknowledges the
+ *   risk, so it is printed until a deployment with it has succeeded. Later deployments only count it.
+ * - `exposure`: something becomes reachable or privileged, so the user must get a chance to object. It is
+ *   printed, even without `--verbose`, until a deployment with it has succeeded.
+ * - `action`: the application may not work until the user acts. It is printed like an exposure, but at most
  *   {@linkcode MAX_ACTIONS} at a time.
  * - `detail`: nothing needs to be done. Only `--verbose` prints it.
  */
@@ -22,23 +23,26 @@ export interface Note {
   kind: NoteKind;
   text: string;
   merging?: Merging;
-  /** Whether a deployment to a single node omits it. */
+  /** Whether the note is omitted when the cluster has only one node. */
   isForClusters?: boolean;
 }
 
-/** How a note becomes one sentence with those that say the same about other subjects. */
+/** How a note is merged into one sentence with notes that say the same about other subjects. */
 export interface Merging {
   subject: string;
   /** Returns the sentence for a list of several subjects. Notes merge if their sentences are equal. */
   sentence(subjects: string): string;
 }
 
-/** A line for the user, and the notes for which it stands. */
+/** A line for the user, and the notes that were merged into it. */
 export interface MergedNote extends Note {
   notes: readonly Note[];
 }
 
-/** Merges notes that repeat, in the order of their first ones. A warning names all its subjects. */
+/**
+ * Merges notes that say the same about different subjects, in order of first occurrence. A merged warning
+ * always lists all its subjects.
+ */
 export function mergeNotes(notes: readonly Note[]): MergedNote[] {
   const groups = Map.groupBy(notes, ({ kind, text, merging }) => `${kind} ${merging?.sentence("") ?? text}`);
   return Array.from(groups.values(), (group) => {
@@ -52,7 +56,7 @@ export function mergeNotes(notes: readonly Note[]): MergedNote[] {
   });
 }
 
-/** Reports whether notes of a kind are printed as warnings, whatever their number. */
+/** Whether notes of a kind are printed as warnings, which are never limited in number. */
 export function isWarning(kind: NoteKind): boolean {
   return kind === "problem" || kind === "warning" || kind === "exposure";
 }

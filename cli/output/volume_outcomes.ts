@@ -1,12 +1,15 @@
 import type { VolumeOutcome } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { printable } from "./mod.ts";
 
-/** Formats what a removal has done with volumes: one line for each, with the command that deletes a kept one. */
+/**
+ * Formats what a removal did with each volume, one per line. The line of a kept volume includes the command
+ * that deletes it.
+ */
 export function volumesText(volumes: readonly VolumeOutcome[]): string {
   return volumes.map((volume) => `${printable(lineOf(volume, volumes), 1_000)}\n`).join("");
 }
 
-/** Converts the same for `--json`. */
+/** Converts what a removal did with each volume for `--json`. */
 export function volumesJson(volumes: readonly VolumeOutcome[]) {
   return volumes.map((volume) => {
     const { name, node, deleted, reason, coveredFolder } = volume;

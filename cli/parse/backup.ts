@@ -9,7 +9,7 @@ import { MAX_AGO_MS, parseDuration } from "./duration.ts";
 import { printable } from "../output/mod.ts";
 import { parseInteger } from "./values.ts";
 
-/** Reason why the key `restore-after` is refused, with the way out. */
+/** The error message for the unsupported key `restore-after`, with a remedy. */
 const NO_AUTOMATIC_RESTORE =
   "restore-after is not supported, because a failover to a backup would discard confirmed writes; " +
   'remove it, and mirror the data with "hypercore up --copies 2" or "hypercore volume set NAME --copies 2"';
@@ -54,7 +54,7 @@ export function parseTime(text: string): number {
     return Date.now() - parseDuration(age, { minMs: 0, maxMs: MAX_AGO_MS });
   }
   const day = /^[0-9]{4}-[0-9]{2}-[0-9]{2}/.exec(text)?.[0];
-  // `Date` takes February 30 for a day in March.
+  // Validate the day separately, because `Date` treats February 30 as a day in March.
   const ms = day !== undefined && new Date(day).toJSON()?.startsWith(day) ? Date.parse(text) : NaN;
   if (ms > 0) return ms;
   throw new Error(

@@ -4,7 +4,7 @@ import { isHostName } from "../../runtime/lib/hosts.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import { isIpv4 } from "../../runtime/lib/ipv4.ts";
 
-/** Kinds of addresses that no single machine has, in the words of ipaddr.js. */
+/** The ipaddr.js address ranges that do not identify a single machine. */
 const NO_MACHINE: readonly string[] = ["unspecified", "multicast", "broadcast"];
 
 /** Parses a port, 1 to 65535. Throws an Error with the reason. */
@@ -37,7 +37,7 @@ export function parseHostPort(text: string): HostPort {
   return { host, port };
 }
 
-/** Value of `--advertise-addr`. Without a port, it is that of `--cluster-bind-addr`. */
+/** Value of `--advertise-addr`. The port defaults to the port of `--cluster-bind-addr`. */
 export interface AdvertiseAddress {
   host: string;
   port?: number;

@@ -15,7 +15,10 @@ const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: fa
 const IGNORED_OPTIONS = ["", "rw", "z", "Z", "cached", "delegated", "consistent", "U"];
 const PROPAGATION = /^r?(private|slave|shared)$/;
 
-/** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. A relative one stays so. */
+/**
+ * Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a host path in place of the name. A
+ * relative host path is not resolved.
+ */
 export function parseVolume(text: string): MountFields & { copies?: number; minCopies?: number } {
   const [source, target = "", options = "", ...more] = text.split(":");
   if (source.startsWith("~")) {
@@ -76,7 +79,10 @@ export function parseVolumeOptions(
   };
 }
 
-/** Parses the propagation of a bind mount. It always includes the mounts below. */
+/**
+ * Parses the propagation mode of a bind mount. The result is always the recursive variant, and empty for the
+ * default `rprivate`.
+ */
 export function parsePropagation(text: string): string {
   const [, kind] = PROPAGATION.exec(text) ?? [];
   if (kind === undefined) throw new Error(`"${printable(text)}" is not one of rprivate, rslave and rshared`);
@@ -165,7 +171,7 @@ function checked(mount: MountFields): MountFields {
   return mount;
 }
 
-/** A choice between the present source of a mount and another one. */
+/** A value of `--mount-data`: whether a mount keeps its current source or switches to the new one. */
 export interface MountData {
   service: string;
   target: string;

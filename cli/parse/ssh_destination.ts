@@ -1,8 +1,11 @@
 import { isIpv6 } from "./host_port.ts";
 
-/** A machine that ssh reaches. */
+/** A machine to log in to with ssh. */
 export interface SshDestination {
-  /** `[USER@]HOST`, where the host can be an alias of ssh's configuration. It never looks like a flag. */
+  /**
+   * `[USER@]HOST`, where the host can be an alias from the ssh configuration. It never begins with `-`, so
+   * ssh cannot take it for a flag.
+   */
   login: string;
   port?: number;
 }
@@ -19,7 +22,7 @@ export function parseSshDestination(text: string): SshDestination {
   return { login: user + (name ?? address), port };
 }
 
-/** Returns the name of a user as it can stand before the `@` of a destination. Throws an Error for any other text. */
+/** Validates a user name for an ssh destination. Throws an Error if it is invalid. */
 export function parseSshUser(text: string): string {
   if (!/^\w[\w.@-]*$/.test(text)) throw new Error(`"${text}" is not the name of a user`);
   return text;

@@ -20,7 +20,7 @@ import { parsePort, parsePortRange } from "./host_port.ts";
 const MEBIBYTE = 1_048_576;
 /** Maximum number of CPUs in a request. */
 export const MAX_CPUS = 4_096;
-/** Maximum memory of a workload, MiB: 64 TiB. */
+/** Maximum memory of a workload, in MiB (64 TiB). */
 export const MAX_MEMORY_MIB = 67_108_864;
 /** Maximum length of an environment entry, in UTF-16 code units. */
 export const MAX_ENV_LENGTH = 131_072;
