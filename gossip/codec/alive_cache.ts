@@ -1,6 +1,6 @@
 import { Endpoint } from "../endpoint.ts";
 import { type CommonFields, decodeAlive, encodeAlive, encodeState } from "./messages.ts";
-import { MsgpackReader, type RememberedStrings, rememberStrings } from "./msgpack_reader.ts";
+import { createStringCache, MsgpackReader, type StringCache } from "./msgpack_reader.ts";
 import { decodeTags, type Tags } from "./tags.ts";
 import { equalBytes, hashBytes, NO_BYTES, sameBytes } from "./text.ts";
 import { type Alive, NodeState, type PushPullNode } from "./types.ts";
@@ -63,7 +63,7 @@ export class AliveRecord implements PushPullNode {
  */
 export class AliveCache {
   /** Interning cache for short strings, shared by the msgpack readers of the gossip nodes that use this cache. */
-  readonly strings: RememberedStrings = rememberStrings();
+  readonly strings: StringCache = createStringCache();
   readonly #alive: (AliveRecord | undefined)[];
   readonly #states: (AliveRecord | undefined)[];
   readonly #mask: number;

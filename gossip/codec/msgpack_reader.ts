@@ -5,13 +5,13 @@ import { fromUtf8, NO_BYTES, sameBytes } from "./text.ts";
 /** Number of slots in the string cache; a power of two. */
 const STRING_SLOTS = 4_096;
 /** Maximum length of a cached string, in bytes. */
-const REMEMBERED_BYTES = 64;
+const MAX_CACHED_STRING_BYTES = 64;
 
 /** Interning cache for short strings. Several readers can share one cache. */
-export type RememberedStrings = (string | undefined)[];
+export type StringCache = (string | undefined)[];
 
 /** Creates an empty string cache of fixed size. */
-export function rememberStrings(): RememberedStrings {
+export function createStringCache(): StringCache {
   return new Array(STRING_SLOTS).fill(undefined);
 }
 
@@ -28,10 +28,10 @@ export class MsgpackReader {
   /** Offset after the last byte. */
   end = 0;
   #view = new DataView(NO_BYTES.buffer);
-  readonly #strings: RememberedStrings | undefined;
+  readonly #strings: StringCache | undefined;
 
   /** `strings`: interning cache for short strings, useful for long-lived readers. */
-  constructor(options: { strings?: RememberedStrings } = {}) {
+  constructor(options: { strings?: StringCache } = {}) {
     this.#strings = options.strings;
   }
 
@@ -81,7 +81,7 @@ export class MsgpackReader {
     if (length > limit) throw new DecodeError("string", `${length} bytes exceed the limit of ${limit}`);
     const start = this.at;
     this.at += length;
-    return length <= REMEMBERED_BYTES ? this.#short(start, length) : this.#text(start, length);
+    return length <= MAX_CACHED_STRING_BYTES ? this.#short(start, length) : this.#text(start, length);
   }
 
   /**

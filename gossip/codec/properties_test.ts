@@ -6,7 +6,7 @@ import { DecodeError } from "./error.ts";
 import { Gcm192, Keyring, KeyringError } from "./keyring.ts";
 import { LIMITS } from "./limits.ts";
 import * as messages from "./messages.ts";
-import { MsgpackReader, rememberStrings } from "./msgpack_reader.ts";
+import { createStringCache, MsgpackReader } from "./msgpack_reader.ts";
 import { MsgpackWriter } from "./msgpack_writer.ts";
 import { PacketCodec } from "./packet.ts";
 import * as serf from "./serf_messages.ts";
@@ -77,7 +77,7 @@ Deno.test("strings and bytes are read from raw, str8, bin and integer arrays", (
 });
 
 Deno.test("random memberlist and Serf messages survive encoding and decoding", () => {
-  const reader = new MsgpackReader({ strings: rememberStrings() });
+  const reader = new MsgpackReader({ strings: createStringCache() });
   for (let i = 0; i < 5_000; i++) {
     const suspect = { incarnation: one(INTEGERS), node: one(NAMES), from: one(NAMES) };
     assert.deepEqual(messages.decodeAccusation(reader.reset(messages.encodeSuspect(suspect), 1)), suspect);

@@ -15,21 +15,21 @@ export const MAX_NODES = 65_536;
  * Maximum number of final probes per suspicion. Each answered probe extends the suspicion. A node that answers all of them, but
  * never refutes the suspicion, is declared dead.
  */
-const LAST_CALLS = 3;
+const MAX_FINAL_PROBES = 3;
 /**
  * Factor for Lifeguard's suspicion timeout if final probes are enabled. The timeout can then be shorter, because a probe is
  * stronger evidence than a longer wait.
  */
-const LAST_CALL_SHARE = 0.75;
-/** Like {@linkcode LAST_CALL_SHARE}, but for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
-const CONFIRMED_SHARE = 0.5;
+const FINAL_PROBE_TIMEOUT_FACTOR = 0.75;
+/** Like {@linkcode FINAL_PROBE_TIMEOUT_FACTOR}, but for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
+const CONFIRMED_TIMEOUT_FACTOR = 0.5;
 /** Maximum number of alive messages from one push/pull that are forwarded by gossip. */
-const MERGE_NEWS = 64;
+const MAX_FORWARDED_PER_MERGE = 64;
 /**
  * Expected number of nodes that send the final probe to a suspected node immediately. All other nodes wait first, to avoid a burst
  * of probes.
  */
-const LAST_CALLERS = 64;
+const IMMEDIATE_FINAL_PROBERS = 64;
 /** How many of its own former addresses the local node remembers. */
 const FORMER_ADDRESSES = 4;
 
@@ -286,7 +286,7 @@ export class MergeRules {
     this.#gossiper.broadcast(encode(word), { subject: node });
     node.incarnation = word.incarnation;
     node.change(NodeState.suspect, nowMs);
-    this.#beginSuspicion(node, word.from, LAST_CALLS);
+    this.#beginSuspicion(node, word.from, MAX_FINAL_PROBES);
   }
 
   #beginSuspicion(node: Node, from: string, lastCalls: number): void {
@@ -301,8 +301,8 @@ export class MergeRules {
       from,
       nowMs,
       timers,
-      share: config.lastCall ? LAST_CALL_SHARE : 1,
-      confirmedShare: config.lastCall ? CONFIRMED_SHARE : 1,
+      share: config.lastCall ? FINAL_PROBE_TIMEOUT_FACTOR : 1,
+      confirmedShare: config.lastCall ? CONFIRMED_TIMEOUT_FACTOR : 1,
       leadMs,
       expire: () => {
         if (!stands()) return;
@@ -312,7 +312,7 @@ export class MergeRules {
           else this.dead({ incarnation: node.incarnation, node: node.name, from: config.name });
         };
         if (!config.lastCall || lastCalls === 0 || this.#prober === undefined) return end(false);
-        this.#callLast(node, { leadMs, stands, end });
+        this.#sendFinalProbe(node, { leadMs, stands, end });
       },
     });
     node.suspicion = suspicion;
@@ -322,15 +322,15 @@ export class MergeRules {
    * Sends the final probe to a suspected node. In a large cluster only a few nodes send it immediately and
    * the others wait, to avoid a burst of probes.
    */
-  #callLast(
+  #sendFinalProbe(
     node: Node,
     options: { leadMs: number; stands: () => boolean; end: (answered: boolean) => void },
   ): void {
     const { table, random, timers, nowMs } = this.#ctx;
     const call = () => {
-      if (options.stands()) this.#prober?.callLast(node, options.leadMs, options.end);
+      if (options.stands()) this.#prober?.sendFinalProbe(node, options.leadMs, options.end);
     };
-    if (random.float() * table.size <= LAST_CALLERS) call();
+    if (random.float() * table.size <= IMMEDIATE_FINAL_PROBERS) call();
     else timers.set(nowMs + options.leadMs * (1 + random.float()), call);
   }
 
@@ -366,12 +366,12 @@ export class MergeRules {
   }
 
   /**
-   * Merges the nodes of a push/pull. Forwards only the first {@linkcode MERGE_NEWS} new alive messages by gossip; other nodes
+   * Merges the nodes of a push/pull. Forwards only the first {@linkcode MAX_FORWARDED_PER_MERGE} new alive messages by gossip; other nodes
    * receive the rest by push/pull. If this node was alone and has just joined a cluster, forwards none of them, because the other
    * members already know them.
    */
   merge(nodes: readonly PushPullNode[], options: { answered: boolean }): void {
-    this.#passOn = options.answered && this.#isAlone() ? 0 : MERGE_NEWS;
+    this.#passOn = options.answered && this.#isAlone() ? 0 : MAX_FORWARDED_PER_MERGE;
     for (const node of nodes) this.#mergeOne(node);
     this.#passOn = Infinity;
   }
@@ -426,14 +426,14 @@ export class MergeRules {
 /** Highest incarnation (version of a node's announcements) that the protocol can encode. */
 const MAX_INCARNATION = 0xffff_ffff;
 /** Incarnation above which only small increases are accepted, so that a forged message cannot exhaust the range. */
-const SCARCE = 0xff00_0000;
+const HIGH_INCARNATION = 0xff00_0000;
 /** Maximum accepted increase of an incarnation above {@linkcode SCARCE}. */
-const SCARCE_STEP = 64;
+const MAX_HIGH_INCARNATION_STEP = 64;
 /**
  * Margin above {@linkcode SCARCE} that is reserved for a node's own alive messages. It lets the node refute any suspect or dead
  * message that other nodes have accepted.
  */
-const OWN_WORD = 0x1_0000;
+const REFUTATION_MARGIN = 0x1_0000;
 
 /**
  * Reports whether a node's new incarnation is plausible. Rejects large increases near the maximum: a corrupt or forged message
@@ -441,5 +441,6 @@ const OWN_WORD = 0x1_0000;
  * whether the node itself announced the new incarnation.
  */
 function isPlausible(incarnation: number, options: { known: number; own: boolean }): boolean {
-  return incarnation < SCARCE + (options.own ? OWN_WORD : 0) || incarnation <= options.known + SCARCE_STEP;
+  return incarnation < HIGH_INCARNATION + (options.own ? REFUTATION_MARGIN : 0) ||
+    incarnation <= options.known + MAX_HIGH_INCARNATION_STEP;
 }

@@ -24,7 +24,7 @@ export const MAX_CHECKS = 64;
 /** Maximum number of ping rounds to check a possible name conflict. Further rounds compensate for packet loss. */
 const CHECK_ROUNDS = 4;
 /** Number of ping packets in the final probe of a suspected node. */
-const LAST_CALL_PINGS = 3;
+const FINAL_PROBE_PINGS = 3;
 const U32 = 0xffff_ffff;
 
 interface Pending {
@@ -299,7 +299,7 @@ export class Prober {
    * Sends a final probe to a suspected node: ping packets that include the suspicion, and a ping by stream. `done` is called within
    * `withinMs` and receives whether the node responded.
    */
-  callLast(node: Node, withinMs: number, done: (answered: boolean) => void): void {
+  sendFinalProbe(node: Node, withinMs: number, done: (answered: boolean) => void): void {
     const { timers, nowMs, config } = this.#ctx;
     const seqNo = this.#nextSeqNo();
     const suspicion = encodeSuspect({ incarnation: node.incarnation, node: node.name, from: config.name });
@@ -314,8 +314,8 @@ export class Prober {
     const end = timers.set(nowMs + withinMs, () => finish(false));
     this.#pending.set(seqNo, { onAck: () => finish(true), onNack() {} });
     const ping = encodePing(this.#pingTo(node.name, seqNo));
-    for (let i = 0; i < LAST_CALL_PINGS; i++) {
-      timers.set(nowMs + (withinMs * i) / LAST_CALL_PINGS, () => {
+    for (let i = 0; i < FINAL_PROBE_PINGS; i++) {
+      timers.set(nowMs + (withinMs * i) / FINAL_PROBE_PINGS, () => {
         if (!over) this.#gossiper.send(node.endpoint, ping, { piggyback: false, extra: suspicion });
       });
     }

@@ -8,7 +8,7 @@ import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 const NETWORK_SHARE = 1 / 2;
 
 /** Connections of one network: maps each client address to the functions that close its connections, the oldest first. */
-type OfNetwork = Map<string, Set<() => void>>;
+type ConnectionsByAddress = Map<string, Set<() => void>>;
 
 /**
  * Limits the number of unauthenticated connections to a port. At the limit, a new connection evicts the oldest connection of the
@@ -19,7 +19,7 @@ type OfNetwork = Map<string, Set<() => void>>;
  * weight.
  */
 export class UnauthenticatedConnections {
-  readonly #byNetwork = new Map<string, OfNetwork>();
+  readonly #byNetwork = new Map<string, ConnectionsByAddress>();
   #size = 0;
 
   constructor(private readonly max: number) {}
@@ -78,7 +78,9 @@ export class UnauthenticatedConnections {
  * Returns the number of connections of a network, and the address with the most connections. `closes` contains the functions that
  * close the connections of this address.
  */
-function busiest(ofNetwork: OfNetwork): { size: number; address: string; closes: Set<() => void> } {
+function busiest(
+  ofNetwork: ConnectionsByAddress,
+): { size: number; address: string; closes: Set<() => void> } {
   let size = 0;
   let [most] = ofNetwork;
   for (const entry of ofNetwork) {

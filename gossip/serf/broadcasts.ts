@@ -44,7 +44,7 @@ const STREAM_FANOUT = 4;
  * Maximum length of each broadcast queue on a node that knows no other members. A joining node receives the latest
  * events by push/pull anyway, so a longer queue would only use memory.
  */
-export const LONE_QUEUE_DEPTH = 64;
+export const SINGLE_NODE_QUEUE_DEPTH = 64;
 
 /**
  * Wraps a Serf message in a memberlist user message. `start` (its type byte) and `end` delimit the Serf message in `bytes`, which
@@ -175,7 +175,7 @@ export class Broadcasts {
 
   #prune(queue: BroadcastQueue): void {
     // Not counted as dropped: without other members, these messages have no receiver.
-    if (this.#members.size <= 1 && queue.size > LONE_QUEUE_DEPTH) queue.prune(LONE_QUEUE_DEPTH);
+    if (this.#members.size <= 1 && queue.size > SINGLE_NODE_QUEUE_DEPTH) queue.prune(SINGLE_NODE_QUEUE_DEPTH);
     if (queue.size > this.#config.maxQueueDepth) this.#dropped += queue.prune(this.#config.maxQueueDepth);
   }
 }

@@ -1,10 +1,10 @@
 import { DecodeError } from "../codec/error.ts";
 import { LIMITS } from "../codec/limits.ts";
-import { MsgpackReader, type RememberedStrings } from "../codec/msgpack_reader.ts";
+import { MsgpackReader, type StringCache } from "../codec/msgpack_reader.ts";
 import * as codec from "../codec/serf_messages.ts";
 import { NO_BYTES } from "../codec/text.ts";
 import { asUser, type Broadcasts } from "./broadcasts.ts";
-import { type EventCache, receivedEvent, type TakenEvent, type UserEvents } from "./user_events.ts";
+import { type EventCache, type IncomingEvent, receivedEvent, type UserEvents } from "./user_events.ts";
 import type { SerfCounters } from "./counters.ts";
 import type { DirectEvent, UserEvent } from "./events.ts";
 import type { Members } from "./members.ts";
@@ -21,7 +21,7 @@ export interface InboxOptions {
   /** Cache of user events, shared by all gossip nodes in one process, as in a simulation. */
   events?: EventCache;
   /** Cache of short strings for the msgpack decoder. */
-  strings: RememberedStrings;
+  strings: StringCache;
   nowMs(): number;
   emit(event: UserEvent | DirectEvent): void;
 }
@@ -74,7 +74,7 @@ export class Inbox {
   }
 
   /** Delivers a user event if it is new, and forwards it by gossip unless it arrived in a push/pull. */
-  takeUserEvent({ message, queued }: TakenEvent, { isOwn = false } = {}): void {
+  takeUserEvent({ message, queued }: IncomingEvent, { isOwn = false } = {}): void {
     const { userEvents, broadcasts, seen, counters } = this.#options;
     const verdict = userEvents.accept(message);
     if (verdict === "too-many") counters.limited++;

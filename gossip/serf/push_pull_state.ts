@@ -1,5 +1,5 @@
 import { DecodeError } from "../codec/error.ts";
-import { MsgpackReader, type RememberedStrings } from "../codec/msgpack_reader.ts";
+import { MsgpackReader, type StringCache } from "../codec/msgpack_reader.ts";
 import { SerfType, type UserEventMessage } from "../codec/serf_messages.ts";
 import {
   decodeSerfPushPull,
@@ -19,7 +19,7 @@ export interface PushPullStateOptions {
   queryLog: QueryLog;
   selfName: string;
   /** Cache of short strings for the msgpack decoder. */
-  strings: RememberedStrings;
+  strings: StringCache;
   /** Handles an event from a peer's state. */
   takeUserEvent(event: UserEventMessage): void;
 }

@@ -7,7 +7,7 @@ export const MAX_QUERIES_PER_TIME = 256;
  * Result of the deduplication of a message. `known`: received before, or too old. `too-many`: dropped because of a
  * limit.
  */
-export type QueryNovelty = "new" | "known" | "too-many";
+export type DedupVerdict = "new" | "known" | "too-many";
 
 /** Deduplicates recent queries by Lamport time. */
 export class QueryLog {
@@ -21,7 +21,7 @@ export class QueryLog {
   }
 
   /** Checks whether a query is new, and stores it if so. */
-  accept(ltime: number, id: number): QueryNovelty {
+  accept(ltime: number, id: number): DedupVerdict {
     if (!this.clock.witness(ltime) || ltime < this.minTime) return "known";
     const size = this.#slots.length;
     if (this.clock.time > size && ltime < this.clock.time - size) return "known";

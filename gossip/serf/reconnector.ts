@@ -3,7 +3,7 @@ import type { Endpoint } from "../endpoint.ts";
 import type { Random } from "../random.ts";
 import type { Member } from "./member.ts";
 import type { Members } from "./members.ts";
-import { type Address, isAway, RejoinBook } from "./rejoin.ts";
+import { type Address, AddressBook, isAway } from "./rejoin.ts";
 
 /** Maximum number of stored join addresses. */
 const MAX_SEEDS = 64;
@@ -36,9 +36,9 @@ export interface ReconnectorOptions {
  */
 export class Reconnector {
   readonly #options: ReconnectorOptions;
-  readonly #forgotten: RejoinBook;
+  readonly #forgotten: AddressBook;
   /** Join addresses given to this node. */
-  readonly #seeds = new RejoinBook(MAX_SEEDS);
+  readonly #seeds = new AddressBook(MAX_SEEDS);
   readonly #rejoiner: Rejoiner;
   #seedPause = 1;
   #seedWait = 1;
@@ -50,7 +50,7 @@ export class Reconnector {
 
   constructor(options: ReconnectorOptions) {
     this.#options = options;
-    this.#forgotten = new RejoinBook(options.remembered);
+    this.#forgotten = new AddressBook(options.remembered);
     this.#rejoiner = new Rejoiner({
       members: options.members,
       random: options.random,
@@ -162,9 +162,9 @@ const PARALLEL = 4;
  * Delays before the additional contacts after a successful rejoin, in milliseconds. If all nodes restart at once, separate clusters
  * can form. To merge them, each additional contact goes to a former member that is still absent.
  */
-const BINDING_PAUSES_MS = [1_000, 2_000, 4_000, 8_000, 16_000];
+const MERGE_CONTACT_DELAYS_MS = [1_000, 2_000, 4_000, 8_000, 16_000];
 /** Maximum number of random picks among the former members to find one that is still absent. */
-const LOOKS = 16;
+const MAX_RANDOM_PICKS = 16;
 
 export interface RejoinerOptions {
   members: Members;
@@ -229,12 +229,12 @@ class Rejoiner {
     if (step === 0 && this.#isBinding) return;
     this.#isBinding = true;
     const { random, later, contact, forgotten, members } = this.#options;
-    if (step >= BINDING_PAUSES_MS.length) {
+    if (step >= MERGE_CONTACT_DELAYS_MS.length) {
       for (const address of this.#former) if (isAway(address, members)) forgotten(address);
       this.#former = [];
       return;
     }
-    later(BINDING_PAUSES_MS[step] * (0.5 + random.float()), () => {
+    later(MERGE_CONTACT_DELAYS_MS[step] * (0.5 + random.float()), () => {
       const away = this.pickAway();
       if (away !== undefined) contact(away.endpoint, () => {});
       this.#bind(step + 1);
@@ -245,7 +245,7 @@ class Rejoiner {
   pickAway(): Address | undefined {
     if (this.#former.length === 0) return undefined;
     const { random, members } = this.#options;
-    for (let looks = 0; looks < LOOKS; looks++) {
+    for (let looks = 0; looks < MAX_RANDOM_PICKS; looks++) {
       const address = this.#former[random.int(this.#former.length)];
       if (isAway(address, members)) return address;
     }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Keyring } from "../codec/keyring.ts";
 import { utf8 } from "../codec/text.ts";
 import { Bench } from "../testing.ts";
-import { LONE_QUEUE_DEPTH } from "./broadcasts.ts";
+import { SINGLE_NODE_QUEUE_DEPTH } from "./broadcasts.ts";
 import { SerfError } from "./queries.ts";
 
 const OLD_KEY = Uint8Array.from({ length: 32 }, (_, i) => i);
@@ -72,7 +72,7 @@ Deno.test("a lone node keeps few events, and a joining node receives the latest"
     bench.advance(1_000);
   }
   const { eventQueue, dropped } = bench.cores.get("a")!.sizes;
-  assert.deepEqual([eventQueue, dropped], [LONE_QUEUE_DEPTH, 0]);
+  assert.deepEqual([eventQueue, dropped], [SINGLE_NODE_QUEUE_DEPTH, 0]);
   bench.add("b", 1001);
   const to = bench.cores.get("a")!.memberlist.self.endpoint;
   bench.cores.get("b")!.join(

@@ -4,7 +4,7 @@ import { decodeUserEvent, type UserEventMessage } from "../codec/serf_messages.t
 import { encodeSlot, type EventSlot, type KnownSlots } from "../codec/serf_push_pull.ts";
 import { asUser } from "./broadcasts.ts";
 import { LamportClock } from "./lamport.ts";
-import type { QueryNovelty } from "./query_log.ts";
+import type { DedupVerdict } from "./query_log.ts";
 
 /**
  * Maximum number of events per Lamport time that are stored in full, for push/pulls. For each further event, only a digest is
@@ -55,7 +55,7 @@ export class UserEvents {
   }
 
   /** Checks whether an event is new, and stores it if so. */
-  accept(message: UserEventMessage): QueryNovelty {
+  accept(message: UserEventMessage): DedupVerdict {
     if (!this.clock.witness(message.ltime) || message.ltime < this.minTime) return "known";
     const size = this.#slots.length;
     if (this.clock.time > size && message.ltime < this.clock.time - size) return "known";
@@ -83,7 +83,7 @@ export class UserEvents {
     return "new";
   }
 
-  #acceptDigest(slot: Slot, digest: number): QueryNovelty {
+  #acceptDigest(slot: Slot, digest: number): DedupVerdict {
     slot.digests ??= new Set();
     if (slot.digests.has(digest)) return "known";
     if (this.#digests >= MAX_EVENT_DIGESTS) return "too-many";
@@ -143,14 +143,14 @@ function inOrder({ ltime, events, hashes }: Slot): EventSlot {
 }
 
 /** User event received by this node, or sent by it. */
-export interface TakenEvent {
+export interface IncomingEvent {
   readonly message: UserEventMessage;
   /** The event as a memberlist user message, for forwarding. Absent if it arrived in a push/pull. */
   readonly queued?: Uint8Array;
 }
 
 /** User event that arrived by gossip, not in a push/pull. Immutable. */
-export type ReceivedEvent = Required<TakenEvent>;
+export type ReceivedEvent = Required<IncomingEvent>;
 
 /** Cache of user events, shared by all gossip nodes in one process, as in a simulation. */
 export interface EventCache {

@@ -4,7 +4,7 @@ import { decodeFilter } from "../../gossip/codec/serf_messages.ts";
 import { Keyring } from "../../gossip/codec/keyring.ts";
 import { LIMITS } from "../../gossip/codec/limits.ts";
 import { LzwDecoder } from "../../gossip/codec/compress.ts";
-import { MsgpackReader, rememberStrings } from "../../gossip/codec/msgpack_reader.ts";
+import { createStringCache, MsgpackReader } from "../../gossip/codec/msgpack_reader.ts";
 import { decodePushPull } from "../../gossip/codec/push_pull.ts";
 import {
   decodeConflictResponse,
@@ -97,7 +97,7 @@ function allowance({ unpacks }: Target, length: number): number {
 
 function makeTargets(random: Random, meter: AllocationMeter): Target[] {
   const lzw = new LzwDecoder();
-  const reader = new MsgpackReader({ strings: rememberStrings() });
+  const reader = new MsgpackReader({ strings: createStringCache() });
   const plain = new StreamCodec({ random });
   const sealed = new StreamCodec({ random, keyring: new Keyring([KEY]) });
   const from = new Endpoint(new Uint8Array([10, 0, 0, 2]), 7946);
