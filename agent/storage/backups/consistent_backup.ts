@@ -18,19 +18,23 @@ import { MAX_PAUSED_WAIT_MS, MAX_SNAPSHOT_ATTEMPTS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 
 /**
- * Minimum duration of the pause for a snapshot, milliseconds: two ticks of the slowest kernel clock. A write after the pause thus has
- * another timestamp than any before it, by which the next backup finds it.
+ * Minimum duration of the pause for a snapshot, in milliseconds: two ticks of the slowest kernel clock. This
+ * gives every write after the pause a different timestamp than any write before it, so that the next backup
+ * detects the change.
  */
 const MIN_PAUSE_MS = 20;
 
-/** The parts of a node that a backup of its volumes uses. */
+/** The components of a node that a backup of its volumes needs. */
 export interface BackupNode {
   manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
   volumes: Pick<NodeVolumes, "confirm" | "copies" | "operations">;
   volumeRecords: Pick<VolumeRecords, "get">;
-  /** Returns the present context of volumes of this node, by their names. */
+  /**
+   * Returns the current metadata (node, applications and images) to store with backups of these local
+   * volumes, by volume name.
+   */
   contextsOf: (names: readonly string[]) => ReadonlyMap<string, BackupContext>;
-  /** Milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   log: Log;
 }
@@ -39,45 +43,58 @@ export interface BackupNode {
 export interface VolumeBackup {
   /** Id of restic's snapshot. */
   snapshot: string;
-  /** Identifies the mount of the file system that had the files; empty if unknown. */
+  /** Identifies the mount of the file system from which the files were read. Empty if unknown. */
   mount: string;
 }
 
 /** A volume that has data on this node, and the repository for its backup. */
 export interface BackupRequest extends Pick<VolumeSource, "repository" | "files" | "password" | "tags"> {
   volume: NodeVolume;
-  /** Its newest backup in that repository. */
+  /** The volume's newest backup in that repository. */
   previous?: VolumeBackup;
 }
 
 export interface ConsistentBackupOptions extends BackupNode, Participant {
   restic: Pick<Restic, "run" | "forgetSnapshots">;
   destination: Destination;
-  /** Whether it is certain that no other node takes part. Unused folders then need only one pass. */
+  /**
+   * Whether it is certain that no other node takes part in the backup. Plain directories that no workload
+   * uses then need only one pass.
+   */
   isAlone?: boolean;
-  /** Earliest time that the restore point may have, milliseconds since the epoch. */
+  /** The earliest time that the restore point may have, in milliseconds since the epoch. */
   earliestMs?: number;
 }
 
 /** Backups of several volumes as of one instant. */
 export interface ConsistentBackup {
-  /** Time on which the participants have agreed, and the time by this node's clock, milliseconds since the epoch. */
+  /**
+   * `atMs` is the restore point's time, on which the participating nodes have agreed. `clockMs` is the time
+   * by this node's clock. Both are in milliseconds since the epoch.
+   */
   atMs: number;
   clockMs: number;
-  /** In the order of the requests. */
+  /** The backup of each volume, in the order of the requests. */
   backups: VolumeBackup[];
-  /** The context of each volume during the pause, by name. An update can come while the data is being read. */
+  /**
+   * The backup metadata of each volume, by name. It is captured during the pause, because the application can
+   * be updated while the data is being read.
+   */
   contexts: ReadonlyMap<string, BackupContext>;
-  /** What they may lack. */
+  /** Warnings about data that the backups may lack. */
   warnings: string[];
 }
 
 /**
- * Backs up volumes of this node as of one instant with those of the other participants. The pauses of the workloads on all nodes overlap,
- * so the result is crash-consistent, as after a simultaneous power cut. A disk image gets a snapshot in the pause, which is read afterwards.
- * The changes of a plain folder must be read in the pause, for which only its own users stay paused.
+ * Backs up volumes of this node as of the same instant as the volumes of the other participating nodes. The
+ * workloads' pauses on all nodes overlap, so the result is crash-consistent, as after a simultaneous power
+ * cut.
  *
- * Returns once all participants have read their volumes. Throws if a snapshot has broken, or a volume is no longer the current one.
+ * A disk image gets a snapshot during the pause, which is read afterwards. The changes of a plain directory
+ * must be read during the pause, for which only that directory's users stay paused.
+ *
+ * Returns once all participants have read their volumes. Throws if a snapshot has broken, or if a volume's
+ * copy is no longer the current one.
  */
 export async function backUpConsistently(
   requests: readonly BackupRequest[],
@@ -88,16 +105,18 @@ export async function backUpConsistently(
   const images: VolumeSource[] = [];
   const folders: VolumeSource[] = [];
   for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
-    // A crash can keep a synced write and lose its timestamp, so timestamps show changes only within one mount.
+    // Use the previous snapshot as the parent only within the same mount. A crash can keep a synced write but
+    // lose its timestamp, so restic would miss the change.
     const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
     kind.push({ ...repository, volume: name, dir: dirname(path!), parent, operations });
   }
   const { written, ...made } = await new Capture({ images, folders }, options).run();
-  // Another node can take hours longer, or fail.
+  // Wait for the other nodes, which can take hours longer or fail.
   await untilAborted(options.barrier(), signal);
   for (const [i, { volume }] of requests.entries()) {
-    // A backup of an outdated copy would count as the newest one. After a restore in place, only some volumes may have its data.
+    // Verify that the copy is still current, because a backup of an outdated copy would count as the newest
+    // one. After an in-place restore, only some volumes might have the restored data.
     await volumes.confirm(volume.name, signal);
     if (mountOf(volume, volumeRecords) === mounts[i]) continue;
     throw new RuntimeError(
@@ -112,14 +131,17 @@ export async function backUpConsistently(
   return { ...made, backups };
 }
 
-/** One reading of this node's volumes. All participants pass the same barriers, whichever kinds of volumes they have. */
+/**
+ * Reads this node's volumes for one backup. All participating nodes pass the same synchronization barriers,
+ * whatever kinds of volumes they have.
+ */
 class Capture {
   readonly #images: readonly VolumeSource[];
   readonly #directories: readonly VolumeSource[];
   readonly #options: ConsistentBackupOptions;
-  /** Absent without images. */
+  /** The snapshots of the volumes that are disk images. Absent if there are no such volumes. */
   #snapshots: VolumeSnapshots | undefined;
-  /** Names of the plain volumes that have changed in the pause. */
+  /** Names of the plain volumes that were written to during the pause. */
   #disturbed = Promise.resolve<string[]>([]);
   #contexts: ConsistentBackup["contexts"] = new Map();
   #clockMs = 0;
@@ -134,7 +156,7 @@ class Capture {
     this.#options = options;
   }
 
-  /** `written` has the id of restic's snapshot by the name of each volume. */
+  /** Reads the volumes. In the result, `written` maps each volume's name to the id of its restic snapshot. */
   async run(): Promise<Omit<ConsistentBackup, "backups"> & { written: Map<string, string> }> {
     const { restic, destination, isAlone, nowMs, signal } = this.#options;
     const images = this.#images;
@@ -172,7 +194,7 @@ class Capture {
     return { atMs: this.#atMs, clockMs: this.#clockMs, contexts: this.#contexts, written, warnings };
   }
 
-  /** Replaces the snapshots of an earlier attempt. */
+  /** Prepares snapshots of the disk images, discarding those of an earlier attempt. */
   async #prepareSnapshots(): Promise<void> {
     const { volumes, signal } = this.#options;
     const names = this.#images.map(({ volume }) => volume);
@@ -182,14 +204,19 @@ class Capture {
 
   async #pauseUntilFlushed(readDirectories: PauseWork): Promise<void> {
     for (let attempt = 1;; attempt++) {
-      // This barrier also keeps another node's preparations out of the time limit of the pause.
+      // This synchronization barrier also keeps another node's preparations from counting towards the pause's
+      // time limit.
       const mayRetry = await this.#anyRetries(this.#images.length > 0 && attempt < MAX_SNAPSHOT_ATTEMPTS);
       if (await this.#pause(readDirectories, { mayRetry })) return;
       await this.#prepareSnapshots();
     }
   }
 
-  /** Returns whether the pause counts. With `mayRetry` it does not, and reads no folder, if any participant could not flush an image. */
+  /**
+   * Pauses the workloads and captures the volumes. Returns false if the pause must be repeated. That happens
+   * only with `mayRetry`, if any participant could not flush a disk image. No plain directory is read in that
+   * case.
+   */
   async #pause(readDirectories: PauseWork, { mayRetry }: { mayRetry: boolean }): Promise<boolean> {
     const { manager, signal } = this.#options;
     const users = [...(await this.#usersOf([...this.#images, ...this.#directories])).keys()];
@@ -201,7 +228,8 @@ class Capture {
       await this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal });
       if (mayRetry) {
         await inTime(allPaused, pause.signal);
-        // Only the users of folders are still paused, so without them another node may take its time.
+        // Limit the wait only if there are plain directories. Otherwise no workload is paused any more, and
+        // the other nodes may take their time.
         const wait = this.#directories.length > 0 ? inTime : untilAborted;
         counts = !await wait(this.#anyRetries(Boolean(this.#snapshots?.unflushed.length)), pause.signal);
         if (!counts) return;
@@ -210,14 +238,18 @@ class Capture {
       await inTime(allPaused, pause.signal);
       await this.#requireOnly(users, this.#directories);
     };
-    // A health check or a restart on one node must not prolong the pause on another.
+    // Wait until all nodes are ready to pause, so that a health check or a restart on one node does not
+    // prolong the pause on another.
     const allIdle = (limit: AbortSignal) => untilAborted(this.#barrier(), limit);
     if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
     else await allIdle(signal).then(() => paused(signal));
     return counts;
   }
 
-  /** Notes what changes during `read`. No pause stops the programs of the machine that write to a covered folder. */
+  /**
+   * Runs `read`, and records which managed directories change meanwhile. Pausing workloads does not stop
+   * programs on the host from writing to a managed directory.
+   */
   async #watching(read: () => Promise<unknown>): Promise<void> {
     using stack = new DisposableStack();
     const watched = (await this.#managedDirectories()).map(({ volume, dir }) => ({
@@ -225,10 +257,11 @@ class Capture {
       watch: stack.use(new ChangeWatch(`${dir}/data`)),
     }));
     await read();
-    // The watches end now. They have the changes of the whole disk, which take too long to sort out in the pause.
+    // Stop the watches now, but evaluate them in the background. They have collected the changes of the whole
+    // disk, which take too long to filter during the pause.
     const held = stack.move();
     this.#disturbed = Promise.all(watched.map(async ({ volume, watch }) => {
-      const changes = await watch.end().catch(() => undefined); // as on a disk that cannot be watched
+      const changes = await watch.end().catch(() => undefined); // for example on a disk that cannot be watched
       return changes !== undefined && changes.files.size + changes.replaced.size > 0 ? [volume] : [];
     })).then((names) => names.flat()).finally(() => held.dispose());
   }
@@ -240,7 +273,7 @@ class Capture {
     return this.#directories.filter((_, at) => paths[at]?.length);
   }
 
-  /** Takes the snapshots, and resumes those of the paused `users` that have no folder. */
+  /** Takes the snapshots of the disk images, and resumes the paused `users` that mount no plain directory. */
   async #takeSnapshots(
     users: readonly string[],
     { allPaused, resume, signal }: { allPaused: Promise<void>; resume?: ResumeEarly; signal: AbortSignal },
@@ -259,13 +292,17 @@ class Capture {
     const snapshots = this.#snapshots!;
     using scope = new AbortScope([this.#options.signal, snapshots.broken]);
     const dir = await snapshots.open(image.volume);
-    // restic can read a broken snapshot without an error, and its errors do not name the cause.
+    // Verify the snapshot afterwards. restic can read a broken snapshot without an error, and when it does
+    // fail, its error does not name the cause.
     return await backUpFiles({ ...image, dir }, { restic, signal: scope.signal }).finally(() =>
       snapshots.verify()
     );
   }
 
-  /** Proposes the present time for the restore point, and waits for the proposals of the others. The latest counts. */
+  /**
+   * Proposes the current time for the restore point, and waits for the other nodes' proposals. The latest one
+   * wins.
+   */
   async #agreeOnTime(): Promise<void> {
     const { nowMs, contextsOf, earliestMs = 0 } = this.#options;
     this.#contexts = contextsOf([...this.#images, ...this.#directories].map(({ volume }) => volume));
@@ -275,7 +312,7 @@ class Capture {
     this.#atMs = Math.max(ownMs, ...reports.map(({ atMs }) => Number(atMs)));
   }
 
-  /** A barrier that reports whether this participant or another one retries. */
+  /** Waits for the other participating nodes, and returns whether this node or any other wants to retry. */
   async #anyRetries(retries: boolean): Promise<boolean> {
     return (await this.#barrier({ retries })).some((report) => report.retries) || retries;
   }
@@ -295,7 +332,10 @@ class Capture {
     }));
   }
 
-  /** Throws `precondition` if a workload that is not paused has one of the volumes, because the backup may then be inconsistent. */
+  /**
+   * Throws `precondition` if a workload that is not paused uses one of the volumes, because the backup could
+   * then be inconsistent.
+   */
   async #requireOnly(paused: readonly string[], sources: readonly VolumeSource[]): Promise<void> {
     for (const [id, name] of await this.#usersOf(sources)) {
       if (paused.includes(id)) continue;
@@ -313,7 +353,7 @@ function disturbedWarning(name: string): string {
   }`;
 }
 
-/** Returns a text that changes when a volume's data is replaced, or its file system is mounted again. */
+/** Returns an id that changes whenever a volume's data is replaced or its file system is remounted. */
 function mountOf({ id }: NodeVolume, records: BackupNode["volumeRecords"]): string {
   const register = records.get(id);
   return [bootId(), register?.copyId, register?.mirroring?.lineage?.mountId].join("/");

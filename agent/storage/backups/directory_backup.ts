@@ -13,12 +13,12 @@ import type { Restic } from "./restic.ts";
 
 /** Coarsest expected resolution of file timestamps, in milliseconds. */
 const TIME_STEP_MS = 1_000;
-/** Interval at which the nodes with the repositories are probed while the workload is paused, milliseconds. */
+/** How often the nodes with the repositories are probed while the workload is paused, in milliseconds. */
 const PROBE_MS = 250;
-/** Duration of a draft after which the last pass is expected to fit into the pause, milliseconds. */
+/** If a draft pass takes at most this many milliseconds, the final pass is expected to fit into the pause. */
 const SHORT_PASS_MS = MAX_PAUSE_MS / 2;
 
-/** Where a backup goes. The speed of a pass depends on it. */
+/** Where a backup is stored. This affects how long a pass takes. */
 export type Destination = "nodes" | "offsite";
 
 export interface DirectoryBackupOptions {
@@ -26,16 +26,16 @@ export interface DirectoryBackupOptions {
   destination: Destination;
   /** Runs `work` while the workloads that use the volumes are paused. Throws `timeout` after `MAX_PAUSE_MS`. */
   whilePaused: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
-  /** Whether there are workloads to pause. Otherwise the last pass has no time limit. */
+  /** Whether there are workloads to pause. If not, the final pass has no time limit. */
   isUsed: boolean;
-  /** Awaited before the last pass. */
+  /** Called and awaited after the draft passes, before the final pass. */
   onDrafted?: () => Promise<unknown>;
-  /** Milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   signal: AbortSignal;
 }
 
-/** The changes of a plain folder cannot be read within the longest pause. */
+/** Thrown if the changes in a plain directory cannot be read within the maximum pause. */
 export class PauseTooLong extends RuntimeError {
   constructor(readonly volume: string, options?: ErrorOptions) {
     const reason =
@@ -50,20 +50,22 @@ export class PauseTooLong extends RuntimeError {
   }
 }
 
-/** A copy of a folder that was made while its workloads ran. */
+/** A preliminary backup of a directory, made while its workloads were running. */
 interface Draft extends VolumeSource {
-  /** Id of its snapshot. */
+  /** Id of the draft's restic snapshot. */
   parent: string;
-  /** Time of its start, milliseconds since the epoch. */
+  /** When the draft was started, in milliseconds since the epoch. */
   beganMs: number;
   tookMs: number;
 }
 
 /**
- * Backs up plain folders as of one point in time, and returns the ids of the snapshots in their order. Drafts copy the folders while the
- * workloads run. The last pass copies the changes since then while the workloads are paused.
+ * Backs up plain directories as of one point in time, and returns the snapshot ids in the order of `sources`.
+ * Draft passes copy the directories while the workloads run. The final pass copies the remaining changes
+ * while the workloads are paused.
  *
- * Throws {@linkcode PauseTooLong} if that pass takes too long. From then on it throws that without a pause, until a draft is short.
+ * Throws {@linkcode PauseTooLong} if the final pass takes too long. Later calls then throw the same error
+ * without pausing, until a draft pass is short again.
  */
 export async function backUpDirectories(
   sources: readonly VolumeSource[],
@@ -80,7 +82,8 @@ export async function backUpDirectories(
   await options.onDrafted?.();
   const snapshots = await lastPass(drafts, options);
   for (const draft of drafts) {
-    // Pages that were dirty in the pause can change again without new timestamps, so the next backup must read their files too.
+    // Mark these files for the next backup too, because pages that were dirty during the pause can change
+    // again without updating the timestamps.
     await markChanged(draft.dir, { sinceMs: draft.beganMs, signal, isLive: true });
     await removeDraft(draft, signal);
     const mark = overrunMark(draft, destination);
@@ -89,7 +92,10 @@ export async function backUpDirectories(
   return snapshots;
 }
 
-/** Repeats the drafts until they are short, or no longer halve. What changes during a long one may be too much for a pause. */
+/**
+ * Repeats the draft passes until they are short, or until their duration no longer halves. The changes made
+ * during a long pass may be too many to copy in a pause.
+ */
 async function draftUntilShort(
   sources: readonly VolumeSource[],
   options: DirectoryBackupOptions,
@@ -99,7 +105,8 @@ async function draftUntilShort(
   while (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
     const before = drafts;
     for (const { dir, beganMs } of before) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
-    // Otherwise the marked files would count as changed during the next draft too.
+    // Wait for the timestamps to advance. Otherwise the marked files would count as changed during the next
+    // draft too.
     await sleep(TIME_STEP_MS, signal);
     drafts = await draftAll(before, options);
     for (const draft of before) await removeDraft(draft, signal);
@@ -126,8 +133,9 @@ async function draftAll(
 }
 
 /**
- * Copies the changes since the drafts in a pause. To shorten it, restic starts before the pause. It blocks when it requests the snapshot
- * of the draft, because the response is delayed until the workloads are paused.
+ * Copies the changes since the drafts while the workloads are paused. To shorten the pause, restic is started
+ * before it. restic blocks when it requests the draft's snapshot, because that response is delayed until the
+ * workloads are paused.
  */
 async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOptions): Promise<string[]> {
   const { restic, destination, whilePaused, nowMs } = options;
@@ -135,7 +143,7 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   using scope = new AbortScope([options.signal, failed.signal]);
   const { signal } = scope;
   const paused = Promise.withResolvers<void>();
-  paused.promise.catch(() => {}); // the passes report it
+  paused.promise.catch(() => {}); // the passes report this error
   const unfinished = new Set(drafts.toSorted((a, b) => b.tookMs - a.tookMs));
   const passes = drafts.map((draft) => {
     const started = Promise.withResolvers<void>();
@@ -153,7 +161,7 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   all.catch(() => {}); // awaited below
   let pausedAtMs = Infinity;
   try {
-    // Fails if restic ends before it has requested the parent snapshot.
+    // Fails if restic exits before it has requested the parent snapshot.
     await Promise.all(passes.map(({ started, done }) => Promise.race([started, done.then(tooEarly)])));
     await whilePaused(async (pauseSignal) => {
       using watch = watchRepositories(drafts);
@@ -167,7 +175,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
     });
     return await all;
   } catch (cause) {
-    // Whatever has ended the pause: the limit of another node may have been reached first.
+    // Mark the slow directories regardless of what ended the pause, because another node may have reached its
+    // time limit first.
     const slow = nowMs() - pausedAtMs > SHORT_PASS_MS ? [...unfinished] : [];
     paused.reject(cause);
     failed.abort(cause);
@@ -180,17 +189,23 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   }
 }
 
-/** Returns the error of the latest backup on nodes of the plain folder at `path`, if its pause was too long. */
+/**
+ * Returns a {@linkcode PauseTooLong} error if the latest backup to nodes of the plain directory at `path`
+ * exceeded the maximum pause.
+ */
 export async function earlierOverrun(volume: string, path: string): Promise<PauseTooLong | undefined> {
   return await exists(overrunMark({ dir: dirname(path) }, "nodes")) ? new PauseTooLong(volume) : undefined;
 }
 
-/** Returns the path of the file that exists if a folder's latest pause was too long. It is empty, so that it fits on a full disk. */
+/**
+ * Returns the path of the marker file that exists if a directory's latest backup exceeded the maximum pause.
+ * The file is empty, so that it can be created on a full disk.
+ */
 function overrunMark({ dir }: { dir: string }, destination: Destination): string {
   return `${dir}/pause-exceeded-${destination}`;
 }
 
-/** Returns the time that drafts have taken together, milliseconds. */
+/** Returns the total duration of the draft passes, in milliseconds. */
 function durationOf(drafts: readonly Draft[]): number {
   return drafts.reduce((sum, { tookMs }) => sum + tookMs, 0);
 }
@@ -200,8 +215,9 @@ function removeDraft({ files, parent }: Draft, signal: AbortSignal): Promise<voi
 }
 
 /**
- * Probes the repositories until disposal. `lost` aborts if one fails or is silent for {@linkcode MAX_PAUSED_SILENCE_MS}. Restic would
- * wait and retry, and keep the workload paused meanwhile.
+ * Probes the repositories until the result is disposed. `lost` aborts if one fails or does not respond for
+ * {@linkcode MAX_PAUSED_SILENCE_MS}. Without this, restic would wait and retry, and keep the workload paused
+ * meanwhile.
  */
 function watchRepositories(sources: readonly VolumeSource[]): Disposable & { lost: AbortSignal } {
   const [lost, ended] = [new AbortController(), new AbortController()];
@@ -237,12 +253,13 @@ async function markChanged(
   { sinceMs, signal, isLive = false }: {
     sinceMs: number;
     signal: AbortSignal;
-    /** Whether the workload runs, and may remove files meanwhile. */
+    /** Whether the workload is running, and may delete files during the scan. */
     isLive?: boolean;
   },
 ): Promise<void> {
   const since = `@${((sinceMs - TIME_STEP_MS) / 1000).toFixed(3)}`;
-  // `-execdir`, because a running workload could replace a part of a path by a symbolic link.
+  // Use `-execdir` for a running workload, because it could replace a component of a path with a symbolic
+  // link.
   const touch = [isLive ? "-execdir" : "-exec", ...TOUCH_ACCESS_TIME, "{}", "+"];
   const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
   const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // `-execdir` refuses a PATH with a relative directory

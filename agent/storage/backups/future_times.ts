@@ -1,7 +1,9 @@
 /**
- * Corrects the times that a clock has left while it was ahead. Times order and identify restore points, so without that all later backups
- * would have to be dated in the future too. The wrong times move to just before the next backup, in their order: the data is at least that
- * old. Nothing is deleted for its date. Times are milliseconds since the epoch.
+ * Corrects backup times that were recorded while a clock was ahead. Times order and identify restore points,
+ * so otherwise all later backups would have to be dated in the future too.
+ *
+ * The wrong times are moved to just before the next backup, keeping their order; the data is at least that
+ * old. No backup is deleted because of its date. Times are in milliseconds since the epoch.
  *
  * @module
  */
@@ -27,21 +29,30 @@ export interface FutureTimesOptions {
   nowMs: () => number;
 }
 
-/** The volumes of a backup on all nodes, and this node's side of it. */
+/**
+ * The volumes of a backup across all nodes, and this node's handle for synchronizing with the other
+ * participants.
+ */
 type Run = Pick<Retention, "volumes" | "isWhole"> & Participant;
 
-/** What the participants of a backup have agreed on. */
+/** The corrections of future times on which the nodes taking part in a backup have agreed. */
 export interface Dating {
   /** The times to correct, oldest first. */
   future: number[];
-  /** Earliest time of the new backup, which leaves room for them after all others. */
+  /**
+   * The earliest time for the new backup. It leaves space for the corrected times between the newest correct
+   * time and the new backup.
+   */
   earliestMs: number;
 }
 
-/** The report of a participant that cannot correct its times now, so that none does. */
+/**
+ * The report of a participant that cannot correct its times now. It makes all other participants postpone
+ * their corrections too.
+ */
 const POSTPONED = { times: [], clockMs: MAX_DATE_MS };
 
-/** Finds and corrects the future times of this node's volumes, as a part of their backup. */
+/** Finds and corrects future-dated backups of this node's volumes, as part of their next backup. */
 export class FutureTimes {
   readonly #options: FutureTimesOptions;
 
@@ -50,8 +61,9 @@ export class FutureTimes {
   }
 
   /**
-   * Passes a barrier. A time counts as wrong only by the clocks of all nodes that hold the volumes or store their backups, because to a
-   * clock that is behind, the right times look the same.
+   * Agrees with the other participants on which times to correct. A time counts as wrong only if it is ahead
+   * of the clocks of all nodes that have the volumes or store their backups, because to a clock that is
+   * behind, correct times also look future-dated.
    */
   async agree(open: readonly OpenRepository[], run: Run): Promise<Dating> {
     const known = open.flatMap(({ volume, catalog }) => [
@@ -71,8 +83,8 @@ export class FutureTimes {
   }
 
   /**
-   * Replaces times in all catalogs of a volume, and in its history of restores. All volumes must have the new backup by now, because an
-   * interruption splits the restore points concerned.
+   * Replaces times in all catalogs of a volume, and in its history of restores. Call this only after all
+   * volumes have the new backup, because an interruption splits the affected restore points.
    */
   async correct(
     { volume, repository }: OpenRepository,
@@ -97,13 +109,17 @@ export class FutureTimes {
     );
   }
 
-  /** Returns the latest clock of this node and those with its backups, and the times that are ahead of it. */
+  /**
+   * Returns the latest clock reading among this node and the nodes that store its backups, and the backup
+   * times that are ahead of that reading.
+   */
   async #examine(open: readonly OpenRepository[], run: Run): Promise<{ times: number[]; clockMs: number }> {
     const { core, repositories, repositoryNodes, backupRecords, nowMs } = this.#options;
     const stored = [];
     for (const { volume } of open) {
       const catalogs = await repositories.catalogs(volume.id, run.signal);
-      // A node that returned with the old times would seem to have the newest backup.
+      // Postpone if a node with backups is unreachable. It would come back with the uncorrected times, and
+      // seem to have the newest backup.
       if (catalogs.length < backupRecords.places(volume.id).length) return POSTPONED;
       stored.push(...catalogs);
     }
@@ -112,7 +128,7 @@ export class FutureTimes {
       nowMs(),
       ...await Promise.all(places.map((place) => repositoryNodes.clockMs(place, run))),
     );
-    // A power cut can reset all clocks at once.
+    // Postpone if all clocks are implausibly early, because a power cut can reset all of them at once.
     if (clockMs < EARLIEST_NOW_MS) return POSTPONED;
     const isAhead = isAheadOf(clockMs);
     const backups = stored.flatMap(({ catalog }) => catalog.backups).filter(({ atMs }) =>
@@ -120,7 +136,8 @@ export class FutureTimes {
     );
     if (!backups.every((backup) => isManaged(backup, run))) return POSTPONED;
     const history = open.flatMap(({ volume }) => this.#historyOf(volume.id)).filter(isAhead);
-    // A node that has died during a restore recognizes its outcome by these times.
+    // Do not change the restore history while a node is down. A node that died during a restore identifies
+    // the outcome by these times.
     const isAnyAway = core.nodes().some(({ life }) => life === "stale" || life === "failed");
     if (history.length > 0 && isAnyAway) return POSTPONED;
     return { times: [...new Set([...backups.map(({ atMs }) => Number(atMs)), ...history])], clockMs };

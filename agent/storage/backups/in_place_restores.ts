@@ -15,11 +15,18 @@ import { type Connect, type Participant, type Report, runInLockstep } from "./lo
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
 import type { Offer } from "../volumes/core/restore_steps.ts";
 
-/** First and longest delay before a holder repeats a failed step, milliseconds. */
+/** Initial and maximum delay before a volume's primary retries a failed restore step, in milliseconds. */
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
-/** Time for which a step is retried before the client is told that the restore continues in the background, milliseconds. */
+/**
+ * How long a step is retried before the client is told that the restore continues in the background, in
+ * milliseconds.
+ */
 const PATIENCE_MS = 60_000;
-/** Round in which the holders have copied all data; the one after which they stop the workloads; and the one that tells them all offers. */
+/**
+ * Numbers of three lockstep rounds: in `COPIED_ROUND`, the primaries have copied all data. After
+ * `STAGED_ROUND`, they stop the workloads. In `OFFERED_ROUND`, they receive each other's offers to switch to
+ * the restored data.
+ */
 const [COPIED_ROUND, STAGED_ROUND, OFFERED_ROUND] = [3, 4, 5];
 
 export interface InPlaceRestoresOptions {
@@ -36,30 +43,40 @@ export interface InPlaceRestoresOptions {
   log: Log;
 }
 
-/** What the leading node asks for. See `RestoreTask`. */
+/** The parameters of an in-place restore, as given by the coordinating node. See `RestoreTask`. */
 export interface InPlaceRequest extends Partial<Pick<RestoreTask, "isOffsite" | "skipsHealth" | "sources">> {
   atMs: number;
-  /** Awaited once all data is copied, before any is replaced. If it throws, no data is replaced. */
+  /**
+   * Called and awaited after all data has been copied, before any is replaced. If it throws, no data is
+   * replaced.
+   */
   onCopied?: () => Promise<void>;
   signal: AbortSignal;
 }
 
-/** The leading node has lost track of a restore, which the holders may still complete. */
+/**
+ * Thrown if the coordinating node has lost track of a restore that the volumes' primaries may still complete.
+ */
 export class UndecidedRestore extends RuntimeError {}
 
 export interface RestoredInPlace {
-  /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
+  /**
+   * Maps the name of each restored volume to the name under which its replaced data is kept, or to "" if it
+   * had no data.
+   */
   keptAs: Record<string, string>;
-  /** Why workloads of these volumes do not serve, and which volumes lack copies. */
+  /** Messages about workloads of these volumes that are not serving, and about volumes that lack copies. */
   problems: string[];
 }
 
 /**
- * Rolls volumes back to a restore point on the nodes that hold them: all, or none. Their workloads run while the data is copied, and
- * are then stopped until the holder knows the outcome, also across restarts of its agent.
+ * Rolls volumes back to a restore point on their primaries, either all of them or none. The workloads keep
+ * running while the data is copied. They are then stopped until the primary knows the outcome, even across
+ * restarts of its agent.
  *
- * One joint step of all registers decides. A holder that loses contact with the others voids its offer unless that step was faster, so it
- * waits only for a majority. A failover does the same for a holder that has died.
+ * One transaction over all registers commits the restore. A primary that loses contact with the others voids
+ * its offer unless that transaction was faster, so it needs only a majority to proceed. A failover does the
+ * same for a primary that has died.
  */
 export class InPlaceRestores implements AsyncDisposable {
   readonly #options: InPlaceRestoresOptions;
@@ -71,7 +88,10 @@ export class InPlaceRestores implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Reserves the volumes of an earlier agent's unfinished restores, before any can be mounted. Returns a function that resumes the restores. */
+  /**
+   * Reserves the volumes of restores that a previous agent left unfinished. Must run before any volume can be
+   * mounted. Returns a function that resumes the restores.
+   */
   async load(): Promise<() => void> {
     const { replacements } = this.#options;
     const found = await replacements.load();
@@ -79,15 +99,16 @@ export class InPlaceRestores implements AsyncDisposable {
     this.#loaded.resolve();
     return () => {
       for (const replacement of found) {
-        // A sleeping workload may have mounted the old data.
+        // Stop the volumes' users again, because a sleeping workload may have mounted the old data.
         this.#track(this.#retry(() => this.#suspend(replacement)).then(() => this.#finish(replacement)));
       }
     };
   }
 
   /**
-   * Restores volumes as of `atMs`. `holders` has their ids, each with that of its holder. Throws the first error of a node, or
-   * {@linkcode UndecidedRestore} if the restore may still happen.
+   * Coordinates a restore of volumes as of `atMs`. The first argument maps each volume id to the id of its
+   * primary. Throws the first error of a node, or {@linkcode UndecidedRestore} if the restore may still
+   * complete.
    */
   async lead(
     holders: Record<string, string>,
@@ -104,7 +125,7 @@ export class InPlaceRestores implements AsyncDisposable {
       return round === COPIED_ROUND ? onCopied?.() : undefined;
     };
     const run = async () => {
-      // Once workloads stop, the restore goes on without its client.
+      // Once the workloads are being stopped, the restore continues even if its client cancels.
       const canceled = new AbortController();
       signal.throwIfAborted();
       signal.addEventListener("abort", () => round >= STAGED_ROUND || canceled.abort(signal.reason));
@@ -126,12 +147,15 @@ export class InPlaceRestores implements AsyncDisposable {
     };
   }
 
-  /** Does this node's part of a restore. Its workloads start again also without the leading node. */
+  /**
+   * Performs this node's part of a restore. The local workloads are restarted even if the coordinating node
+   * fails.
+   */
   takePart(task: RestoreTask, participant: Participant): Promise<Report> {
     return this.#track(this.#takePart(task, participant));
   }
 
-  /** Leaves the volumes of undecided restores reserved. */
+  /** Stops all restores. The volumes of restores whose outcome is unknown stay reserved. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the restore: the agent is stopping"));
     while (this.#running.size > 0) await Promise.all(this.#running);
@@ -167,7 +191,7 @@ export class InPlaceRestores implements AsyncDisposable {
       await barrier();
       const replacement = { id, atMs, volumes: await replacements.stage(restores, { id, kept, signal }) };
       await barrier();
-      // The other holders may have copied for hours.
+      // Check the volumes again, because the other primaries may have taken hours to copy their data.
       await replacements.recheck(replacement, signal);
       await barrier();
       return { replacement, offers: await this.#offer(replacement) };
@@ -181,7 +205,7 @@ export class InPlaceRestores implements AsyncDisposable {
     let reason = "a volume has changed its node or its copies meanwhile";
     const explain = (error: unknown) => void (reason = reasonOf(error));
     await barrier({ offers }).then(async (reports) => {
-      // Only one, because concurrent joint steps undo each other.
+      // Only one node commits, because concurrent transactions would undo each other.
       if (nodeId === Object.values(holders).sort()[0]) {
         await replacements.commit(offersIn(reports)).catch(explain);
       }
@@ -204,7 +228,10 @@ export class InPlaceRestores implements AsyncDisposable {
     return { keptAs, problems };
   }
 
-  /** Stops the workloads, and returns the offers of their volumes. After a failure they start again. */
+  /**
+   * Stops the workloads, and returns their volumes' offers to switch to the restored data. If that fails,
+   * restarts the workloads.
+   */
   async #offer(replacement: Replacement): Promise<Offer[]> {
     const { replacements } = this.#options;
     replacements.reserve(replacement);
@@ -218,7 +245,10 @@ export class InPlaceRestores implements AsyncDisposable {
     }
   }
 
-  /** Follows the decision of the registers, and starts the workloads again. The result is empty after an abort. */
+  /**
+   * Applies the outcome recorded in the registers, and restarts the workloads. The result is empty if the
+   * restore was aborted.
+   */
   async #finish(
     replacement: Replacement,
     { onStall, skipsHealth }: { onStall?: (error: unknown) => void; skipsHealth?: boolean } = {},
@@ -269,7 +299,7 @@ export class InPlaceRestores implements AsyncDisposable {
     });
   }
 
-  /** Makes the disposal wait for `work`, whose failure the caller may ignore. */
+  /** Makes the disposal of this object wait for `work`. The caller may ignore a failure of `work`. */
   #track<T>(work: Promise<T>): Promise<T> {
     const settled = work.catch(() => {}).finally(() => this.#running.delete(settled));
     this.#running.add(settled);
@@ -277,7 +307,7 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 }
 
-/** Returns the offers of all holders. Throws `invalid` for a malformed one. */
+/** Returns the offers in the reports of all primaries. Throws `invalid` for a malformed one. */
 function offersIn(reports: readonly JointReport[]): Offer[] {
   return reports.flatMap(({ offers }) => offers.map(plain)).map(({ register, ...offer }) => {
     if (isRegister(register)) return { ...offer, register };

@@ -15,10 +15,10 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 
-/** What a participant tells the others. */
+/** The message that a participating node sends to all others at a barrier. */
 export type Report = MessageInitShape<typeof JointReportSchema>;
 
-/** A participant's side of a run. */
+/** A participating node's handle on a lockstep run. */
 export interface Participant {
   /** Waits until all participants have reached this barrier. Returns their reports. Throws if the run has ended. */
   barrier(report?: Report): Promise<JointReport[]>;
@@ -32,9 +32,12 @@ export type Connect = (
 ) => AsyncIterable<JointReport>;
 
 /**
- * Leads a run, and returns the last report of each participant. `tasks` has their first orders, by node id. The participants make their first report
- * one after the other, always in the same order, so they can take locks before it without a deadlock. `onRound` is awaited with the
- * number of each round, from 1, before the participants continue; it can throw to end the run. Throws the first error of a participant.
+ * Coordinates a lockstep run, and returns the last report of each participant. `tasks` has the first order
+ * for each node, by node id. Throws the first error of a participant.
+ *
+ * The participants send their first reports one after another, always in the same order, so they can take
+ * locks before that without a deadlock. `onRound` is awaited with the number of each round, starting at 1,
+ * before the participants continue. It can throw to abort the run.
  */
 export async function runInLockstep(
   tasks: ReadonlyMap<string, MessageInitShape<typeof JointOrderSchema>>,
@@ -73,7 +76,10 @@ export async function runInLockstep(
   }
 }
 
-/** Does a node's part of a run, and yields its reports. `work` gets the first order, and returns the last report. */
+/**
+ * Performs a node's part of a lockstep run, and yields its reports. `work` receives the first order, and
+ * returns the last report.
+ */
 export async function* takePart(
   orders: AsyncIterable<JointOrder>,
   { work, signal }: {

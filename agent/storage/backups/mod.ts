@@ -1,7 +1,7 @@
 /**
- * Backups of volumes in restic repositories on other nodes, and restores from them.
- * backups.ts decides when this node's volumes are due; restorer.ts, recreation.ts and in_place_restores.ts bring them back.
- * This node also stores the repositories of others (repository_store.ts). integrity/ reads them back and repairs them.
+ * Backs up volumes to restic repositories on other nodes, and restores them. backups.ts decides when this
+ * node's volumes are due. restorer.ts, recreation.ts and in_place_restores.ts restore volumes. This node also
+ * stores the repositories of other nodes (repository_store.ts), which integrity/ verifies and repairs.
  */
 
 import { Code, ConnectError } from "@connectrpc/connect";
@@ -43,14 +43,14 @@ import { VolumeRepositories } from "./volume_repositories.ts";
 /** Name of the directory with restic's cache, in the data directory. */
 const CACHE_DIR = "backup-cache";
 
-/** What backups need on this machine, also before it has joined its cluster. */
+/** The local resources for backups, which are available even before this node has joined its cluster. */
 export interface BackupStorage {
   restic: Restic;
   /** Repositories on this node, with the backups of other nodes' volumes. */
   repositoryStore: RepositoryStore;
 }
 
-/** Opens the repositories on this node, and removes what an interrupted upload has left there. */
+/** Opens the repositories on this node, and deletes the leftovers of interrupted uploads. */
 export async function openBackupStorage(
   { dataDir, diskReserve, containerdNamespace }: AgentConfig,
   reclaim: Reclaim,
@@ -71,7 +71,7 @@ export interface NodeBackupsOptions {
   manager: WorkloadManager;
   volumes: NodeVolumes;
   registers: Registers;
-  /** Returns the volumes that are backed up together with those of a workload. */
+  /** Returns the volumes that are backed up together with a workload's volumes. */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   contextsOf: BackupNode["contextsOf"];
   offsite: OffsiteBackups;
@@ -89,7 +89,7 @@ export interface NodeBackups extends Feature {
   restorer: Restorer;
   offsite: OffsiteBackups;
   inPlace: InPlaceRestores;
-  /** Runs {@linkcode recreateVolume} on a node. */
+  /** Recreates a deleted volume from a backup on the node `nodeId`. See {@linkcode recreateVolume}. */
   recreate(request: Recreation, call: { nodeId: string; signal: AbortSignal }): Promise<string[]>;
   /** Returns the backups of one volume or of all; see {@linkcode listBackups}. */
   list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;

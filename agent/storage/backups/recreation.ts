@@ -8,7 +8,7 @@ import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { OffsiteBackups, Restorer } from "./restorer.ts";
 
-/** A deleted volume, and the backup that it gets. */
+/** A deleted volume, and the backup from which to recreate it. */
 export type Recreation = Omit<RecreateVolumeRequest, "$typeName">;
 
 export interface RecreationOptions {
@@ -20,8 +20,8 @@ export interface RecreationOptions {
 }
 
 /**
- * Creates a deleted volume again on this node, from one of its backups. Returns why the volume cannot be read, or lacks copies. Throws
- * `not-found` if the backup is gone, and `precondition` if the name is taken.
+ * Recreates a deleted volume on this node from one of its backups. Returns messages if the volume cannot be
+ * read or lacks copies. Throws `not-found` if the backup is gone, and `precondition` if the name is taken.
  */
 export async function recreateVolume(
   { id, name, atMs, isOffsite }: Recreation,
@@ -34,17 +34,19 @@ export async function recreateVolume(
   const backup =
     await (isOffsite ? offsite.openBackup({ id, name }, choice) : restorer.open({ id, name }, choice));
   const known = registers.records.get(id);
-  // The application may have got more copies after this volume was deleted, and the next deployment learns that from its volumes.
+  // Use the higher number of copies. The application may have been given more copies after this volume was
+  // deleted, and the next deployment infers that number from its volumes.
   const wantedOf = (settings?: { wanted: number }) => settings?.wanted ?? 1;
   const own = known === undefined ? backup.mirroring : known.mirroring;
   const latest = registers.records.registers(name).sort((a, b) => a.createdAtMs - b.createdAtMs).at(-1)
     ?.mirroring;
   const settings = wantedOf(latest) > wantedOf(own) ? latest : own;
   if (known !== undefined && settings === own) {
-    // With its id, the volume keeps its backups and its mirror settings.
+    // Reuse the volume's id, so that it keeps its backups and its mirror settings.
     await volumes.restores.revive({ ...backup, register: (await registers.read(known)).value });
   } else {
-    // A new id is also needed if the cluster has forgotten the volume, because it has only offsite backups.
+    // Create the volume with a new id. This is also needed if the cluster has forgotten the volume, because
+    // it has only offsite backups.
     const mirroring = settings && withoutCopies(settings);
     await volumes.create(name, backup.content, { isImage: wantsImage(mirroring), mirroring });
   }

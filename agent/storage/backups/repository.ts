@@ -14,7 +14,7 @@ export interface FileName {
   name: string;
 }
 
-/** Size of the pieces in which a file is sent to another node, bytes. */
+/** Size of the chunks in which a file is sent to another node, in bytes. */
 export const CHUNK_BYTES = 262_144;
 
 export interface ByteRange {
@@ -55,12 +55,18 @@ export function parseFileName({ type, name }: { type: string; name: string }): F
   );
 }
 
-/** Reports whether a text has the format of a file's name, and thus of a snapshot id. */
+/**
+ * Returns whether a text is a SHA-256 hash in hexadecimal, the format of repository file names and snapshot
+ * ids.
+ */
 export function isHash(text: string): boolean {
   return HASH.test(text);
 }
 
-/** Returns the id of a snapshot as an argument of restic. Throws `invalid` for other text, which restic could take for an option. */
+/**
+ * Validates a snapshot id for use as an argument of restic. Throws `invalid` for any other text, which restic
+ * could mistake for an option.
+ */
 export function snapshotArgument(snapshot: string): string {
   if (isHash(snapshot)) return snapshot;
   throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": the id is malformed`);

@@ -40,7 +40,7 @@ export class RepositoryNodes {
     return (await this.#client(nodeId).listCatalogs({ volume }, { signal })).catalogs.map(checked);
   }
 
-  /** Returns the time by the clock of a node with backups, milliseconds since the epoch. */
+  /** Returns the current time on a node that stores backups, in milliseconds since the epoch. */
   async clockMs({ nodeId, volume }: BackupPlace, { signal }: CallOptions): Promise<number> {
     if (this.#isSelf(nodeId)) return Date.now();
     return Number((await this.#client(nodeId).listCatalogs({ volume }, { signal })).clockMs);
@@ -72,7 +72,10 @@ export class RepositoryNodes {
     return checked((await this.#client(nodeId).changeCatalog(request, { signal })).catalog!);
   }
 
-  /** Has a node verify a repository; see {@linkcode RepositoryStore.readBack}. With `isFull`, that can take hours. */
+  /**
+   * Tells a node to verify a repository; see {@linkcode RepositoryStore.readBack}. With `isFull`, this can
+   * take hours.
+   */
   async readBack(
     nodeId: string,
     { repository, isFull, signal }: Required<CallOptions> & { repository: string; isFull: boolean },
@@ -117,7 +120,7 @@ export class RepositoryNodes {
 
 /** A backup of a volume. */
 export interface ListedBackup {
-  /** Time of the snapshot, milliseconds since the epoch. */
+  /** Time of the snapshot, in milliseconds since the epoch. */
   atMs: bigint;
   /** Names of the nodes that store the backup. */
   nodes: string[];
@@ -164,7 +167,8 @@ export async function listBackups(
 }
 
 /**
- * Omits the backups with an invalid snapshot id or time. Other nodes write all catalogs, also those that this node stores.
+ * Returns a catalog without the backups that have an invalid snapshot id or time. Every catalog is untrusted,
+ * because other nodes write even those that this node stores.
  */
 function checked(catalog: BackupCatalog): BackupCatalog {
   const isValid = ({ snapshot, atMs }: Backup) => isHash(snapshot) && atMs > 0n && atMs <= MAX_DATE_MS;

@@ -1,8 +1,10 @@
 /**
- * Saves the intact blobs of a damaged pack, which is a data file of restic. A pack has pieces of many files and backups, so its removal
- * would destroy backups that the damage has not touched. `restic repair packs` does the same, but Debian 12's restic lacks it.
+ * Saves the intact blobs of a damaged pack (a restic data file). A pack contains pieces of many files and
+ * backups, so deleting it would destroy backups that the damage has not touched. `restic repair packs` does
+ * the same, but Debian 12's restic lacks that command.
  *
- * The formats are those of restic's design document: https://restic.readthedocs.io/en/stable/100_references.html
+ * The formats are described in restic's design document:
+ * https://restic.readthedocs.io/en/stable/100_references.html
  *
  * @module
  */
@@ -15,7 +17,7 @@ const NONCE_BYTES = 16;
 const MAC_BYTES = 16;
 const ID_BYTES = 32;
 const LENGTH_BYTES = 4;
-/** Bits of the first byte of a header's entry. */
+/** Flags in the first byte of an entry in a pack's header. */
 const TREE = 1;
 const COMPRESSED = 2;
 /** First byte of a compressed index. */
@@ -27,7 +29,7 @@ export interface MasterKey {
   mac: { k: string; r: string };
 }
 
-/** The place of an encrypted blob in its pack, in bytes, and its entry in the pack's header. */
+/** The position of an encrypted blob in its pack, in bytes, and the blob's entry in the pack's header. */
 export interface PackedBlob {
   offset: number;
   length: number;
@@ -41,7 +43,7 @@ interface IndexFile {
   }[] | null;
 }
 
-/** Returns a pack with those of the `blobs` that are intact in `pack`; undefined if none is. */
+/** Builds a new pack from the `blobs` that are intact in `pack`. Returns undefined if none is intact. */
 export function salvagedPack(
   pack: Buffer,
   { blobs, key }: { blobs: readonly PackedBlob[]; key: MasterKey },
@@ -53,7 +55,7 @@ export function salvagedPack(
   return Buffer.concat([...intact.map(bytesOf), header, encodeLength(header.length)]);
 }
 
-/** Returns the blobs that the header at the end of a pack lists; undefined if it is damaged. */
+/** Returns the blobs listed in the header at the end of a pack, or undefined if the header is damaged. */
 export function blobsInHeader(pack: Buffer, key: MasterKey): PackedBlob[] | undefined {
   const end = pack.length - LENGTH_BYTES;
   const header = end < 0
@@ -73,7 +75,10 @@ export function blobsInHeader(pack: Buffer, key: MasterKey): PackedBlob[] | unde
   return blobs;
 }
 
-/** Returns the blobs that an index file lists for the pack with this name; none if the index is damaged. */
+/**
+ * Returns the blobs that an index file lists for the pack with this name, or an empty list if the index is
+ * damaged.
+ */
 export function blobsInIndex(index: Buffer, { name, key }: { name: string; key: MasterKey }): PackedBlob[] {
   const plain = decrypt(index, key);
   if (plain === undefined) return [];
@@ -108,7 +113,7 @@ function isAuthentic(sealed: Buffer, key: MasterKey): boolean {
   return sealed.subarray(-MAC_BYTES).equals(macOf(sealed.subarray(0, -MAC_BYTES), key));
 }
 
-/** Returns the Poly1305-AES code of a nonce that is followed by its ciphertext. */
+/** Returns the Poly1305-AES MAC of `body`, which is a nonce followed by the ciphertext. */
 function macOf(body: Buffer, { mac: { k, r } }: MasterKey): Uint8Array {
   const pad = createCipheriv("aes-128-ecb", Buffer.from(k, "base64"), null).update(
     body.subarray(0, NONCE_BYTES),

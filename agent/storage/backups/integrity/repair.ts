@@ -1,5 +1,6 @@
 /**
- * Checks and repairs a repository. No backup may write to it meanwhile. Each function can be interrupted and repeated.
+ * Checks and repairs a backup repository. No backup may write to the repository meanwhile. Each function can
+ * be interrupted and repeated.
  *
  * @module
  */
@@ -17,18 +18,18 @@ import {
 import { type Restic, ResticError, type ResticRun } from "../restic.ts";
 import { blobsInHeader, blobsInIndex, type MasterKey, type PackedBlob, salvagedPack } from "./packs.ts";
 
-/** Matches the errors of `restic stats` for a piece of a file, and for a folder, that the index does not list. */
+/** Matches the errors of `restic stats` for a data blob or a directory that the index does not list. */
 const MISSING_BLOB = /blob \S+ not found|id \S+ not found in repository/;
 
-/** A repository on one node. */
+/** A backup repository on one node that is being checked or repaired. */
 export interface Examined extends Pick<ResticRun, "repository" | "password" | "files"> {
   restic: Pick<Restic, "run" | "forgetAll">;
   signal: AbortSignal;
 }
 
 /**
- * Reports whether these snapshots exist, and all their data is in the index and in files of the right size. False proves no damage:
- * restic fails in the same way if the network does.
+ * Returns whether these snapshots exist, and all their data is in the index and in files of the right size. A
+ * result of false does not prove damage, because restic fails in the same way after a network error.
  */
 export async function passesCheck(examined: Examined, snapshots: readonly string[]): Promise<boolean> {
   if (!(await namesOf(examined, "snapshots")).isSupersetOf(new Set(snapshots))) return false;
@@ -46,8 +47,8 @@ export async function passesCheck(examined: Examined, snapshots: readonly string
 }
 
 /**
- * Fetches from a mirror of the repository the packs and `snapshots` that are missing or among the `damaged` names, as far as the mirror
- * has them intact.
+ * Fetches intact copies of missing or `damaged` packs and `snapshots` from a mirror of the repository, where
+ * the mirror has them.
  */
 export async function fetchIntact(
   examined: Examined,
@@ -58,7 +59,7 @@ export async function fetchIntact(
   },
 ): Promise<void> {
   const { files, signal } = examined;
-  // Repositories that were created separately have different keys.
+  // Skip a mirror that was created separately, which shows in its different keys.
   const keys = await namesOf({ files: mirror, signal }, "keys");
   if (keys.isDisjointFrom(await namesOf(examined, "keys"))) return;
   for (const type of ["data", "snapshots"] as const) {
@@ -72,12 +73,12 @@ export async function fetchIntact(
 }
 
 /**
- * Removes the files with these names if they are damaged, after it has saved their intact blobs. The index then lists only what exists,
- * so that the next backup stores the rest again.
+ * Deletes the files named in `suspects` if they are damaged, after saving their intact blobs. Then rebuilds
+ * the index so that it lists only existing data, which makes the next backup store the rest again.
  */
 export async function removeDamage(examined: Examined, suspects: readonly string[]): Promise<void> {
   const { restic, repository, files, signal } = examined;
-  // The cache may be what is damaged, or have what the repository has lost.
+  // Clear restic's cache, which may itself be damaged, or may hide what the repository has lost.
   await restic.forgetAll(repository);
   const key: MasterKey = JSON.parse((await restic.run(["cat", "--no-lock", "masterkey"], examined)).output);
   const damaged = new Map<string, FileName>();
@@ -101,7 +102,10 @@ export async function removeDamage(examined: Examined, suspects: readonly string
   for (const file of damaged.values()) await files.remove(file, signal);
 }
 
-/** Returns those of the snapshots that are missing, or need data that the index does not list. Throws if that cannot be found out. */
+/**
+ * Returns the snapshots that are missing, or that need data that the index does not list. Throws if that
+ * cannot be determined.
+ */
 export async function lostSnapshots(examined: Examined, snapshots: readonly string[]): Promise<string[]> {
   const present = await namesOf(examined, "snapshots");
   return [
@@ -113,7 +117,7 @@ export async function lostSnapshots(examined: Examined, snapshots: readonly stri
 async function incomplete(examined: Examined, snapshots: readonly string[]): Promise<readonly string[]> {
   if (snapshots.length === 0) return [];
   try {
-    // This mode looks up each blob. `restic check` would not say which snapshots need it.
+    // `--mode=raw-data` looks up every blob. `restic check` would not say which snapshots need a missing one.
     const args = ["stats", "--no-lock", "--json", "--mode=raw-data", ...snapshots.map(snapshotArgument)];
     const { output } = await examined.restic.run(args, examined);
     if (JSON.parse(output).snapshots_count === snapshots.length) return [];

@@ -1,28 +1,34 @@
 /**
- * Which part of a repository is read back when, on a node and offsite.
+ * Decides which part of a backup repository is verified when, both on nodes and offsite.
  *
  * @module
  */
 
-/** Number of parts in which the data of a repository is read back, one after the other. */
+/** Number of parts into which a repository's data is divided for verification. One part is read at a time. */
 export const READ_PARTS = 30;
-/** Minimum interval between two readings, milliseconds. */
+/** Minimum interval between the verifications of two parts, in milliseconds. */
 export const READ_EVERY_MS = 86_400_000;
 
-/** The part that was read last, and when, in milliseconds since the epoch. */
+/** The part of a repository that was verified last, and when, in milliseconds since the epoch. */
 export interface ReadProgress {
   readPart: number;
   readAtMs: bigint;
 }
 
-/** Returns the parts that are due, each from 1 to {@linkcode READ_PARTS}: one for each interval since the last reading. */
+/**
+ * Returns the numbers (1 to {@linkcode READ_PARTS}) of the parts that are due for verification: one for each
+ * interval that has passed since the last one.
+ */
 export function dueParts({ readPart, readAtMs }: ReadProgress, nowMs: number): number[] {
-  // A time in the future comes from a clock that was ahead.
+  // Use the absolute difference, because a time in the future means that a clock was ahead.
   const intervals = Math.floor(Math.abs(nowMs - Number(readAtMs)) / READ_EVERY_MS);
   return Array.from({ length: Math.min(intervals, READ_PARTS) }, (_, i) => (readPart + i) % READ_PARTS + 1);
 }
 
-/** Returns the part of the data file with this name, as `restic check --read-data-subset` assigns it. */
+/**
+ * Returns the number of the part that contains the data file with this name, as `restic check
+ * --read-data-subset` assigns it.
+ */
 export function partOf(name: string): number {
   return parseInt(name.slice(0, 2), 16) % READ_PARTS + 1;
 }

@@ -12,15 +12,18 @@ import { ResticError } from "../restic.ts";
 import { type Examined, fetchIntact, lostSnapshots, passesCheck, removeDamage } from "./repair.ts";
 import { READ_EVERY_MS } from "./schedule.ts";
 
-/** Interval for looking at the clock, milliseconds. */
+/** How often the scrubber checks whether a round is due, in milliseconds. */
 const POLL_MS = 5_000;
-/** Interval for asking whether a repository is due, and for repeating a failed repair, milliseconds. */
+/**
+ * Interval between scrub rounds, which check whether a repository is due and retry failed repairs, in
+ * milliseconds.
+ */
 const ROUND_MS = 3_600_000;
-/** Delay of the first round after the agent's start, milliseconds. */
+/** Delay of the first scrub round after the agent's start, in milliseconds. */
 const FIRST_ROUND_MS = 300_000;
-/** Maximum length of the recorded reason of a failure, characters. */
+/** Maximum length of the recorded reason for a failure, in characters. */
 const MAX_PROBLEM_LENGTH = 200;
-/** Codes of errors that say nothing about a repository. */
+/** Codes of transient errors, which say nothing about the state of a repository. */
 const PASSING: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled", "conflict"];
 
 export interface ScrubberOptions extends Pick<Examined, "restic"> {
@@ -30,24 +33,30 @@ export interface ScrubberOptions extends Pick<Examined, "restic"> {
   volumeRecords: Pick<VolumeRecords, "get">;
   repositoryNodes: Pick<RepositoryNodes, "readBack" | "files" | "change">;
   backups: Pick<Backups, "betweenBackups" | "expedite">;
-  /** Milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   log: Log;
 }
 
-/** What the agent remembers about a repository on one node. */
+/** The scrubber's in-memory state for a repository on one node. */
 interface Memory {
-  /** Time of the reading after which the last check has ended, milliseconds since the epoch. */
+  /** Time of the verification pass after which the last check finished, in milliseconds since the epoch. */
   checkedReadingMs?: bigint;
-  /** Time of the last reading of all files for a repair that has not ended, milliseconds since the epoch. */
+  /**
+   * When all files were last read for a repair that has not finished yet, in milliseconds since the epoch.
+   */
   fullReadingMs?: number;
-  /** Whether a backup since the last repair has had its chance to heal the lost ones. */
+  /**
+   * Whether a backup has run since the last repair, which may have healed the lost backups by storing their
+   * data again.
+   */
   isSettled?: boolean;
 }
 
 /**
- * Has the backups of this node's volumes read back, and repairs them. restic never stores data again that its index lists, so one
- * changed byte would otherwise spoil all later backups. Those of a removed volume are scrubbed by a node that stores them.
+ * Verifies and repairs the backups of this node's volumes. restic never stores data again that its index
+ * already lists, so one corrupted byte would otherwise spoil all later backups. The backups of a removed
+ * volume are scrubbed by a node that stores them.
  */
 export class Scrubber implements AsyncDisposable {
   readonly #options: ScrubberOptions;
@@ -63,7 +72,10 @@ export class Scrubber implements AsyncDisposable {
     this.#polling = this.#poll();
   }
 
-  /** Scrubs what is due, one repository after the other. The records of their places get the results. */
+  /**
+   * Scrubs the repositories that are due, one at a time. Stores the results in the record of each storing
+   * node.
+   */
   async round(): Promise<void> {
     const { nodeId, backupRecords, volumeRecords } = this.#options;
     const all = backupRecords.places();
@@ -77,7 +89,10 @@ export class Scrubber implements AsyncDisposable {
     }
   }
 
-  /** Finds out which lost backups of a volume, given by its id, a new one has healed. The caller has the volume's lock. */
+  /**
+   * After a new backup of the volume with this id, finds out which lost backups it has healed. The caller
+   * must hold the volume's lock.
+   */
   async afterBackup(volume: string, signal: AbortSignal): Promise<void> {
     const { backupRecords, repositoryNodes } = this.#options;
     if (!backupRecords.places(volume).some(({ damage }) => damage?.lost)) return;
@@ -126,7 +141,8 @@ export class Scrubber implements AsyncDisposable {
     const { readAtMs, readPart, damaged } = catalog.reading;
     const isChecked = (readPart === 0 || readAtMs === memory.checkedReadingMs) && !place.damage?.problem;
     if (damaged.length > 0 || !(isChecked || await this.#check(place))) {
-      // Damage seldom comes alone, and the new index must not drop a pack whose intact blobs were not saved.
+      // Read all files before a repair. Damage seldom comes alone, and the rebuilt index must not drop a pack
+      // whose intact blobs were not saved.
       if (Math.abs(nowMs() - (memory.fullReadingMs ?? 0)) >= READ_EVERY_MS) {
         await this.#readBack(place, { isFull: true });
         memory.fullReadingMs = nowMs();
@@ -137,7 +153,10 @@ export class Scrubber implements AsyncDisposable {
     memory.fullReadingMs = undefined;
   }
 
-  /** Looks for missing files, which no reading finds. Reports whether all is well. */
+  /**
+   * Checks a repository for missing files, which reading the existing files cannot detect. Returns whether
+   * the repository is sound.
+   */
   #check(place: BackupPlace): Promise<boolean> {
     return this.#whileLocked(place, async ({ examined, catalog }) => {
       const isSound = await passesCheck(examined, catalog.backups.map(({ snapshot }) => snapshot));
@@ -203,7 +222,7 @@ export class Scrubber implements AsyncDisposable {
     });
     const cause = error instanceof ResticError ? error.cause : error;
     if (cause instanceof RuntimeError && PASSING.includes(cause.code)) return;
-    // The end of a message has its cause.
+    // Keep the end of a long message, because that is where the cause is.
     await backupRecords.setDamage(
       place,
       (known) => ({ ...known, problem: reason.slice(-MAX_PROBLEM_LENGTH) }),
@@ -256,7 +275,7 @@ export class Scrubber implements AsyncDisposable {
   }
 }
 
-/** A repository to which no backup writes, and its catalog. */
+/** A repository that is locked against backups, and its catalog. */
 interface Locked {
   examined: Examined;
   catalog: BackupCatalog;

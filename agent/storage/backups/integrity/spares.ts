@@ -1,6 +1,7 @@
 /**
- * Second copies of the small files without which no backup of a repository can be restored. A spare begins with the SHA-256 of its
- * content. It is written before its original, so an intact spare is always right.
+ * Keeps spare copies of the small files without which no backup in a repository can be restored. A spare
+ * begins with the SHA-256 of its content. It is written before the main file, so an intact spare is always
+ * correct.
  *
  * @module
  */
@@ -16,14 +17,14 @@ export async function writeSpare(spare: string, content: Uint8Array): Promise<vo
   await write(spare, Buffer.concat([hashOf(content), content]));
 }
 
-/** Returns the content of a spare; undefined if it is missing or damaged. */
+/** Returns the content of a spare copy, or undefined if it is missing or damaged. */
 export async function readSpare(spare: string): Promise<Buffer | undefined> {
   const bytes = await read(spare);
   const content = bytes?.subarray(HASH_BYTES);
   return content && hashOf(content).equals(bytes!.subarray(0, HASH_BYTES)) ? content : undefined;
 }
 
-/** Renews a file from its spare, or the spare from the file, if one is missing or damaged. */
+/** Restores a file from its spare copy, or the spare from the file, if one of them is missing or damaged. */
 export async function reconcile(original: string, spare: string): Promise<void> {
   const right = await readSpare(spare);
   const found = await read(original);

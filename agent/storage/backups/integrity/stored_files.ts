@@ -1,6 +1,6 @@
 /**
- * Reads the files of a repository back on the node that stores them. The name of each is the SHA-256 of its content, so this needs
- * neither the password nor the network.
+ * Verifies the files of a repository on the node that stores them. Each file's name is the SHA-256 of its
+ * content, so this needs neither the password nor the network.
  *
  * @module
  */
@@ -11,24 +11,25 @@ import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { FileName, RepositoryFiles } from "../repository.ts";
 import { dueParts, partOf } from "./schedule.ts";
 
-/** Unit in which a disk loses data, bytes. */
+/** Size of the blocks in which a disk loses data, in bytes. */
 const BLOCK_BYTES = 4_096;
 
 export interface ReadBackOptions {
-  /** Result of the previous reading. */
+  /** The result of the previous verification pass. */
   last: Reading;
   /** Whether to read all files, even if none is due. */
   isFull: boolean;
-  /** Replaces a file by what can still be read of it. */
+  /** Replaces a file with the parts of it that can still be read. */
   rewrite: (file: FileName, content: ReadableStream<Uint8Array>) => Promise<void>;
-  /** Milliseconds since the epoch. */
+  /** The current time, in milliseconds since the epoch. */
   nowMs: number;
   signal: AbortSignal;
 }
 
 /**
- * Verifies the data files that are due, with them all indexes and snapshots, and in any case the files that were faulty before. An I/O
- * error may pass, so a file counts as damaged by it only if the next day's reading fails too. Throws other errors.
+ * Verifies the data files that are due, along with all indexes and snapshots. Always rechecks the files that
+ * were faulty before. An I/O error may be transient, so it marks a file as damaged only if the next day's
+ * read fails too. Other errors are thrown.
  */
 export async function readBack(
   files: Pick<RepositoryFiles, "list" | "read">,
@@ -58,7 +59,9 @@ export async function readBack(
   return next;
 }
 
-/** Reports whether an error is EIO, with which a disk or a file system with checksums refuses a damaged block. */
+/**
+ * Returns whether an error is EIO, which a disk or a checksumming file system reports for a damaged block.
+ */
 export function isIoError(error: unknown): boolean {
   return error instanceof Error && error.message.includes("(os error 5)");
 }
@@ -80,14 +83,14 @@ async function faultOf(
     }
   } catch (error) {
     if (isIoError(error)) return "unreadable";
-    // A backup has removed it meanwhile.
+    // A backup has deleted the file in the meantime.
     if (error instanceof RuntimeError && error.code === "not-found") return undefined;
     throw error;
   }
   return hash.digest("hex") === file.name ? undefined : "damaged";
 }
 
-/** Yields the content of a file, with zeros for the blocks that the disk refuses. */
+/** Yields the content of a file, with zeros in place of the blocks that cannot be read. */
 async function* readableBlocks(
   files: Pick<RepositoryFiles, "read">,
   { file, signal }: FileOptions,

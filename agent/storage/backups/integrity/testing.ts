@@ -15,15 +15,18 @@ const repository = "pg@0123456789abcdef";
 const KEY = { repository, password: "password" };
 const { signal } = new AbortController();
 
-/** A volume of n1 with a real repository on n2, and after {@linkcode mirror} on n3. */
+/**
+ * A test volume on node n1, with a real restic repository on n2. {@linkcode mirror} copies the repository to
+ * n3.
+ */
 export class ScrubbedVolume implements Disposable {
   readonly dir = Deno.makeTempDirSync({ prefix: "hc-scrub-" });
   /** Directory of the repository on n2. */
   readonly root = `${this.dir}/n2/${repository}`;
   readonly places: BackupPlace[] = [{ volume: "pg", nodeId: "n2", nodeName: "n2" }];
-  /** Names of the volumes whose backups were made due. */
+  /** Names of the volumes for which the scrubber has requested an immediate backup. */
   readonly expedited: string[] = [];
-  /** Can throw to fail a read over the network. */
+  /** Called for each read over the network. A test can make it throw to fail the read. */
   onRead = (_file: FileName) => {};
   #days = 0;
   readonly #restic = new Restic(`${this.dir}/cache`);
@@ -55,7 +58,7 @@ export class ScrubbedVolume implements Disposable {
     log: silentLog,
   }));
 
-  /** Makes these the only files of the volume, and backs it up. Returns the id of the snapshot. */
+  /** Replaces the volume's files with `texts`, and backs it up. Returns the id of the snapshot. */
   async backUp(texts: Record<string, string>): Promise<string> {
     const dir = await Deno.makeTempDir({ dir: this.dir });
     await Deno.mkdir(`${dir}/data`);
@@ -75,7 +78,7 @@ export class ScrubbedVolume implements Disposable {
     this.places[1] ??= { volume: "pg", nodeId: "n3", nodeName: "n3" };
   }
 
-  /** Lets days pass, and scrubs. */
+  /** Advances the simulated clock by `days`, and runs a scrub round. */
   async scrubAfter(days: number): Promise<void> {
     this.#days += days;
     await this.#scrubber.round();
@@ -94,7 +97,7 @@ export class ScrubbedVolume implements Disposable {
     })).output;
   }
 
-  /** Returns the paths of n2's files of a type, the largest first. */
+  /** Returns the paths of the repository files of one type on n2, largest first. */
   async paths(type: FileType): Promise<string[]> {
     const files = (await Array.fromAsync(this.#files("n2").list(type))).sort((a, b) => b.size - a.size);
     return files.map(({ name }) =>
@@ -126,7 +129,7 @@ export class ScrubbedVolume implements Disposable {
   }
 }
 
-/** Returns a text that fills the middle of any pack in which it is with small files. */
+/** Returns a text that is large enough to occupy the middle of any pack that it shares with small files. */
 export function largeText(): string {
   return randomBytes(10_000).toString("hex");
 }
