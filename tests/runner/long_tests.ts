@@ -12,7 +12,7 @@ const DIR = "tests/long";
 const PREPARATIONS = new Map([
   ["aging", ["tools/setup.sh", "aging"]],
   ["certificates", ["tools/later-pebble.sh"]],
-  ["entry", ["tools/setup.sh", "entry"]],
+  ["ingress", ["tools/setup.sh", "entry"]],
   ["node", ["tools/setup.sh", "aging"]],
   ["quorums", ["tools/setup.sh", "quorums"]],
   ["rabbitmq", ["tools/setup.sh", "rabbitmq"]],
