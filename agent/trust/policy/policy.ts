@@ -1,7 +1,7 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { NetworkRules, PortRange } from "../../../runtime/network/rules.ts";
 
-/** Maximum size of a policy file, bytes. A larger one is refused. */
+/** Maximum size of a policy file, in bytes. A larger file is rejected. */
 export const MAX_POLICY_BYTES = 262_144;
 /** Maximum nesting depth of a policy file. */
 export const MAX_POLICY_DEPTH = 12;
@@ -35,7 +35,10 @@ export interface Policy {
   network?: NetworkRules;
   /** Weights for scoring nodes; absent for the default weights. */
   scoring?: Scoring;
-  /** Permissive policy that is evaluated in addition to this one. Its violations are only reported. */
+  /**
+   * A permissive policy that is evaluated in addition to this policy. Violations of the permissive policy are
+   * only reported.
+   */
   advisory?: Policy;
 }
 
@@ -61,16 +64,19 @@ export interface NodeRules {
   notNodes: readonly string[];
   nodeTags: readonly TagRule[];
   notNodeTags: readonly TagRule[];
-  /** Affinity: for each selector, a matching workload must already run in the node's domain (see {@linkcode Selector.tag}). */
+  /**
+   * Affinity: for each selector, a matching workload must already run in the node's topology domain (see
+   * {@linkcode Selector.tag}).
+   */
   beside: readonly Selector[];
-  /** Anti-affinity: no workload that matches one of these selectors may run in the node's domain. */
+  /** Anti-affinity: no workload that matches one of these selectors may run in the node's topology domain. */
   notBeside: readonly Selector[];
   preferBeside: readonly Selector[];
   preferNotBeside: readonly Selector[];
   spread: readonly SpreadRule[];
 }
 
-/** A tag and the patterns for its value. */
+/** A node tag, and the patterns that the tag's value is matched against. */
 export interface TagRule {
   tag: string;
   values: readonly string[];
@@ -82,22 +88,25 @@ export interface Selector {
   workload?: string;
   /** Pattern for the image, see `imagePattern` in `pattern.ts`. */
   image?: string;
-  /** Required labels: for each label key, a pattern for its value. */
+  /** Required labels: for each label key, a pattern for the label's value. */
   labels?: Readonly<Record<string, string>>;
   /** Keys of labels that must have the same value as in the spawn request. */
   sameLabels?: readonly string[];
-  /** Tag that groups nodes into domains: nodes with the same value form one domain. By default each node is its own domain. */
+  /**
+   * Tag that groups nodes into topology domains: nodes with the same value form one domain. By default, each
+   * node is a separate domain.
+   */
   tag?: string;
 }
 
 /** Spreads similar workloads over the values of a node tag, such as zones. */
 export interface SpreadRule {
   tag: string;
-  /** Workloads to spread; by default those with the same image. */
+  /** The workloads to spread. By default, the workloads with the same image. */
   among?: Selector;
   /**
-   * Maximum difference in the number of workloads between any tag value and the one with the fewest. If absent, the rule affects
-   * only the scores of nodes.
+   * Maximum difference between the number of workloads for any tag value and for the tag value with the
+   * fewest workloads. If absent, the rule affects only the scores of nodes.
    */
   maxSkew?: number;
 }
@@ -111,8 +120,8 @@ export interface Permissions {
   /** Permitted digests by image pattern. A request for a matching image must reference it by one of these digests. */
   requiredImageDigests: readonly { image: string; digests: readonly string[] }[];
   /**
-   * Required signatures by image pattern. `keys` contains public keys (PEM) by name. A matching image needs a valid signature from
-   * one of them.
+   * Required signatures by image pattern. `keys` contains public keys (PEM) by name. A matching image needs a
+   * valid signature by one of these keys.
    */
   requiredSignatures: readonly { image: string; keys: Readonly<Record<string, string>> }[];
   maxCores?: number;
@@ -122,12 +131,15 @@ export interface Permissions {
   allowedHostPorts: readonly (readonly PortRange[])[];
   allowedContainerPorts: readonly (readonly PortRange[])[];
   allowedRuntimes: readonly (readonly string[])[];
-  /** Patterns of the trusted images. All others must run in a virtual machine with KVM. */
+  /** Patterns of the trusted images. All other images must run in a virtual machine with KVM. */
   requireVmExcept: readonly (readonly string[])[];
   denyHostUserns: boolean;
   /** Whether to refuse requests that change the default settings for seccomp, AppArmor or no-new-privileges. */
   denySecurityOpt: boolean;
-  /** Patterns of the Linux capabilities that a request may add to the default ones. The names have no prefix `CAP_`. */
+  /**
+   * Patterns of the Linux capabilities that a request may add to the default set. The names have no prefix
+   * `CAP_`.
+   */
   allowedCapabilities: readonly (readonly string[])[];
   /** Patterns of the device paths and CDI names that a request may use. */
   allowedDevices: readonly (readonly string[])[];
@@ -136,7 +148,7 @@ export interface Permissions {
   quotas: readonly Quota[];
 }
 
-/** Quota for workloads that have a label. It applies separately to each value of the label. */
+/** Quota for workloads that have a label. The quota applies separately to each value of the label. */
 export interface Quota {
   label: string;
   /** Pattern of the label values to which the quota applies; absent for all values. */
@@ -146,7 +158,7 @@ export interface Quota {
   maxMemoryMib?: number;
 }
 
-/** Weights for scoring nodes. Only their ratios matter. */
+/** Weights for scoring nodes. Only the ratios between the weights matter. */
 export interface Scoring {
   latencyWeight: number;
   priceWeight: number;

@@ -30,7 +30,7 @@ export interface KnownWorkload {
 }
 
 export interface PolicyQueriesOptions {
-  /** This node. */
+  /** Id and name of this node. */
   node: { id: string; name: string };
   /** Finds a workload by id or name; undefined if it is unknown. */
   find: (idOrName: string) => Promise<KnownWorkload | undefined>;

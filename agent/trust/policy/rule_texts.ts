@@ -39,7 +39,10 @@ function egressText({ cidr, protocol, ports }: EgressRule): string {
   return `${protocol} ${cidr}${ports === undefined ? "" : ` ${formatPorts(ports)}`}`;
 }
 
-/** Formats the egress rules of both IP versions. Two that differ only in `0.0.0.0/0` and `::/0` become one, to `anywhere`. */
+/**
+ * Formats the egress rules of both IP versions. Two rules that differ only in `0.0.0.0/0` and `::/0` are
+ * merged into one rule to `anywhere`.
+ */
 function egressTexts({ egress = [], egressIpv6 = [] }: NetworkRules): string[] {
   const texts = [...egress, ...egressIpv6].map(egressText);
   return texts.flatMap((text) => {

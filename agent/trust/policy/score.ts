@@ -9,7 +9,7 @@ export interface ScoreTerm {
   weight: number;
   /** Normalized score from 0 (worst) to 1 (best); 0 if the measured value is unknown. */
   value: number;
-  /** Measured value in its own unit, such as milliseconds; absent if unknown. */
+  /** The measured value before normalization, for example in milliseconds. Absent if unknown. */
   measured?: number;
 }
 
@@ -17,19 +17,19 @@ export interface ScoreTerm {
 export interface Scorer {
   /** Returns the score of a node, 0 to 1. */
   scoreOf(node: Candidate): number;
-  /** Returns the terms of a node's score. The score is their weighted sum. */
+  /** Returns the terms of a node's score. The score is the weighted sum of the terms. */
   termsOf(node: Candidate): ScoreTerm[];
 }
 
 /**
- * Default limits for scoring. A measured value at or beyond its limit gets the worst score (0). The limits are the same as in the
- * original Go implementation.
+ * Default limits for scoring. A measured value at or beyond the limit gets the worst score (0). The limits
+ * are the same as in the upstream Go implementation.
  */
 const WORST = { latencyMs: 200, pricePerGb: 1, queueDepth: 100 };
-/** Weight that a preference, such as `prefer_low_latency`, adds to its score term. */
+/** Weight that a preference, such as `prefer_low_latency`, adds to the corresponding score term. */
 const PREFERENCE = 0.5;
 
-/** Definition of a {@linkcode ScoreTerm}: its weight, and how a node is measured and rated. */
+/** Definition of a {@linkcode ScoreTerm}: the weight, and how a node is measured and rated. */
 interface Measure {
   name: ScoreTerm["name"];
   weight: number;
@@ -99,8 +99,8 @@ function measuresOf(policy: Policy, request: PlacementRequest, nodes: readonly C
 }
 
 /**
- * Returns the weights of the score terms, increased by the policy's preferences. If the weights of latency, price, reputation and
- * queue are all 0, their defaults are used instead.
+ * Returns the weights of the score terms, increased by the policy's preferences. If the weights of latency,
+ * price, reputation and queue are all 0, the default weights are used for these four terms.
  */
 function weightsOf({ scoring, rules }: Policy): Scoring {
   const given = scoring ?? DEFAULT_SCORING;
@@ -117,8 +117,8 @@ function weightsOf({ scoring, rules }: Policy): Scoring {
 }
 
 /**
- * Returns one score term per spread rule. A node scores higher if fewer similar workloads run on nodes with the same tag value,
- * such as those in the same zone.
+ * Returns one score term per spread rule. A node scores higher if fewer similar workloads run on nodes with
+ * the same tag value, for example in the same zone.
  */
 function spreadMeasures(
   policy: Policy,

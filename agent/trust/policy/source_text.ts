@@ -5,7 +5,10 @@ import { MAX_POLICY_DEPTH, type Problem } from "./policy.ts";
 /** Parsed JSON with source positions. */
 export interface SourceText {
   value: unknown;
-  /** Returns the position of the value at a JSON pointer, or of its closest ancestor. */
+  /**
+   * Returns the position of the value at a JSON pointer. If there is no such value, returns the position of
+   * the closest ancestor.
+   */
   placeOf(pointer: string): TextPosition;
   /** Returns the position of the key at a JSON pointer. */
   placeOfKey(pointer: string): TextPosition;
@@ -96,7 +99,8 @@ class SourceReader {
       const at = `${pointer}/${escapePointer(key)}`;
       const place = placeAt(name.loc.start);
       if (this.#keyPlaces.has(at)) this.#report(place, at, "is listed twice");
-      // The schema cannot detect this key, because assigning it would set the object's prototype.
+      // Rejects `__proto__` here. The schema cannot detect this key, because assigning it would set the
+      // object's prototype.
       if (key === "__proto__") this.#report(place, at, "is not allowed as a key");
       if (!key.isWellFormed()) this.#report(place, at, "holds half a surrogate pair");
       this.#keyPlaces.set(at, place);

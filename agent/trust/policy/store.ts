@@ -29,9 +29,9 @@ export interface LoadedPolicy extends ParsedPolicy {
 }
 
 /**
- * Loads the policies of this node: the cluster's policy, and those that spawn requests name. The cluster's policy is reloaded when
- * its file changes. If the file becomes invalid or is removed, the last valid policy stays in force, and the failure is logged and
- * counted in a metric.
+ * Loads the policies of this node: the cluster's policy, and the policies that spawn requests name. The
+ * cluster's policy is reloaded when the file changes. If the file becomes invalid or is removed, the last
+ * valid policy stays in force, and the failure is logged and counted in a metric.
  */
 export class PolicyStore implements AsyncDisposable {
   readonly #options: PolicyStoreOptions;
@@ -50,7 +50,10 @@ export class PolicyStore implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Reads the cluster's policy and watches its file. Throws {@linkcode PolicyError} if it is invalid. */
+  /**
+   * Reads the cluster's policy and starts watching the file. Throws {@linkcode PolicyError} if the policy is
+   * invalid.
+   */
   async start(): Promise<void> {
     const { clusterPolicyFile: file, log } = this.#options;
     if (file === undefined) return;
@@ -166,7 +169,7 @@ export class PolicyStore implements AsyncDisposable {
     let bytes: Uint8Array;
     try {
       const { size } = await Deno.stat(file);
-      // If the file grows after this check, the parser refuses it.
+      // If the file grows after this size check, the parser still rejects it.
       if (size > MAX_POLICY_BYTES) {
         throw new Error(`it has ${size} bytes, the limit is ${MAX_POLICY_BYTES}`);
       }

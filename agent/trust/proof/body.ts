@@ -17,7 +17,10 @@ export type ProofKind =
   /** The workload disappeared, and its exit was not observed, for example because the agent was down. */
   | "gone";
 
-/** Content of a proof: a flat object of integers and strings. Its canonical JSON is hashed. */
+/**
+ * Content of a proof: a flat object of integers and strings. The proof's hash is computed over this object's
+ * canonical JSON.
+ */
 export interface ProofBody {
   /** Format version. */
   readonly v: 1;
@@ -25,11 +28,11 @@ export interface ProofBody {
   readonly workload: string;
   /** Id of the measuring node. */
   readonly node: string;
-  /** Generation of the measured copy. */
+  /** Generation of the measured workload instance. */
   readonly generation: number;
   /** Sequence number of the proof in this node's proof log of the workload, starting at 1. */
   readonly seq: number;
-  /** Hash of the previous proof; zeros for the first. */
+  /** Hash of the previous proof; all zeros for the first proof. */
   readonly prev: string;
   /** Time of the proof, milliseconds since the epoch; never decreases within a log. */
   readonly at_ms: number;
@@ -78,7 +81,10 @@ export interface CheckpointBody {
   readonly to_seq: number;
   /** Hash of the last removed proof. */
   readonly through: string;
-  /** Combined hash of the removed proofs (see `foldHash`). A copy of these proofs can be verified against it. */
+  /**
+   * Combined hash of the removed proofs (see `foldHash`). A copy of these proofs can be verified against this
+   * hash.
+   */
   readonly dropped: string;
   readonly at_ms: number;
 }
@@ -196,13 +202,13 @@ function isHash(value: CanonicalValue): boolean {
   return typeof value === "string" && HASH.test(value);
 }
 
-/** Constant properties of a run. A run lasts from a start of the workload to its exit. */
+/** Constant properties of a run. A run lasts from a start of the workload until the workload exits. */
 export interface RunInfo {
   workload: string;
   node: string;
   generation: number;
   startedAtMs: number;
-  /** Time for which the process existed before the run began, milliseconds. */
+  /** How long the container's process existed before the run began, in milliseconds. */
   waitedMs?: number;
   restarts: number;
   image: string;
@@ -231,7 +237,7 @@ export interface Moment {
   metrics?: ContainerMetrics;
 }
 
-/** The newest proof in a log, to which the next one is chained. */
+/** The newest proof in a log, to which the next proof is chained. */
 export interface ProofTail {
   body: ProofBody;
   hash: string;
@@ -244,7 +250,8 @@ export interface ProofTail {
 export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
   const { kind, nowMs, exitCode } = moment;
   const previous = tail?.body;
-  // After a stop the workload may have come back from another node with another image.
+  // The constant fields are not carried over after a stop, because the workload may have moved back from
+  // another node with a different image.
   const spawned = previous?.kind === "stop" ? undefined : previous;
   const before = previous?.generation === run.generation ? previous : undefined;
   const metrics = moment.metrics?.pid === run.pid || run.pid === 0 ? moment.metrics : undefined;
@@ -275,7 +282,7 @@ export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofB
     oom_kills: grown("oom_kills", metrics?.oomKills),
     restarts: Math.max(previous?.restarts ?? 0, run.restarts),
     ...(isEnd && code !== undefined && { exit_code: code }),
-    // Copied from the previous proof, because the verifier requires that they stay the same.
+    // These fields are copied from the previous proof, because the verifier requires that they stay the same.
     image: spawned?.image ?? run.image,
     image_digest: spawned?.image_digest ?? run.imageDigest,
     spec_hash: spawned?.spec_hash ?? run.specHash,
@@ -302,8 +309,9 @@ type GrowingField =
   | "oom_kills";
 
 /**
- * Returns the duration of a run, milliseconds. While the process runs, this is its age according to the kernel, without the
- * wait for its start. Afterwards it is calculated from the duration in the previous proof.
+ * Returns the duration of a run, in milliseconds. While the process runs, this is the process's age according
+ * to the kernel, minus the wait before the run began. Afterwards the duration is calculated from the previous
+ * proof.
  */
 function wallMs(
   run: RunInfo,
@@ -352,7 +360,10 @@ const CONSTANT = [
 ] as const;
 /** Fields of a proof that never decrease within a log. */
 const MONOTONIC = ["at_ms", "generation", "restarts"] as const;
-/** Fields of a proof that never decrease within a run, which lasts from a start of the workload to its exit. */
+/**
+ * Fields of a proof that never decrease within a run, which lasts from a start of the workload until the
+ * workload exits.
+ */
 const MONOTONIC_IN_RUN = [
   "wall_ms",
   "cpu_us",

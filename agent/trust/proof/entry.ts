@@ -68,8 +68,8 @@ export function entryLine(entry: ProofEntry | CheckpointEntry): string {
 export type ReadEntry = { key: Uint8Array } & ({ entry: ProofEntry } | { checkpoint: CheckpointEntry });
 
 /**
- * Parses a line of a proof log and verifies its format, hash and signature. The caller must still verify the hash chain, and that
- * the key belongs to the node. Returns the reason if the line is invalid.
+ * Parses a line of a proof log, and verifies the format, hash and signature. The caller must still verify the
+ * hash chain, and that the key belongs to the node. Returns the reason if the line is invalid.
  */
 export function readLine(line: string): ReadEntry | { reason: string } {
   const shape = readShape(line);
@@ -90,7 +90,8 @@ export function readLine(line: string): ReadEntry | { reason: string } {
 }
 
 /**
- * Parses a line of this node's own proof log without verifying its hash and signature. Returns undefined if its format is invalid.
+ * Parses a line of this node's own proof log without verifying the hash and signature. Returns undefined if
+ * the format is invalid.
  */
 export function peekLine(line: string): ProofEntry | CheckpointEntry | undefined {
   const shape = readShape(line);

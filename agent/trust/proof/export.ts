@@ -13,12 +13,12 @@ import { type AnnouncedProof, type ProofVerdict, verifyInPortions } from "./veri
 /** Format name in the first line of an exported proof log. */
 const EXPORT_FORMAT = "hypercore-proof/1";
 /**
- * Maximum size of an exported proof log, bytes. It has room for the longest log, and for a header with the maximum number of key
- * rotations.
+ * Maximum size of an exported proof log, in bytes. It is enough for the longest log, plus a header with the
+ * maximum number of key rotations.
  */
 export const MAX_EXPORT_BYTES = MAX_LOG_BYTES + 131_072;
 
-/** An exported proof log: its lines, with the identity of the node that signed them. */
+/** An exported proof log: the log's lines, and the identity of the node that signed them. */
 export interface ProofExport {
   claim: IdentityClaim;
   workload: string;
@@ -37,7 +37,7 @@ export function exportText({ claim, workload, lines }: ProofExport): string {
   return [header, ...lines].map((line) => `${line}\n`).join("");
 }
 
-/** Parses an exported proof log without verifying the proofs. Returns the reason if its format is invalid. */
+/** Parses an exported proof log without verifying the proofs. Returns the reason if the format is invalid. */
 export function parseExport(bytes: Uint8Array): ProofExport | { reason: string } {
   if (bytes.length > MAX_EXPORT_BYTES) return { reason: `it is larger than ${MAX_EXPORT_BYTES} bytes` };
   let text: string;
@@ -78,8 +78,8 @@ export interface RemoteLogSource {
   nodeId: string;
   workload: string;
   /**
-   * Pinned identity of the node that wrote the log. If absent, the export's own identity is trusted, and only its node id is
-   * checked.
+   * Pinned identity of the node that wrote the log. If absent, the identity in the export is trusted, and
+   * only the node id is checked.
    */
   claim?: IdentityClaim;
   announced?: AnnouncedProof;
@@ -110,8 +110,8 @@ export async function verifyExport(file: Uint8Array, source: RemoteLogSource): P
 }
 
 /**
- * Returns the newer of two identities of a node: the exported one (`given`) if it results from key rotations of the pinned one
- * (`known`), otherwise the pinned one.
+ * Returns the newer of two identities of a node. That is the exported identity (`given`) if it results from
+ * key rotations of the pinned identity (`known`), and otherwise the pinned identity.
  */
 function newerClaim(known: IdentityClaim, given: IdentityClaim | undefined): IdentityClaim {
   const at = known.rotations.length;

@@ -52,8 +52,8 @@ export class ProofLogs {
   }
 
   /**
-   * Removes proof logs of stopped workloads: those that have expired, and the oldest ones if the total size exceeds the limit. Logs
-   * of the workloads in `live` are kept. Returns the number of removed logs.
+   * Removes the proof logs of stopped workloads that have expired, and the oldest such logs if the total size
+   * exceeds the limit. Logs of the workloads in `live` are kept. Returns the number of removed logs.
    */
   async sweep(
     live: ReadonlySet<string>,
@@ -107,17 +107,19 @@ function isId(id: string): boolean {
 
 /** Suffix of the temporary file to which a compacted proof log is written. */
 const DRAFT_SUFFIX = ".new";
-/** Suffix of a proof log that exceeds its limit and is too damaged to be compacted. */
+/** Suffix of a proof log that exceeds the size limit and is too damaged to be compacted. */
 export const DAMAGED_SUFFIX = ".damaged";
 
 const NEWLINE = 0x0a;
-/** Number of bytes read from the end of a log to find its newest proof: two lines of maximum length. */
+/**
+ * Number of bytes that are read from the end of a log to find the newest proof: two lines of maximum length.
+ */
 const TAIL_BYTES = 2 * MAX_LINE_BYTES;
 
 /**
- * Append-only file with the proofs of one workload, one per line. Opening it removes an incomplete last line, which a crash can
- * leave behind. {@linkcode ProofLog.append} resolves after fsync, so that a published proof is never lost. A file that would exceed
- * its size limit is compacted and replaced atomically.
+ * Append-only file with the proofs of one workload, one per line. Opening the file removes an incomplete last
+ * line, which a crash can leave behind. {@linkcode ProofLog.append} resolves after fsync, so that a published
+ * proof is never lost. A file that would exceed the size limit is compacted and replaced atomically.
  */
 export class ProofLog {
   readonly path: string;
@@ -132,7 +134,8 @@ export class ProofLog {
   }
 
   /**
-   * Opens or creates a log. Removes incomplete or invalid lines at its end, and calls `onTorn` with the number of removed bytes.
+   * Opens or creates a proof log. Removes incomplete or invalid lines from the end, and calls `onTorn` with
+   * the number of removed bytes.
    */
   static async open(
     path: string,
@@ -143,12 +146,12 @@ export class ProofLog {
     return log;
   }
 
-  /** The newest proof in the log, with its hash. */
+  /** The newest proof in the log, with the proof's hash. */
   get tail(): ProofTail | undefined {
     return this.#tail;
   }
 
-  /** The newest proof in the log, with its hash and signature. */
+  /** The newest proof in the log, with the proof's hash and signature. */
   get newest(): Omit<ProofEntry, "spec" | "key"> | undefined {
     return this.#tail && { ...this.#tail, signature: this.#signature };
   }
@@ -166,7 +169,8 @@ export class ProofLog {
     }
     if (this.#size + line.length > this.#limit) await this.#makeSpace(line.length, options);
     const openOptions = { write: true, create: true, mode: 0o600 };
-    // Opening an existing file does not wait for the disk, and is cheaper without a change of threads.
+    // An existing file is opened synchronously, because that does not wait for the disk and avoids a thread
+    // switch.
     using file = this.#size > 0
       ? Deno.openSync(this.path, openOptions)
       : await Deno.open(this.path, openOptions);
@@ -190,8 +194,8 @@ export class ProofLog {
   }
 
   /**
-   * Compacts the log to make room for `bytes` more bytes. If the log is too damaged to be compacted, renames the file and starts a
-   * new log. The new log fails verification, because the earlier proofs are missing.
+   * Compacts the log so that `bytes` more bytes fit. If the log is too damaged to be compacted, renames the
+   * file and starts a new log. The new log fails verification, because the earlier proofs are missing.
    */
   async #makeSpace(bytes: number, options: { identity: NodeIdentity; nowMs: number }): Promise<void> {
     await this.#compact(options);
@@ -264,14 +268,18 @@ async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
   return bytes.subarray(0, at);
 }
 
-/** Maximum size of a proof log, bytes. A larger log is compacted: proofs between the first and the newest ones are removed. */
+/**
+ * Maximum size of a proof log, in bytes. A larger log is compacted, which removes the proofs between the
+ * first proof and the newest proofs.
+ */
 export const MAX_LOG_BYTES = 1 << 20;
 /** Maximum total size of the newest proofs that a compaction keeps, bytes. */
 const KEPT_BYTES = MAX_LOG_BYTES / 2;
 
 /**
- * Compacts a proof log: keeps the first proof, and the newest ones up to a total of `keptBytes`. A checkpoint replaces the proofs
- * in between. Returns the lines unchanged if one is invalid or there is nothing to remove.
+ * Compacts a proof log: keeps the first proof, and the newest proofs up to a total of `keptBytes`. A
+ * checkpoint replaces the proofs in between. Returns the lines unchanged if any line is invalid or there is
+ * nothing to remove.
  */
 export function compact(
   lines: readonly string[],

@@ -41,7 +41,10 @@ export function announcedProof(proof: WorkloadProof | undefined): AnnouncedProof
   return proof && { hash: proof.proofHash, seq: Number(proof.metrics.seq) };
 }
 
-/** Parses a proof from a node's published state, without verifying its hash and signature. Returns the reason if it is invalid. */
+/**
+ * Parses a proof from a node's published state, without verifying the hash and signature. Returns the reason
+ * if the proof is malformed.
+ */
 export function bodyOfMessage(proof: WorkloadProof): { body: ProofBody } | { reason: string } {
   const entries = Object.entries(proof.metrics);
   if (entries.length > MAX_METRICS) return { reason: "it has too many metrics" };
@@ -59,9 +62,9 @@ export function bodyOfMessage(proof: WorkloadProof): { body: ProofBody } | { rea
 }
 
 /**
- * Verifies a proof from a node's published state: its hash, its signature by one of the node's keys, and its consistency. If an
- * earlier proof of the same log is given as `known`, the two proofs must also be consistent with each other. Returns the reason if
- * the proof is invalid.
+ * Verifies a proof from a node's published state: the hash, the signature by one of the node's keys, and the
+ * consistency of the values. If an earlier proof of the same log is given as `known`, the two proofs must
+ * also be consistent with each other. Returns the reason if the proof is invalid.
  */
 export function verifyMessage(
   proof: WorkloadProof,
@@ -77,7 +80,7 @@ export function verifyMessage(
   const verdict = verifyClaim(claim);
   if ("reason" in verdict) return { reason: `the node's identity is invalid: ${verdict.reason}` };
   const signature = proof.proofSignature;
-  // Tries the newest key first, which is usually the right one.
+  // Tries the newest key first, because most proofs are signed with that key.
   const isGenuine = signature.length === SIGNATURE_BYTES &&
     verdict.keys.toReversed().some((key) => isSigned(proof.proofHash, { key, signature }));
   if (!isGenuine) return { reason: "it is not signed by the node" };
@@ -101,8 +104,9 @@ export interface ProofSampleOptions {
 }
 
 /**
- * Spot-checks another node: verifies the published proof of a random workload on it. Returns the result as an event for the node's
- * reputation; undefined if there is no proof, or if the node's key is unknown.
+ * Spot-checks another node by verifying the published proof of a random workload on that node. Returns the
+ * result as an event for the node's reputation. Returns undefined if there is no proof, or if the node's key
+ * is unknown.
  */
 export function sampleProof(options: ProofSampleOptions): { nodeId: string; deed: Deed } | undefined {
   const proven = options.list().filter(({ isSelf, isLive, workload }) =>

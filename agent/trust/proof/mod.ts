@@ -1,7 +1,7 @@
 /**
- * Proofs: signed records of what a workload has used, each chained to the previous one.
- * recorder.ts writes them for this node's workloads, and verifier.ts checks those of any node.
- * Recording starts before the node joins its cluster; the services follow afterwards.
+ * Proofs: signed records of the resources that a workload has used, each chained to the previous proof.
+ * recorder.ts writes the proofs for this node's workloads, and verifier.ts checks the proofs of any node.
+ * Recording starts before the node joins the cluster, and the services open afterwards.
  */
 
 import { Counter, Histogram, type Registry } from "prom-client";
@@ -38,8 +38,8 @@ import { type ProofObservation, ProofRecorder } from "./recorder.ts";
 /** Timeout for fetching a proof log from another node, milliseconds. */
 const EXPORT_MS = 10_000;
 /**
- * Events that change a node's reputation, by the verification result of its proof log. `UNKNOWN` means that the log is unavailable,
- * and causes no event.
+ * The reputation event for each result of verifying a node's proof log. `UNKNOWN` means that the log is
+ * unavailable, and causes no event.
  */
 const DEED_OF_LOG = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
 
@@ -62,7 +62,10 @@ export interface Proofs extends Feature {
   join(options: { cluster: Cluster; network: PeerNetwork; beacon: NodeBeacon }): ClusterProofs;
 }
 
-/** The proofs of all nodes. Calls are forwarded to the workload's node, and its proofs are verified on this one. */
+/**
+ * Access to the proofs of all nodes. Calls are forwarded to the workload's node, and the returned proofs are
+ * verified on this node.
+ */
 export interface ClusterProofs extends Feature {
   /** Answers PROOF_VERIFY queries. */
   queries: ProofQueries;
@@ -167,14 +170,14 @@ function findWorkload(view: ClusterView, id: string): ListedInstance | undefined
   try {
     return view.find(id);
   } catch (error) {
-    if (error instanceof RuntimeError) return undefined; // invalid, unknown or ambiguous
+    if (error instanceof RuntimeError) return undefined; // the workload id is invalid, unknown or ambiguous
     throw error;
   }
 }
 
 const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
 
-/** Metrics about proofs. They have the same names as in the original Go implementation. */
+/** Metrics about proofs. They have the same names as in the upstream Go implementation. */
 class ProofMetrics {
   readonly #generation: Histogram;
   readonly #aggregation: Histogram;

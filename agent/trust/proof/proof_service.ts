@@ -13,11 +13,11 @@ import type { Workload } from "../../workloads/workload.ts";
 import { exportText, verifyExport } from "./export.ts";
 import type { AnnouncedProof, ProofVerdict } from "./verifier.ts";
 
-/** Maximum number of concurrent calls that read or verify proofs. Further ones get `resource_exhausted`. */
+/** Maximum number of concurrent calls that read or verify proofs. Further calls get `resource_exhausted`. */
 export const MAX_PROOF_CALLS = 16;
 /**
- * Maximum number of proofs in a response. A workload always has fewer, because the size of its proof log is limited. Beyond the
- * limit, only the newest are returned.
+ * Maximum number of proofs in a response. Beyond the limit, only the newest are returned. In practice a
+ * workload always has fewer, because the size of a proof log is limited.
  */
 export const MAX_SHOWN_PROOFS = 4_096;
 
@@ -25,7 +25,7 @@ export interface ProofServiceOptions {
   recorder: ProofRecorder;
   identity: NodeIdentity;
   nodeName: string;
-  /** Finds a workload by id or name; throws if it does not run here. */
+  /** Finds a workload by id or name. Throws if the workload does not run on this node. */
   get(idOrName: string): Workload;
   observe: (observation: ProofObservation) => void;
 }
@@ -89,8 +89,8 @@ export function verdictMessage(
 }
 
 /**
- * Returns the id of the workload with this id or name. If the workload no longer runs on this node and only its proofs remain, only
- * the id is accepted. Throws `not-found`.
+ * Returns the id of the workload with this id or name. If the workload no longer runs on this node and only
+ * the proofs remain, only the id is accepted. Throws `not-found`.
  */
 async function find({ get, recorder }: ProofServiceOptions, idOrName: string): Promise<string> {
   const key = parseIdOrName(idOrName);
@@ -114,7 +114,7 @@ export interface ClusterProofsOptions {
    * connects it to the pinned key.
    */
   claimOf: (nodeId: string) => IdentityClaim | undefined;
-  /** Returns the proof of a workload that is in the state of its node. */
+  /** Returns the proof that a workload's node has announced in the published state. */
   announced: (workloadId: string) => AnnouncedProof | undefined;
   observe: (observation: ProofObservation) => void;
   /** Called with the result of verifying the proofs of another node's workload. */
