@@ -3,7 +3,7 @@ import type { Endpoint } from "../endpoint.ts";
 import type { Random } from "../random.ts";
 import type { Member } from "./member.ts";
 import type { Members } from "./members.ts";
-import { type Address, AddressBook, isAway } from "./rejoin.ts";
+import { type Address, isAway, RejoinAddresses } from "./rejoin.ts";
 
 /** Maximum number of stored join addresses. */
 const MAX_SEEDS = 64;
@@ -36,9 +36,9 @@ export interface ReconnectorOptions {
  */
 export class Reconnector {
   readonly #options: ReconnectorOptions;
-  readonly #forgotten: AddressBook;
+  readonly #forgotten: RejoinAddresses;
   /** Join addresses given to this node. */
-  readonly #seeds = new AddressBook(MAX_SEEDS);
+  readonly #seeds = new RejoinAddresses(MAX_SEEDS);
   readonly #rejoiner: Rejoiner;
   #seedPause = 1;
   #seedWait = 1;
@@ -50,7 +50,7 @@ export class Reconnector {
 
   constructor(options: ReconnectorOptions) {
     this.#options = options;
-    this.#forgotten = new AddressBook(options.remembered);
+    this.#forgotten = new RejoinAddresses(options.remembered);
     this.#rejoiner = new Rejoiner({
       members: options.members,
       random: options.random,

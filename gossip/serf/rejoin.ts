@@ -29,7 +29,7 @@ export function isAway({ name, endpoint }: Address, members: MemberLookup): bool
 }
 
 /** Bounded set of addresses to contact again: those of removed members, and join addresses. */
-export class AddressBook {
+export class RejoinAddresses {
   readonly #addresses = new Map<string, Address>();
   readonly #limit: number;
 
