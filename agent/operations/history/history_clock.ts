@@ -1,17 +1,23 @@
-/** Least change of the system clock against the monotonic one that counts as a step, milliseconds. */
+/**
+ * Smallest jump of the system clock, relative to the monotonic clock, that counts as a clock step, in
+ * milliseconds.
+ */
 const MIN_STEP_MS = 1_000;
 
-/** The system clock, which tells when it has been set, so that no duration includes the step. */
+/** A system clock that detects when it has been set, so that callers can exclude the jump from durations. */
 export class HistoryClock {
   readonly #onStep: (stepMs: number) => void;
   #offsetMs = Date.now() - performance.now();
 
-  /** `stepMs` is negative if the clock was set back. */
+  /** `onStep` receives the size of each jump in milliseconds, which is negative if the clock was set back. */
   constructor(onStep: (stepMs: number) => void) {
     this.#onStep = onStep;
   }
 
-  /** Returns milliseconds since the epoch. If the clock was set since the previous call, it first calls `onStep`. */
+  /**
+   * Returns the time in milliseconds since the Unix epoch. Calls `onStep` first if the clock was set since
+   * the previous call.
+   */
   readonly nowMs = (): number => {
     const nowMs = Date.now();
     const stepMs = Math.round(nowMs - performance.now() - this.#offsetMs);

@@ -16,11 +16,17 @@ import { clusterEvent, eventsOf, incidentsOf, withoutReason } from "./core/past_
 import { describeAll } from "./core/sentences.ts";
 import type { HistoryStore } from "./history_store.ts";
 
-/** Maximum number of incidents in a response. Of more, the first are returned, and it says so. */
+/**
+ * Maximum number of incidents in a response. If there are more, the first ones are returned and the response
+ * is marked as truncated.
+ */
 export const MAX_LISTED_INCIDENTS = 200;
-/** Maximum number of events in a response. Of more, the newest are returned, and it says so. */
+/**
+ * Maximum number of events in a response. If there are more, the newest are returned and the response is
+ * marked as truncated.
+ */
 export const MAX_LISTED_EVENTS = 10_000;
-/** Maximum number of names in a request for events. One with more is refused. */
+/** Maximum number of names in a request for events. A request with more is rejected. */
 export const MAX_EVENT_NAMES = 256;
 const DEFAULT_INCIDENTS = 10, DEFAULT_EVENTS = 1_000;
 
@@ -64,7 +70,7 @@ function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistorySer
           `Cannot list the events of ${names.length} names: give at most ${MAX_EVENT_NAMES}`,
         );
       }
-      // The file is trimmed only when it is full.
+      // Filter by age here, because old events are removed from the file only when it is full.
       const fromMs = Math.max(Number(sinceMs), Date.now() - MAX_HISTORY_AGE_MS);
       const toMs = Number(untilMs) || Date.now() + MAX_EVENT_LEAD_MS;
       const scope = scopeOf(context);
@@ -80,7 +86,10 @@ function historyService(store: Store, apps: Apps): ServiceImpl<typeof HistorySer
   };
 }
 
-/** Leaves out the incidents that are too old, and those of a removed application whose name another one has now. */
+/**
+ * Filters out incidents that are too old, and incidents of a removed application whose name has since been
+ * reused.
+ */
 function current(
   incidents: StoredIncident[],
   { apps, nowMs }: { apps: Apps; nowMs: number },

@@ -19,21 +19,29 @@ import { keptEvents, keptIncidents, lineOf } from "./core/retention.ts";
 import { isWellFormed } from "./core/well_formed.ts";
 import { LineFile } from "./line_file.ts";
 
-/** Size to which the full file of events is trimmed, as a fraction of its maximum. */
+/** When the event file is full, it is trimmed to this fraction of its maximum size. */
 const KEPT = 0.75;
-/** Growth of the file of incidents after which their earlier versions are removed from it, bytes. */
+/**
+ * How much the incident file may grow before superseded versions of incidents are removed from it, in bytes.
+ */
 const INCIDENT_SLACK_BYTES = 256 << 10;
-/** Time before a crash whose lines may not have reached the disk, milliseconds. By default, Linux writes them within 35 s. */
+/**
+ * Lines written within this time before a crash may not have reached the disk, in milliseconds. By default,
+ * Linux flushes them within 35 s.
+ */
 const UNSYNCED_MS = 40_000;
 
-/** Number of events or incidents in memory at once after which a garbage collection pays. */
+/** Number of events or incidents loaded at once above which it is worth forcing a garbage collection. */
 const MANY_ENTRIES = 1_000;
 
-/** The end of the previous agent. */
+/** How the previous run of the agent ended. */
 export interface LastRun {
-  /** The latest time at which it is known to have run, milliseconds since the epoch. */
+  /**
+   * The latest time at which the previous agent is known to have been running, in milliseconds since the Unix
+   * epoch.
+   */
   untilMs: number;
-  /** Whether it was stopped on purpose. */
+  /** Whether the previous agent was stopped deliberately. */
   wasStopped: boolean;
 }
 
@@ -45,28 +53,31 @@ export interface Excerpt {
 }
 
 export interface HistoryStoreOptions {
-  /** Milliseconds since the epoch; see `HistoryClock`. */
+  /** Returns the time in milliseconds since the Unix epoch; see `HistoryClock`. */
   nowMs: () => number;
 
   log: Log;
 }
 
 /**
- * A node's history in a directory: `events.jsonl`, which is read only on request; `incidents.jsonl`, where the last version of each
- * counts; and `coverage.json`, whose modification time says until when the agent ran. A damaged file costs only its content.
+ * Stores a node's history in a directory. A damaged file loses only its own content.
+ *
+ * - `events.jsonl` is read only on request.
+ * - `incidents.jsonl` can have several versions of an incident, of which the last counts.
+ * - `coverage.json` lists the observed periods. Its modification time says until when the agent was running.
  */
 export class HistoryStore implements AsyncDisposable {
   readonly #dir: string;
   readonly #options: HistoryStoreOptions;
   readonly #events: LineFile;
   readonly #incidentFile: LineFile;
-  /** By subject, oldest first. */
+  /** Incidents by application name or workload id, oldest first. */
   #incidents = new Map<string, StoredIncident[]>();
   #incidentBytes = 0;
   #coverage: Coverage = [];
   #saving = Promise.resolve();
   #hasGarbage = false;
-  /** When this agent has loaded the files; undefined before. */
+  /** Time at which this agent loaded the history files; undefined until then. */
   #loadedMs: number | undefined;
 
   constructor(dir: string, options: HistoryStoreOptions) {
@@ -85,7 +96,10 @@ export class HistoryStore implements AsyncDisposable {
     });
   }
 
-  /** Reads the files. Call it before anything is added. Returns the end of the previous agent; undefined if there was none. */
+  /**
+   * Reads the history files. Must be called before anything is added. Returns how the previous agent run
+   * ended; undefined if there was none.
+   */
   async load(): Promise<LastRun | undefined> {
     try {
       await makeDirectory(this.#dir, { mode: 0o700 });
@@ -105,10 +119,11 @@ export class HistoryStore implements AsyncDisposable {
       const files = [this.#coveragePath, `${this.#dir}/events.jsonl`];
       const stats = await Promise.all(files.map((path) => Deno.stat(path).catch(ignoreMissing)));
       const aliveMs = stoppedAtMs ?? Math.max(...stats.map((stat) => stat?.mtime?.getTime() ?? 0));
-      // The clock may have been set back.
+      // Cap the time at the present, because the clock may have been set back.
       const untilMs = Math.min(aliveMs, this.#options.nowMs());
       const wasStopped = stoppedAtMs !== undefined;
-      // The line with the end of an incident may be the one that was lost.
+      // After a crash, distrust the history from the start of the oldest open incident, because the line that
+      // ended it may have been lost.
       const open = this.incidents().filter(({ endedAtMs }) => endedAtMs === 0);
       const doubtedMs = open.reduce(
         (ms, { startedAtMs }) => Math.min(ms, startedAtMs),
@@ -126,8 +141,9 @@ export class HistoryStore implements AsyncDisposable {
   }
 
   /**
-   * Follows a step of the clock by `stepMs`. Incidents that go on or may yet continue move with it, and so does what would lie in the
-   * future. The rest keeps its time of day, because a clock is mostly set after a boot or a pause, and was right before.
+   * Adjusts the history after the system clock has jumped by `stepMs`. Incidents that are ongoing or could
+   * still continue are shifted, and so is anything that would now lie in the future. Older entries keep their
+   * times, because a clock is usually set after a boot or a pause, and was correct before.
    */
   clockStepped(stepMs: number): void {
     if (this.#loadedMs === undefined) return;
@@ -141,18 +157,21 @@ export class HistoryStore implements AsyncDisposable {
     return this.#coverage;
   }
 
-  /** Records how well this node sees the cluster from a time on. */
+  /** Records how completely this node observes the cluster from `fromMs` on. */
   cover(fromMs: number, visibility: Visibility): void {
     this.#coverage = continued(this.#coverage, fromMs, visibility);
     this.#saveCoverage();
   }
 
-  /** Records that the agent still runs. Also frees the memory of a large read, which an idle agent would keep. */
+  /**
+   * Records that the agent is still running. Also frees the memory of a previous large read, which an idle
+   * agent would otherwise keep.
+   */
   touch(): void {
     if (this.#hasGarbage) collectGarbage();
     this.#hasGarbage = false;
     const now = new Date(this.#options.nowMs());
-    // The file is missing if the disk was full.
+    // Write the file if it cannot be touched. It is missing if the disk was full.
     Deno.utime(this.#coveragePath, now, now).catch(() => this.#saveCoverage());
   }
 
@@ -165,7 +184,7 @@ export class HistoryStore implements AsyncDisposable {
     return this.#parse(await this.#events.read((line) => isWanted((line as StoredEvent).atMs)));
   }
 
-  /** Returns the incidents of a subject, or all. */
+  /** Returns the incidents of one application or workload, or all incidents if `subject` is omitted. */
   incidents(subject?: string): StoredIncident[] {
     this.#noticeClockStep();
     return subject === undefined ? [...this.#incidents.values()].flat() : this.#incidents.get(subject) ?? [];
@@ -185,8 +204,8 @@ export class HistoryStore implements AsyncDisposable {
   }
 
   /**
-   * Fills the gaps in this history with that of another node, except its malformed entries. `self` is this node's name. Throws if the
-   * files cannot be written.
+   * Fills the gaps in the local history with another node's history, skipping malformed entries. `self` is
+   * the local node's name. Throws if the files cannot be written.
    */
   async merge({ coverage, incidents, events }: Excerpt, self: string): Promise<void> {
     const other = {
@@ -214,18 +233,19 @@ export class HistoryStore implements AsyncDisposable {
     this.#saveCoverage();
   }
 
-  /** Writes what is left, and records that the agent was stopped on purpose. */
+  /** Flushes pending writes, and records that the agent was stopped deliberately. */
   async [Symbol.asyncDispose](): Promise<void> {
     const stoppedAtMs = this.#options.nowMs();
     await Promise.all([this.#events[Symbol.asyncDispose](), this.#incidentFile[Symbol.asyncDispose]()]);
-    // Last, because it tells the next agent that no line is missing.
+    // Write the stop marker last, because it tells the next agent that no lines are missing.
     this.#saveCoverage(stoppedAtMs);
     await this.#saving;
   }
 
-  /** Moves the coverage from `fromMs` on, and the incidents that had not ended by then. */
+  /** Shifts by `stepMs` the coverage from `fromMs` on, and the incidents that had not ended by then. */
   #shift(stepMs: number, fromMs: number): void {
-    // The last sign of life before a boot was noted by a clock that had not lost any time yet.
+    // Do not shift an incident forward if it began before this agent started. Its start is the last sign of
+    // life before the boot, when the clock was still correct.
     const stays = ({ startedAtMs, endedAtMs, visibility }: StoredIncident) =>
       (endedAtMs || Infinity) < fromMs ||
       stepMs > 0 && visibility === Visibility.NONE && startedAtMs < this.#loadedMs!;
@@ -241,7 +261,7 @@ export class HistoryStore implements AsyncDisposable {
     this.#saveCoverage();
   }
 
-  /** Reading the clock reveals a step, after which {@linkcode clockStepped} is called. */
+  /** Reads the clock, which calls {@linkcode clockStepped} if the clock has jumped. */
   #noticeClockStep(): void {
     this.#options.nowMs();
   }
@@ -278,7 +298,7 @@ export class HistoryStore implements AsyncDisposable {
     return keptEvents(events, { maxBytes: MAX_EVENT_FILE_BYTES * KEPT, nowMs: this.#options.nowMs() });
   }
 
-  /** Keeps those of the incidents that the bounds allow. Returns their lines. */
+  /** Stores the incidents that fit within the retention limits. Returns their serialized lines. */
   #setIncidents(incidents: readonly StoredIncident[]): string[] {
     const kept = keptIncidents(incidents, this.#options.nowMs());
     const lines = kept.map(lineOf);

@@ -2,25 +2,26 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, syncFile, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 
-/** Time for which new lines are collected before they are written, milliseconds. */
+/** How long new lines are buffered before they are written, in milliseconds. */
 const BATCH_MS = 250;
-/** Maximum number of lines that wait for a slow disk. Further ones are dropped. */
+/** Maximum number of lines that are buffered for a slow disk. Further lines are dropped. */
 const MAX_UNWRITTEN_LINES = 20_000;
 const READ_BYTES = 64 << 10;
 
 type Filter = (object: object) => boolean;
 
 export interface LineFileOptions {
-  /** Size beyond which `shrink` replaces the content, bytes. It is called after each write. */
+  /** Returns the file size in bytes above which `shrink` replaces the content. Called after each write. */
   maxBytes: () => number;
-  /** Returns the lines to keep; `read` returns the present ones. */
+  /** Returns the lines to keep when the file is too large. `read` returns the file's current entries. */
   shrink: (read: () => Promise<object[]>) => Promise<string[]>;
   log: Log;
 }
 
 /**
- * A file of JSON objects, one per line, that grows at its end. New lines are synced only when it is closed: after a power failure, the other
- * nodes have the last seconds. Failures of writes are logged, because no call waits for them.
+ * An append-only file with one JSON object per line. New lines are synced to disk only when the file is
+ * closed, because after a power failure the other nodes still have the last seconds. Write errors are logged,
+ * because no caller waits for the writes.
  */
 export class LineFile implements AsyncDisposable {
   readonly #path: string;
@@ -42,14 +43,20 @@ export class LineFile implements AsyncDisposable {
     this.#timer ??= setTimeout(() => void this.#inTurn(() => this.#flush()), BATCH_MS);
   }
 
-  /** Returns the objects that `isWanted` accepts, also those that are not written yet. Skips damaged lines. */
+  /**
+   * Returns the objects that `isWanted` accepts, including buffered objects that are not written yet. Skips
+   * damaged lines.
+   */
   read(isWanted: Filter = () => true): Promise<object[]> {
     return this.#inTurn(
       async () => [...await this.#read(isWanted), ...this.#unwritten.flatMap(parse).filter(isWanted)],
     );
   }
 
-  /** Removes the objects that `isKept` refuses, and adds lines. Throws if the file cannot be written. */
+  /**
+   * Rewrites the file: keeps the objects that `isKept` accepts, and appends the `added` lines. Throws if the
+   * file cannot be written.
+   */
   edit({ isKept, added }: { isKept: Filter; added: () => readonly string[] }): Promise<void> {
     const kept = async function* (batches: AsyncIterable<string[]>) {
       for await (const lines of batches) yield encode(lines.filter((line) => parse(line).some(isKept)));
@@ -75,7 +82,9 @@ export class LineFile implements AsyncDisposable {
     return result;
   }
 
-  /** Yields the lines a few at a time, because the heap keeps the size that a whole file has given it. */
+  /**
+   * Yields the file's lines in small batches, because reading the whole file would permanently grow the heap.
+   */
   async *#batches(): AsyncGenerator<string[]> {
     using file = await Deno.open(this.#path).catch(ignoreMissing);
     const buffer = new Uint8Array(READ_BYTES);
@@ -136,6 +145,6 @@ function parse(line: string): object[] {
   try {
     return line.startsWith("{") ? [JSON.parse(line)] : [];
   } catch {
-    return []; // a crash or a full disk has cut it off
+    return []; // the line was truncated by a crash or a full disk
   }
 }

@@ -1,7 +1,7 @@
 /**
- * History: the past events of the cluster, and its incidents in plain words. Each node writes down what gossip tells it anyway
- * (recorder.ts), derives incidents from that (core/tracker.ts), and fetches what it has missed from others (catch_up.ts).
- * See docs/explanations/history.md.
+ * History: the cluster's past events, and its incidents described in plain words. Each node records what it
+ * learns through gossip (recorder.ts), derives incidents from that (core/tracker.ts), and fetches what it has
+ * missed from other nodes. See docs/explanations/history.md.
  */
 
 import { HistoryPeerService } from "../../../proto/gen/hypercore/v1/history_pb.ts";
@@ -22,11 +22,14 @@ export interface HistoryOptions {
   cluster: ClusterSubsystem;
   apps: AppStore;
   watcher: Pick<AppWatcher, "listen">;
-  /** Whether this node's proxy has run while no agent did. */
+  /** Whether this node's proxy kept running while the agent was down. */
   wasProxyAdopted: boolean;
 }
 
-/** Opens the history in the folder `history` of the data directory. Its start reads the files, and begins to write. */
+/**
+ * Opens the history in the `history` subdirectory of the data directory. Starting the returned feature reads
+ * the files and begins recording.
+ */
 export function openHistory(
   node: NodeContext,
   { cluster, apps, watcher, wasProxyAdopted }: HistoryOptions,
@@ -38,7 +41,8 @@ export function openHistory(
   const { nowMs } = new HistoryClock((stepMs) => {
     store.clockStepped(stepMs);
     recorder.clockStepped(stepMs);
-    // The core tells when a node was last heard by the time of its latest input.
+    // Give the core an input with the new time, because it computes when a node was last heard from the time
+    // of its latest input.
     if (core.hasJoined) driver.input((nowMs) => core.tick(nowMs));
   });
   const store = new HistoryStore(`${dataDir}/history`, { nowMs, log });
@@ -51,7 +55,8 @@ export function openHistory(
     store,
     respawns: respawn,
     wasProxyAdopted,
-    // Without its disk, a node gets no records, and so misses the rollouts of the others.
+    // A node with a failed disk cannot store records and misses other nodes' rollouts, so it does not fully
+    // see the cluster.
     seesCluster: () =>
       core.hasMajority && !core.hasBadLink &&
       (core.headcount.alive > 1 ? !core.barringConditions.includes("disk") : !isAwaiting()),
@@ -59,7 +64,8 @@ export function openHistory(
     askOthers: () => catchUp.restart(),
     log,
   });
-  // An agent that has found none of its former peers counts only itself, which is a majority.
+  // Detect an agent that has found none of its former peers yet. It counts only itself, which would look like
+  // a majority.
   const hadPeers = durable.hadPeers;
   const isAwaiting = () => hadPeers && core.nodes().length === 1 && !enrolled.isOnlyMember(nodeId);
   const onMerged = () => recorder.storeChanged();

@@ -10,33 +10,47 @@ import { hasReason } from "../../spec/state_reasons.ts";
 import type { Absence, Observation, ObservedReplica } from "./core/observation.ts";
 import type { LastRun } from "./history_store.ts";
 
-/** Time after its start in which an agent takes a node that it has not heard yet as absent since its last run, milliseconds. */
+/**
+ * Period after startup in which a node that has not been heard from yet counts as absent since this agent's
+ * last run, in milliseconds.
+ */
 const JOINING_MS = 60_000;
-/** Time after a node's return from which its known state counts even if it has not confirmed it, milliseconds. */
+/**
+ * Time after a node has reconnected from which its known state is trusted even without confirmation, in
+ * milliseconds.
+ */
 const CONFIRM_MS = 30_000;
-/** Age of a rollout from which its arrival is no news, milliseconds. It allows for clocks that differ. */
+/**
+ * Age above which a newly received rollout is treated as old news, in milliseconds. It allows for clock skew.
+ */
 const OLD_ROLLOUT_MS = 60_000;
 
 export interface ObserverOptions {
   core: Pick<ClusterCore, "loneProxy" | "reads" | "replicas" | "unattendedWriteMs">;
   apps: Pick<AppStore, "idsOf" | "record" | "revision" | "rollout">;
-  /** Start of this agent, milliseconds since the epoch. */
+  /** Start time of this agent, in milliseconds since the Unix epoch. */
   startedMs: number;
   lastRun: LastRun | undefined;
-  /** Whether workloads outside applications fail over. */
+  /** Whether standalone workloads fail over. */
   respawns: boolean;
-  /** Whether this node's proxy has run while no agent did. */
+  /** Whether this node's proxy kept running while the agent was down. */
   wasProxyAdopted: boolean;
-  /** Reports whether this node has got the records and the states of the others since its start. */
+  /** Returns whether this node has received the other nodes' records and states since it started. */
   isInformed: () => boolean;
 }
 
 /** Makes observations of applications and workloads from this node's view of the cluster and its records. */
 export class Observer {
   readonly #options: ObserverOptions;
-  /** The nodes that have announced a shutdown, by id, each with the run of its agent that did. */
+  /**
+   * The nodes that have announced a shutdown, by node id, each with the incarnation of the agent that
+   * announced it.
+   */
   readonly #shutdowns = new Map<string, { incarnation: bigint | undefined }>();
-  /** The states that workloads had when their node was absent. A node is live again before its new state arrives. */
+  /**
+   * The workload states that were last known while their node was absent. They are tracked because a node
+   * counts as live again before its new state arrives.
+   */
   readonly #outdated = new WeakMap<WorkloadState, { absence: Absence; returnedMs?: number }>();
 
   constructor(options: ObserverOptions) {
@@ -47,7 +61,10 @@ export class Observer {
     this.#shutdowns.set(nodeId, { incarnation: this.#options.core.reads.presence(nodeId).incarnation });
   }
 
-  /** Observes the application with this name, or else the workload with this id. Jobs have no incidents. */
+  /**
+   * Observes the application named `subject`, or else the workload with that id. Jobs are ignored, because
+   * they have no incidents.
+   */
   observe(subject: string, nowMs: number): Observation {
     const { core, apps } = this.#options;
     const record = apps.record(subject);
@@ -59,20 +76,27 @@ export class Observer {
     return { subject, name: request?.name ?? "", services, respawns: this.#options.respawns };
   }
 
-  /** Reports whether what an observation lacks may just not have reached this node yet, so that it must not count as removed. */
+  /**
+   * Returns whether something that is missing from an observation may simply not have reached this node yet.
+   * If so, it must not be treated as removed.
+   */
   isIncomplete({ subject, services }: Observation): boolean {
     const { core, apps, isInformed } = this.#options;
     if (services.length > 0) {
       return services.some(({ replicas }) => replicas.some(({ instance }) => !instance)) && !isInformed();
     }
     const record = apps.record(subject);
-    // A removal stops the replicas before it deletes the records.
+    // Replicas without an application record mean that the record is late, because a removal stops the
+    // replicas before it deletes the records.
     if (record === undefined) return !isInformed() || core.replicas(subject).length > 0;
     const serving = apps.rollout(subject)?.value.serving;
     return !record.isRemoving && serving !== "" && apps.revision(subject, serving ?? "") === undefined;
   }
 
-  /** Returns an observation as it was while no agent ran on this node, as far as that is known; undefined if it is the first agent. */
+  /**
+   * Reconstructs an observation for the time in which no agent ran on this node, as far as that is known.
+   * Returns undefined on the agent's first run.
+   */
   whileAway(observation: Observation, selfName: string): Observation | undefined {
     const { lastRun, startedMs } = this.#options;
     if (lastRun === undefined) return undefined;
@@ -141,7 +165,7 @@ export class Observer {
 
   #replica(id: string, nowMs: number): ObservedReplica {
     const instances = this.#options.core.reads.instances(id).map((each) => this.#confirmed(each, nowMs));
-    // During a move, the instance that ranks lower still serves.
+    // Look at all instances, because during a move the lower-ranked instance is still serving.
     const serving = instances.find(({ isLive, impairment, workload }) =>
       isLive && impairment?.status !== "stalled" && (isHealthy(workload) || servesUnchecked(workload))
     );
@@ -151,7 +175,10 @@ export class Observer {
     return { id, isAvailable: serving !== undefined, instance };
   }
 
-  /** Returns an instance with the absence of its node, which lasts until the node has said what has become of the instance. */
+  /**
+   * Returns an instance together with its node's absence, if any. The absence lasts until the node has
+   * reported the instance's current state.
+   */
   #confirmed(instance: ListedInstance, nowMs: number): ListedInstance & { absence?: Absence } {
     const { nodeId, isLive, workload } = instance;
     const before = this.#outdated.get(workload);
@@ -182,7 +209,7 @@ export class Observer {
     return { kind, sinceMs: Math.min(nowMs, lastAliveMs ?? nowMs), ...this.#withoutAgent(nodeId, workload) };
   }
 
-  /** Returns the signs that an instance works without its agent. */
+  /** Returns the evidence that an instance is still working while its agent is down. */
   #withoutAgent(
     nodeId: string,
     { id, mirrored, status, sourceRequest }: WorkloadState,

@@ -11,54 +11,78 @@ import { IncidentTracker } from "./core/tracker.ts";
 import type { HistoryStore, LastRun } from "./history_store.ts";
 import { Observer } from "./observer.ts";
 
-/** Interval at which {@linkcode Recorder.tick} is due, milliseconds. */
+/** How often {@linkcode Recorder.tick} must be called, in milliseconds. */
 export const TICK_MS = 5_000;
-/** Number of ticks after which the agent records that it still runs. It bounds the error of a failure that no other node has seen. */
+/**
+ * Number of ticks between two updates of the agent's "still running" timestamp. This bounds the timing error
+ * for a failure that no other node has seen.
+ */
 export const TICKS_PER_TOUCH = 6;
-/** Time for which changes are collected before their subjects are observed, milliseconds. */
+/**
+ * How long changes are collected before the affected applications and workloads are observed, in
+ * milliseconds.
+ */
 const SETTLE_MS = 50;
-/** Interval at which a subject is observed while it {@linkcode awaitsState}; milliseconds. */
+/**
+ * How often an application or workload is observed while it waits for a node's state, in milliseconds; see
+ * {@linkcode awaitsState}.
+ */
 const CONFIRM_POLL_MS = 250;
 
 export interface RecorderOptions {
   nodeName: string;
-  /** Start of this agent, milliseconds since the epoch. */
+  /** Start time of this agent, in milliseconds since the Unix epoch. */
   startedMs: number;
-  /** Milliseconds since the epoch; see `HistoryClock`. */
+  /** Returns the time in milliseconds since the Unix epoch; see `HistoryClock`. */
   nowMs: () => number;
   core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "loneProxy" | "unattendedWriteMs">;
   apps: Pick<AppStore, "names" | "idsOf" | "record" | "revision" | "rollout">;
   store: HistoryStore;
-  /** Whether workloads outside applications fail over. */
+  /** Whether standalone workloads fail over. */
   respawns: boolean;
-  /** Whether this node's proxy has run while no agent did. */
+  /** Whether this node's proxy kept running while the agent was down. */
   wasProxyAdopted: boolean;
-  /** Reports whether this node reaches a majority of the cluster, over a link that passes their states. */
+  /**
+   * Returns whether this node can reach a majority of the cluster, over a link that is healthy enough to
+   * transfer their states.
+   */
   seesCluster: () => boolean;
-  /** Reports whether this node has got the records and the states of the others since its start. */
+  /** Returns whether this node has received the other nodes' records and states since it started. */
   isInformed: () => boolean;
-  /** Called when the other nodes may know what this one has missed or got wrong, as when it sees the cluster again. */
+  /**
+   * Fetches history from other nodes. Called when they may know something that this node has missed or
+   * recorded wrongly, for example after it regains a majority.
+   */
   askOthers: () => void;
   log: Log;
 }
 
-/** Writes this node's history: each event, and the incidents of whatever has changed. */
+/**
+ * Records this node's history: every cluster event, and the incidents of each application or workload that
+ * has changed.
+ */
 export class Recorder implements Disposable {
   readonly #options: RecorderOptions;
   readonly #tracker = new IncidentTracker();
-  /** Absent until the start. */
+  /** Undefined until the recorder has started. */
   #observer: Observer | undefined;
-  /** The events before the start. */
+  /** Events that arrived before the recorder started. Undefined after the start. */
   #early: ClusterEventInit[] | undefined = [];
   readonly #changed = { subjects: new Set<string>(), nodes: new Set<string>(), shutdowns: new Set<string>() };
-  /** The subjects with incidents that are going on, or of which this node knows too little yet. */
+  /**
+   * The applications and workloads that have ongoing incidents, or about which this node does not know enough
+   * yet.
+   */
   readonly #withProblems = new Set<string>();
   #visibility = Visibility.NONE;
   #timer: ReturnType<typeof setTimeout> | undefined;
   #ticks = 0;
   #startedMs: number;
   #cutOffUntilMs: number | undefined;
-  /** When the latest absence that this node may have imagined has ended, until the others have been asked about it. */
+  /**
+   * End time of the latest node outage that this node may have recorded wrongly. Cleared once the other nodes
+   * have been asked about it.
+   */
   #doubtfulEndMs: number | undefined;
 
   constructor(options: RecorderOptions) {
@@ -66,7 +90,7 @@ export class Recorder implements Disposable {
     this.#startedMs = options.startedMs;
   }
 
-  /** Begins to write, once the store is loaded and this node has had time to join. */
+  /** Starts recording. Call it once the store is loaded and this node has had time to join. */
   start(lastRun: LastRun | undefined): void {
     const { core, apps, store, nodeName, startedMs, respawns, wasProxyAdopted, isInformed } = this.#options;
     const early = this.#early ?? [];
@@ -99,7 +123,7 @@ export class Recorder implements Disposable {
     const { apps, store } = this.#options;
     const stored = storedEvent(event, (name) => apps.record(name) !== undefined);
     const { kind, node, name, id, what } = stored;
-    // A mere change of a member's tags.
+    // Do not store events that only report a change of a member's tags.
     if (kind !== "member" || what !== "updated") store.addEvent(stored);
     if (kind === "member" && what === SHUTDOWN_EVENT) this.#changed.shutdowns.add(node);
     if (kind === "workload" && !name.includes("/")) this.changed(id);
@@ -109,20 +133,20 @@ export class Recorder implements Disposable {
     }
   }
 
-  /** Has an application, or the workload with an id, observed soon. */
+  /** Schedules an observation of the application with this name, or the workload with this id. */
   changed(subject: string): void {
     this.#changed.subjects.add(subject);
     this.#schedule();
   }
 
-  /** Takes up the incidents that the store has got from elsewhere. */
+  /** Resumes tracking of the ongoing incidents that the store has received from other nodes. */
   storeChanged(): void {
     for (const { subject, endedAtMs } of this.#options.store.incidents()) {
       if (endedAtMs === 0) this.changed(subject);
     }
   }
 
-  /** Follows a step of the clock by `stepMs`. */
+  /** Adjusts the remembered times after the system clock has jumped by `stepMs`. */
   clockStepped(stepMs: number): void {
     this.#startedMs += stepMs;
     if (this.#doubtfulEndMs !== undefined) this.#doubtfulEndMs += stepMs;
@@ -130,17 +154,19 @@ export class Recorder implements Disposable {
     this.#tracker.clockStepped(stepMs);
   }
 
-  /** `lateMs` is the time by which the tick is late. */
+  /** Does the periodic work. `lateMs` is how late this tick is, in milliseconds. */
   tick(lateMs: number): void {
     const { store, askOthers } = this.#options;
     const nowMs = this.#options.nowMs();
     if (lateMs > TICK_MS) {
-      // The agent was frozen. What it sees first after that is out of date.
+      // The agent was frozen, so mark that time as unobserved. Its first view of the cluster afterwards is
+      // out of date.
       store.cover(nowMs - lateMs - TICK_MS, this.#visibility = Visibility.NONE);
       return;
     }
     this.#look(nowMs);
-    // The others can refute an incident only once its end is in their past, also by their own clocks.
+    // Wait one tick before asking. Other nodes can refute an incident only once its end is in the past by
+    // their own clocks too.
     if (nowMs - (this.#doubtfulEndMs ?? nowMs) >= TICK_MS) {
       this.#doubtfulEndMs = undefined;
       askOthers();
@@ -149,7 +175,7 @@ export class Recorder implements Disposable {
     for (const subject of this.#withProblems) this.changed(subject);
   }
 
-  /** Observes what is left, such as the end of the workloads at a shutdown. */
+  /** Observes any pending changes, such as the workloads that stopped during a shutdown. */
   [Symbol.dispose](): void {
     this.#observe();
     this.#observer = undefined;
@@ -160,21 +186,25 @@ export class Recorder implements Disposable {
     if (this.#observer !== undefined) this.#timer ??= setTimeout(() => this.#observe(), delayMs);
   }
 
-  /** Records a change of how well this node sees the cluster. */
+  /** Records any change in how completely this node can observe the cluster. */
   #look(nowMs: number): void {
     const { store, seesCluster, askOthers } = this.#options;
     const before = this.#visibility;
     const visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
     if (visibility === before) return;
     this.#visibility = visibility;
-    // The nodes that make up the new majority were heard just before.
+    // Subtract one heartbeat interval, because the nodes that form the new majority were heard from shortly
+    // before now.
     if (before === Visibility.MINORITY) this.#cutOffUntilMs = nowMs - HEARTBEAT_MS;
     if (before !== Visibility.FULL) store.cover(nowMs, visibility);
     else this.#loseMajority(nowMs);
     if (visibility === Visibility.FULL) askOthers();
   }
 
-  /** This node has lost the others a while before it knows, and may have blamed the first of them. */
+  /**
+   * Handles the loss of the majority. This node was cut off for a while before it noticed, so its most recent
+   * incidents may wrongly blame other nodes, and are marked as unreliable.
+   */
   #loseMajority(nowMs: number): void {
     const { core, store } = this.#options;
     const visibility = Visibility.MINORITY;
@@ -194,7 +224,10 @@ export class Recorder implements Disposable {
     }
   }
 
-  /** Reports whether the others may refute an incident, because this node has not seen its start with a majority. */
+  /**
+   * Returns whether other nodes may refute an incident, because this node did not have a majority when the
+   * incident began.
+   */
   #isDoubtful(incident: StoredIncident): boolean {
     if (incident.visibility === Visibility.MINORITY) return true;
     return isAboutNode(incident) && incident.node !== this.#options.nodeName &&

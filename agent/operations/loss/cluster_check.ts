@@ -88,16 +88,25 @@ import { type InsecureNode, openAccessFindings } from "./core/open_access.ts";
 import type { Snapshots } from "./snapshots.ts";
 import { imagesOf, mountedImages } from "../../spec/mounted_images.ts";
 
-/** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
+/**
+ * Maximum number of nodes that are probed concurrently. In a cluster up to this size, even the check of a
+ * single application probes all nodes.
+ */
 const MAX_PROBED = 32;
-/** Timeout of a probe, milliseconds. Longer than the node's own attempts to reach others. */
+/**
+ * Timeout for probing a node, in milliseconds. Longer than the probed node's own attempts to reach other
+ * nodes.
+ */
 const PROBE_MS = 10_000;
-/** Time for which a probe waits for its trial container, milliseconds. A later check gets the result of a slower one. */
+/**
+ * How long a probe waits for its trial container, in milliseconds. If the container takes longer, a later
+ * check gets the result.
+ */
 const TRIAL_WAIT_MS = 5_000;
 
-/** Maximum number of pairs of a workload and a node for which one check evaluates policies. */
+/** Maximum number of workload and node pairs for which one check evaluates policies. */
 export const MAX_JUDGED = 5_000_000;
-/** Maximum number of members whose ports one node tries. */
+/** Maximum number of members whose ports one node probes. */
 const MAX_TRIED_PEERS = 4;
 /** Maximum number of addresses that a node reports. */
 const MAX_OWN_ADDRESSES = 64;
@@ -125,19 +134,24 @@ export interface ClusterCheckOptions extends ProbeOptions {
   unconfirmed: Pick<UnconfirmedRecords, "list">;
 }
 
-/** Findings, and the state from which they were drawn. */
+/** A set of findings, and the cluster state from which they were derived. */
 export interface Look {
   snapshot: Snapshot;
   applications: readonly AppState[];
   findings: Finding[];
 }
 
-/** The answers to the three questions, and the findings behind them. */
+/**
+ * The result of a check: the summary (is everything running, was data lost, how old is the last backup), and
+ * the underlying findings.
+ */
 export interface Report extends AllAnswers {
   findings: Finding[];
 }
 
-/** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
+/**
+ * Collects the data for `hypercore check` from the nodes. The code in `core/` turns that data into findings.
+ */
 export class ClusterCheck {
   readonly #options: ClusterCheckOptions;
 
@@ -172,7 +186,7 @@ export class ClusterCheck {
     };
   }
 
-  /** Returns the findings that need no call to another node. The forecasts among them are not valid. */
+  /** Returns the findings that need no calls to other nodes. Any forecasts among them are unreliable. */
   look(): Look {
     const { snapshot, applications, down } = this.#state();
     const findings = [
@@ -182,7 +196,10 @@ export class ClusterCheck {
     return { snapshot, applications, findings };
   }
 
-  /** Like {@linkcode look}, with valid forecasts of applications and workloads, as far as they need no probes. */
+  /**
+   * Like {@linkcode look}, but also returns reliable forecasts for applications and workloads, as far as they
+   * need no probes.
+   */
   async risks(signal: AbortSignal): Promise<Look> {
     const { snapshots, config } = this.#options;
     const { snapshot, applications, down } = this.#state();
@@ -197,8 +214,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Renews the findings that only probes reveal. Connects to workloads only if an earlier finding calls for it, because some servers log
-   * or ban a client that keeps hanging up.
+   * Refreshes the findings that only probes can reveal. Connects to workloads only if an earlier finding
+   * requires it, because some servers log or ban a client that keeps disconnecting.
    */
   async probe(signal: AbortSignal): Promise<void> {
     const { snapshots, domainNetwork, probed: { needsTrials } } = this.#options;
@@ -211,8 +228,9 @@ export class ClusterCheck {
   }
 
   /**
-   * Returns the finding of an application, or of the workload with this name, and then those of the firewalls that surely are in its way.
-   * Asks few nodes, and sends no probes. Throws `not-found`.
+   * Checks one application, or the workload with this name. Returns its findings, followed by findings about
+   * firewalls that definitely block it. Asks only a few nodes, and sends no network probes. Throws
+   * `not-found`.
    */
   async of(name: string, signal: AbortSignal): Promise<Report> {
     const { snapshots, apps, appStates, core } = this.#options;
@@ -227,7 +245,7 @@ export class ClusterCheck {
     const down = downFindings(applications, named);
     const directories = this.#homeNodeFindings(name);
     const keptData = apps.names.has(name) ? undefined : this.#options.inventory.down().get(name);
-    // Whoever asks about one application expects it to run.
+    // Raise the status to a warning, because a user who checks a single application expects it to be running.
     if (keptData !== undefined) {
       directories.unshift({ ...keptDataFinding(name, keptData), status: "warning" });
     }
@@ -254,7 +272,7 @@ export class ClusterCheck {
       this.#probe(
         live.length <= MAX_PROBED ? live : [...new Set([...mounting, ...spareNodesOf(workloads, snapshot)])],
         {
-          // The other workloads of these nodes compete for room.
+          // Include the other workloads of these nodes, because they compete for capacity.
           workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
           triesPorts: false,
           signal,
@@ -285,7 +303,10 @@ export class ClusterCheck {
     };
   }
 
-  /** Returns what happens next to the workloads of the nodes that are unreachable now. Asks other nodes only if there are such workloads. */
+  /**
+   * Predicts what happens next to the workloads of the nodes that are currently unreachable. Asks other nodes
+   * only if there are such workloads.
+   */
   async outage(snapshot: Snapshot, signal: AbortSignal): Promise<Outage> {
     const { snapshots } = this.#options;
     const workloads = strandedWorkloads(snapshot);
@@ -300,7 +321,7 @@ export class ClusterCheck {
     return await this.#outage(snapshot, signal);
   }
 
-  /** Like {@linkcode outage}, for a snapshot that has its probes and backups. */
+  /** Like {@linkcode outage}, for a snapshot that already contains probe results and backups. */
   async #outage(snapshot: Snapshot, signal: AbortSignal): Promise<Outage> {
     const workloads = strandedWorkloads(snapshot);
     await addRefusals({ ...snapshot, workloads }, { ...this.#options, signal });
@@ -317,7 +338,10 @@ export class ClusterCheck {
     return { snapshot: snapshots.take(), applications, down: downFindings(applications, core.list()) };
   }
 
-  /** Returns all findings but those that say whether each application and workload runs, and would survive a node. */
+  /**
+   * Returns all findings except the per-application and per-workload findings, which say whether each is
+   * running and would survive a node failure.
+   */
   #problems(
     snapshot: Snapshot,
     { applications = [], domains = [] }: {
@@ -339,7 +363,9 @@ export class ClusterCheck {
     ];
   }
 
-  /** Stores the findings that a snapshot would lack without its probes. */
+  /**
+   * Stores the findings that only the probes have revealed, so that checks without probes can include them.
+   */
   #keepProbed(
     snapshot: Snapshot,
     { domains, hadTrials }: { domains: readonly DomainAddresses[]; hadTrials: boolean },
@@ -364,7 +390,9 @@ export class ClusterCheck {
     ];
   }
 
-  /** Returns the findings about the home of one application, or of all. */
+  /**
+   * Returns the findings about the home node of one application, or of all applications if `name` is omitted.
+   */
   #homeNodeFindings(name?: string): Finding[] {
     const { homes, appHomes } = this.#options;
     const names = name === undefined ? homes.nodes().map(({ application }) => application) : [name];
@@ -377,7 +405,10 @@ export class ClusterCheck {
     ];
   }
 
-  /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */
+  /**
+   * Predicts the outcomes of each given node's failure. Also returns a finding if some policies could not be
+   * evaluated.
+   */
   async #forecast(
     snapshot: Snapshot,
     nodes: readonly NodeInfo[],
@@ -396,7 +427,7 @@ export class ClusterCheck {
     const forecast = new Forecast(snapshot);
     const predictions: PredictedOutcome[][] = [];
     for (const { id } of nodes) {
-      // In a large cluster, the agent must do its other work in between.
+      // Yield to the event loop, so that the agent can do other work during the forecast for a large cluster.
       await nextTurn();
       signal.throwIfAborted();
       predictions.push(forecast.ofNode(id));
@@ -408,7 +439,10 @@ export class ClusterCheck {
     return { predictions, omissions: judged > most ? [omission] : [] };
   }
 
-  /** Adds the answers of nodes to their descriptions. With `triesPorts`, each tries the ports of the few that follow it in the list. */
+  /**
+   * Probes nodes, and stores the results in their `NodeInfo`. With `triesPorts`, each node also probes the
+   * ports of the next few nodes in the list.
+   */
   async #probe(
     nodes: readonly NodeInfo[],
     { workloads, triesPorts, triesContainer = false, signal }: {
@@ -445,7 +479,8 @@ export class ClusterCheck {
           const { nowMs, ...probe } = node.id === nodeId
             ? await this.#probeSelf(request, signal)
             : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
-          // The node has read its clock at some time during the call.
+          // The node read its clock at some point during the call, so only an offset beyond the call's
+          // duration counts.
           const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
             Math.max(0, Number(nowMs) - Date.now());
           node.probe = { ...probe, clockOffsetMs };
@@ -461,13 +496,19 @@ export class ClusterCheck {
     ));
   }
 
-  /** Has the deadline of a call to another node, because this one's runtime or disk may hang. */
+  /**
+   * Probes the local node. Uses the same deadline as a call to another node, because the local runtime or
+   * disk may hang.
+   */
   async #probeSelf(request: Parameters<typeof probeNode>[1], signal: AbortSignal): Promise<NodeProbe> {
     using scope = new AbortScope([signal], { timeoutMs: PROBE_MS, ignoresStalls: true });
     return await untilAborted(probeNode(this.#options, request), scope.signal);
   }
 
-  /** Adds what the nodes find out about the network to their descriptions. Returns a finding if that is only a sample of them. */
+  /**
+   * Runs the network probes, and stores the results in each node's `NodeInfo`. Returns a finding if only a
+   * sample of the nodes was probed.
+   */
   async #probeNetwork(
     snapshot: Snapshot,
     { triesContainer, sendsPackets, signal }: {
@@ -479,7 +520,7 @@ export class ClusterCheck {
     const { nodeId, survey } = this.#options;
     const live = liveNodes(snapshot);
     const sample = sampleOf(live, ({ id }) => id === nodeId);
-    // The sample comes first, so that its nodes probe the paths to each other.
+    // Put the sampled nodes first, so that they probe the paths to each other.
     const probing = this.#probe([...new Set([...sample, ...live])], {
       workloads: snapshot.workloads,
       triesPorts: true,
@@ -512,7 +553,10 @@ export class ClusterCheck {
       : [];
   }
 
-  /** Adds what their firewalls drop to the descriptions of nodes. `failures` is absent if no probes were sent. */
+  /**
+   * Reads the firewalls of nodes, and stores the blocked traffic in each `NodeInfo`. `failures` is absent if
+   * no probes were sent.
+   */
   async #readFirewalls(
     nodes: readonly NodeInfo[],
     { snapshot, failures, signal }: {
@@ -524,7 +568,8 @@ export class ClusterCheck {
     const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
     const published = publishedPorts(snapshot.workloads);
     const isPressing = failures === undefined;
-    // No probe comes from a visitor's address, so only the sets of addresses tell who reaches a published port.
+    // Read the firewall's address sets too if ports are published. No probe comes from a visitor's address,
+    // so only those sets show who can reach a port.
     const isQuick = isPressing || failures.length + published.length === 0;
     await Promise.all(nodes.map(async (node) => {
       const partners = (failures ?? []).flatMap(({ from, to }) =>
@@ -562,13 +607,13 @@ export interface ProbeOptions {
   membership: Pick<SerfMember, "members" | "self" | "serf">;
   prober: Pick<PortProber, "probe">;
   subnets?: Pick<Subnets, "clashes">;
-  /** Returns the use of everything that can run out. */
+  /** Returns the current usage of every limited resource. */
   limits?: () => Promise<LimitUse[]>;
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;
 }
 
-/** Returns what gossip does not tell about this node. */
+/** Collects the facts about this node that are not published through gossip. */
 export async function probeNode(
   options: ProbeOptions,
   { imageDigests, peerIds, paths, triesContainer }: Omit<ProbeRequest, "$typeName">,
@@ -623,7 +668,10 @@ export async function probeNode(
   });
 }
 
-/** Returns the mounts of this node's running workloads whose sources were replaced. */
+/**
+ * Returns the mounts of this node's running workloads whose source files or directories have been replaced on
+ * the host.
+ */
 async function replacedMounts(options: ProbeOptions) {
   const running = options.manager.list().filter(({ phase, record }) =>
     phase === "running" && record.request.mounts.some(canBeReplaced)
@@ -648,7 +696,7 @@ function ownAddresses({ membership }: ProbeOptions): string[] {
   return [membership.self.address.host, ...addresses].slice(0, MAX_OWN_ADDRESSES);
 }
 
-/** Returns the paths at which this node has no files that it allows. */
+/** Returns the given host paths at which this node has no files that the application is allowed to mount. */
 async function emptyPaths(paths: readonly string[], dataDir: string): Promise<string[]> {
   const empty = [];
   for (const path of paths) {
@@ -659,7 +707,10 @@ async function emptyPaths(paths: readonly string[], dataDir: string): Promise<st
   return empty;
 }
 
-/** Returns, for bytes and for inodes, the level of the fullest among the file systems of the data directory, the containers and the volumes. */
+/**
+ * Returns the disk usage of the fullest file system among the ones that hold the data directory, the
+ * containers and the volumes. Bytes and inodes are evaluated separately.
+ */
 async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
   const data = await diskLevelOf(options.dataDir);
   const levels = await options.engine.diskLevels().catch(fallBack(options, "disks of containers", { data }));
@@ -674,7 +725,7 @@ async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
   };
 }
 
-/** Tries a member's ports for gossip, and the one for requests to its workloads. Returns those that do not answer. */
+/** Probes a member's gossip ports and its proxy's forwarding port. Returns the ports that do not respond. */
 async function closedPorts({ membership, prober }: ProbeOptions, nodeId: string) {
   const member = membership.members().get(nodeId);
   if (member === undefined) return [];
@@ -687,13 +738,15 @@ async function closedPorts({ membership, prober }: ProbeOptions, nodeId: string)
     .map(({ port, datagram }) => ({ nodeId, port, isUdp: datagram !== undefined }));
 }
 
-/** Returns up to {@linkcode MAX_SAMPLED_NODES} nodes: the preferred ones, and others at random. */
+/**
+ * Returns up to {@linkcode MAX_SAMPLED_NODES} nodes: the preferred nodes first, and then others at random.
+ */
 function sampleOf(nodes: readonly NodeInfo[], isPreferred: (node: NodeInfo) => boolean): NodeInfo[] {
   return nodes.map((node) => ({ node, lot: Math.random() - Number(isPreferred(node)) }))
     .sort((a, b) => a.lot - b.lot).slice(0, MAX_SAMPLED_NODES).map(({ node }) => node);
 }
 
-/** Returns the ports that these workloads open on all addresses of all nodes. */
+/** Returns the ports that these workloads publish on all addresses of all nodes. */
 function publishedPorts(workloads: readonly WorkloadInfo[]): Ports[] {
   const all = workloads.flatMap(({ request: { ports, publish } }) => [
     ...Object.keys(ports).map((port) => tcpPort(Number(port))),
@@ -703,7 +756,7 @@ function publishedPorts(workloads: readonly WorkloadInfo[]): Ports[] {
     .map(({ protocol, hostPort, count }) => ({ protocol, port: hostPort, lastPort: hostPort + count - 1 }));
 }
 
-/** Returns a handler that logs why a fact is unknown, and continues with `value`. */
+/** Returns an error handler that logs why a fact could not be determined, and returns `value` instead. */
 function fallBack<T>({ log }: ProbeOptions, fact: string, value: T): (error: unknown) => T {
   return (error) => {
     log.warn("a check of this node is incomplete", { fact, reason: reasonOf(error) });

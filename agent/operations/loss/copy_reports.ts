@@ -26,8 +26,9 @@ export async function listCopies(files: CopyFiles): Promise<Omit<ListCopiesRespo
 }
 
 /**
- * Adds what the live nodes report about their copies to a snapshot, as far as a plan depends on it. Throws if one does not answer,
- * because the plan could otherwise pass over the newest data.
+ * Asks the live nodes about their volume copies and adds the reports to a snapshot, as far as the recovery
+ * plan depends on them. Throws if a node does not respond, because the plan could otherwise miss the newest
+ * data.
  */
 export async function addCopyReports(
   snapshot: Snapshot,

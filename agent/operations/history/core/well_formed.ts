@@ -1,11 +1,15 @@
 import { type DescMessage, ScalarType } from "@bufbuild/protobuf";
 
-/** Latest time that a `Date` can have, milliseconds since the epoch. No other number of the history is larger. */
+/**
+ * Latest time that a `Date` can represent, in milliseconds since the Unix epoch. No valid number in the
+ * history is larger.
+ */
 const MAX_NUMBER = 8.64e15;
 
 /**
- * Reports whether the fields of an event, incident or period, from a file or from another node, have their types, and its numbers can be
- * times. Absent fields have their defaults.
+ * Validates an event, incident or coverage period that came from a file or from another node. Returns whether
+ * all fields have the right types, and all numbers are in the range of valid times. Absent fields are
+ * allowed.
  */
 export function isWellFormed({ fields }: DescMessage, entry: object): boolean {
   return fields.every(({ localName, fieldKind, scalar }) => {

@@ -13,22 +13,30 @@ import type { Owner } from "./outage.ts";
 import { runningAnswer, type RunningState } from "./running_answer.ts";
 import type { Snapshot } from "./snapshot.ts";
 
-/** See the message `Answers`. */
+/** The summary at the top of a report; see the protobuf message `Answers`. */
 export interface Answers {
   running: Answer<RunningState>;
   data: Answer<DataState>;
   backup: Answer<BackupState>;
-  /** The earliest among the times of each volume's last backup, milliseconds since the epoch; zero if no backup is known. */
+  /**
+   * Time of the oldest of the volumes' latest backups, in milliseconds since the Unix epoch; zero if no
+   * backup is known.
+   */
   backupAtMs: number;
 }
 
-/** The answers for a part of the cluster, and for each application in that part, by name. */
+/**
+ * The summary for the checked part of the cluster, and a summary for each application in that part, by name.
+ */
 export interface AllAnswers {
   answers: Answers;
   applications: Record<string, Answers>;
 }
 
-/** Answers the three questions for everything in `knowledge`. */
+/**
+ * Returns the summary (is everything running, was data lost, how old is the last backup) for everything in
+ * `knowledge`.
+ */
 export function answersOf(knowledge: Knowledge): Answers {
   const { atMs, ...backup } = backupAnswer(knowledge.snapshot);
   return {
@@ -40,8 +48,8 @@ export function answersOf(knowledge: Knowledge): Answers {
 }
 
 /**
- * Answers the three questions for the cluster, and for each application. With `includes`, the answers are only about the applications
- * and workloads that it accepts, and name no others.
+ * Returns the summary for the whole cluster, and for each application. With `includes`, the summaries
+ * consider and name only the applications and workloads that it accepts.
  */
 export function allAnswers(knowledge: Knowledge, includes?: (owner: Owner) => boolean): AllAnswers {
   const { snapshot } = knowledge;
@@ -58,13 +66,17 @@ export function allAnswers(knowledge: Knowledge, includes?: (owner: Owner) => bo
   };
 }
 
-/** Returns a function that reduces `knowledge` to some applications and workloads, their volumes, and the data set aside from those. */
+/**
+ * Returns a function that restricts `knowledge` to the given applications and workloads, their volumes, and
+ * the data set aside from those volumes.
+ */
 function narrower({ snapshot, outage, findings = [] }: Knowledge) {
   const missing = findings.filter(({ topic }) => topic === "missing");
   const byOrigin = Map.groupBy(snapshot.volumes, ({ register: { name } }) => setAsideFrom(name) ?? name);
   return (applications: readonly AppState[], workloads: Snapshot["workloads"]): Knowledge => {
     const used = workloads.flatMap(({ volumes }) => volumes);
-    // The volumes of a stopped service have no workload in the snapshot while their node is down.
+    // Also take volume names from the services, because a stopped service has no workload in the snapshot
+    // while its node is down.
     const names = [
       ...used.map(({ register }) => register.name),
       ...applications.flatMap(({ services }) => services).flatMap(({ volumes }) => Object.keys(volumes)),

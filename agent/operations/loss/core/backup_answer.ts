@@ -6,18 +6,21 @@ import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./sna
 
 export type BackupState = "current" | "failing" | "pending" | "partial" | "off" | "unknown" | "none";
 
-/** The backups of a volume or a writable bind mount. */
+/** The backup status of a volume or a writable bind mount. */
 interface Coverage {
   /** Name of the application or workload that uses the data. */
   owner: string;
-  /** Time of the last backup, milliseconds since the epoch; zero if none is known. */
+  /** Time of the last backup, in milliseconds since the Unix epoch; zero if none is known. */
   atMs: number;
   isScheduled: boolean;
-  /** Whether it has backups on a node that has not told their times. */
+  /** Whether there are backups on a node that has not reported their times. */
   hasUnlisted: boolean;
 }
 
-/** Answers "How old is the last backup?" for the data that workloads use. `atMs` is as in `Answers.backupAtMs`. */
+/**
+ * Answers "How old is the last backup?" for the data that workloads use. `atMs` is the time of the oldest of
+ * the volumes' latest backups.
+ */
 export function backupAnswer(snapshot: Snapshot): Answer<BackupState> & { atMs: number } {
   const all = coverages(snapshot);
   if (all.length === 0) return { state: "none", text: "No service has data to back up.", atMs: 0 };
@@ -55,7 +58,7 @@ export function backupAnswer(snapshot: Snapshot): Answer<BackupState> & { atMs: 
   };
 }
 
-/** `saved` is ordered by time, the oldest first. */
+/** Returns a sentence about the age of the last backups. `saved` must be ordered by time, oldest first. */
 function ageSentence(saved: readonly Coverage[], { nowMs }: Snapshot): string {
   const [oldest] = saved;
   const age = ageText(nowMs - oldest.atMs);
@@ -65,7 +68,10 @@ function ageSentence(saved: readonly Coverage[], { nowMs }: Snapshot): string {
   return `The last backup of ${someOf(behind)} is ${age} old${others}.`;
 }
 
-/** Returns a function that reports whether the owner of some data also has data with scheduled backups. */
+/**
+ * Returns a function that checks whether the application or workload that owns some data has any data with
+ * scheduled backups.
+ */
 function isPartOf(all: readonly Coverage[]): (coverage: Coverage) => boolean {
   const scheduled = new Set(all.filter(({ isScheduled }) => isScheduled).map(({ owner }) => owner));
   return ({ owner }) => scheduled.has(owner);
@@ -93,7 +99,8 @@ function coverageOf(
 ): Coverage {
   const scheduled = users.filter(({ state }) => state.sourceRequest?.backup !== undefined);
   const hasUnlisted = volume.places.some(({ timesMs }) => timesMs === undefined);
-  // A workload's own report can be outdated, so it counts only while a node with backups has not listed them.
+  // The backup time that a workload reports can be outdated, so use it only if a node with backups has not
+  // listed them.
   const reported = hasUnlisted ? scheduled.map(({ state }) => Number(state.backupAtMs)) : [];
   const stored = volume.places.flatMap(({ timesMs = [] }) => timesMs);
   return {

@@ -1,10 +1,13 @@
 import type { Finding } from "./finding.ts";
 import { backupCommand, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
-/** Time for which lost backups are reported although a newer one is intact, milliseconds. Those that never expire need this end. */
+/**
+ * How long lost backups are still reported after a newer intact backup exists, in milliseconds. Without this
+ * limit, the loss of a backup that never expires would be reported forever.
+ */
 export const LOSS_REPORTED_MS = 7 * 86_400_000;
 
-/** Reports the volumes with backups that a disk has damaged, or that cannot be verified. */
+/** Returns findings for the volumes whose backups are damaged on disk or cannot be verified. */
 export function damagedBackups(snapshot: Snapshot): Finding[] {
   return snapshot.volumes.flatMap((volume): Finding | [] => {
     const damages = volume.places.flatMap(({ nodeId, damage }) =>

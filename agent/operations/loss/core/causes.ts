@@ -1,5 +1,6 @@
 /**
- * Which findings are only effects of a node's failure, so that screens can show them below it.
+ * Identifies the findings that are only effects of a node's failure, so that the output can group them below
+ * that failure.
  *
  * @module
  */
@@ -10,10 +11,13 @@ import { missingVoters, ownerOf } from "./findings.ts";
 import { homeOf } from "./outage.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 
-/** Topics of the findings that say that a node has failed, the more exact one first. */
+/** Topics of the findings that report a node's failure, the more specific topic first. */
 export const FAILURES = ["condition", "unreachable"];
 
-/** Returns the findings of a whole cluster, each effect with its `cause`. What a failed node explains only in part has none. */
+/**
+ * Returns a cluster's findings, with `cause` set on each finding that is the effect of a node's failure. A
+ * finding that a failed node explains only in part gets no cause.
+ */
 export function withCauses(
   findings: readonly Finding[],
   { snapshot, applications }: { snapshot: Snapshot; applications: readonly AppState[] },
@@ -59,7 +63,10 @@ export function withCauses(
   });
 }
 
-/** Returns the topic and subject of the finding about each full disk, by the id of its node. Freeing space also ends the condition "disk". */
+/**
+ * Returns the topic and subject of each finding about a full disk, by node id. A node that has only the
+ * condition "disk" is included, because freeing space clears that condition too.
+ */
 function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<string, string> {
   const full = findings.filter(({ topic, status }) =>
     ["disk", "inodes"].includes(topic) && status === "critical"
@@ -74,7 +81,7 @@ function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<str
   );
 }
 
-/** Returns the ids of the nodes without which a workload cannot serve now. */
+/** Returns the ids of the nodes that a workload currently needs in order to serve. */
 function neededNodes(
   workload: WorkloadInfo,
   { snapshot, failures }: { snapshot: Snapshot; failures: ReadonlyMap<string, string> },
@@ -82,7 +89,7 @@ function neededNodes(
   const mirrors = workload.volumes.flatMap(({ register }) => {
     const copies = copiesOf(register);
     const left = copies.filter((each) => each.isInSync && !failures.has(each.nodeId));
-    // Writes wait for a failed mirror until it is dropped.
+    // Writes block on a failed mirror until that mirror is removed from the volume's copies.
     const isWaiting = workload.state.stall !== undefined || left.length < minCopiesOf(register);
     return isWaiting ? copies.map(({ nodeId }) => nodeId) : [];
   });

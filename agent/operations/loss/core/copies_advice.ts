@@ -2,10 +2,13 @@ import { writtenDirectories } from "../../../spec/directories.ts";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 
-/** Number of nodes with which a mirrored volume gets a new copy after it has lost one. */
+/** Minimum number of nodes at which a mirrored volume can replace a lost copy. */
 const MIN_NODES = 3;
 
-/** Returns the command that mirrors the data of an application's workloads, if some has one copy, and enough nodes can store more. */
+/**
+ * Returns advice with the command that mirrors an application's data. Returns undefined unless some of the
+ * data has only one copy and enough nodes can store more.
+ */
 export function copiesAdvice({ nodes }: Snapshot, workloads: readonly WorkloadInfo[]): string | undefined {
   const hasOneCopy = workloads.some(({ lacksCopies, request, volumes }) =>
     lacksCopies &&

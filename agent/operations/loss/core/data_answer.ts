@@ -8,7 +8,7 @@ import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type Volu
 
 export type DataState = "intact" | "lost" | "restored" | "unknown";
 
-/** The states other than `intact`, the worst first, with the words that begin the answer. */
+/** The data states other than `intact`, worst first, each with the words that begin the answer. */
 const VERDICTS = [
   ["lost", "Data was lost"],
   ["unknown", "It is not known whether data was lost"],
@@ -17,7 +17,10 @@ const VERDICTS = [
 /** Maximum number of reasons in the answer. */
 const MAX_REASONS = 2;
 
-/** Why the data of `name`, a volume or a path, is not known to be intact. `text` words the reason for one or more names. */
+/**
+ * A reason why the data of `name`, a volume or a path, is not known to be intact. `text` formats the reason
+ * for one or more names.
+ */
 interface Doubt {
   state: typeof VERDICTS[number][0];
   name: string;
@@ -28,7 +31,7 @@ interface Doubt {
 export function dataAnswer({ snapshot, findings = [] }: Knowledge): Answer<DataState> {
   const missing = new Set(findings.filter(({ topic }) => topic === "missing").map(({ subject }) => subject));
   const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
-  // No service depends on the data that a restore has replaced.
+  // Ignore unused volumes with data that a restore has replaced, because no service depends on them.
   const current = snapshot.volumes.filter((volume) => used.has(volume) || !isReplacedData(volume));
   const doubts = [
     ...discardedVolumes(snapshot),
@@ -53,7 +56,8 @@ export function dataAnswer({ snapshot, findings = [] }: Knowledge): Answer<DataS
     const reach = `this node reaches only ${headcount.alive} of ${headcount.known} nodes`;
     return { state: "unknown", text: `It is not known whether data was lost: ${reach}.` };
   }
-  // As after any power cut, writes that were only in the memory of a failed node are gone.
+  // Mention synced writes if a node has failed. As after any power cut, writes that were only in its memory
+  // are gone.
   const hasFailure = volumes.length > 0 && nodes.values().some(({ life }) => life === "unreachable");
   const text = hasFailure
     ? "No data was lost: every write that was synced to disk is on a running node."
@@ -118,7 +122,7 @@ function hasReplacedData({ register }: VolumeInfo, { volumes }: Snapshot): boole
   return volumes.some((other) => isNameWithTime(other.register.name, { name, sinceMs }));
 }
 
-/** Returns a doubt for each writable bind mount on a node that is not live. */
+/** Returns a reason for uncertainty for each writable bind mount on a node that is not live. */
 function unreachablePaths(snapshot: Snapshot): Doubt[] {
   return snapshot.workloads.flatMap(({ request, directoryOwner, directoryNodeId }) => {
     if (directoryNodeId === undefined || directoryOwner !== undefined) return [];

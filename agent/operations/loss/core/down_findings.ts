@@ -1,5 +1,6 @@
 /**
- * What should serve now and does not. For applications this repeats what `hypercore apps` says, so the two cannot differ.
+ * Findings about services and workloads that should be serving but are not. For applications, the findings
+ * reuse the text of `hypercore apps`, so that the two commands cannot disagree.
  *
  * @module
  */
@@ -12,10 +13,13 @@ import type { Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;
 const UNHEALTHY = { status: "critical", outcome: "unhealthy" } as const;
-/** Maximum number of services whose troubles a finding words. */
+/** Maximum number of services whose problems one finding describes. */
 const MAX_CAUSES = 3;
 
-/** Returns a finding for each application with a service that has no healthy replica, and for each such workload of `spawn`. */
+/**
+ * Returns a finding for each application that has a service without a healthy replica, and for each
+ * standalone workload that is not healthy.
+ */
 export function downFindings(
   applications: readonly AppState[],
   instances: readonly ListedInstance[],
@@ -23,7 +27,10 @@ export function downFindings(
   return [...applications.flatMap(ofApplication), ...instances.flatMap(ofWorkload)];
 }
 
-/** Returns the warnings about applications that serve, but with too few healthy replicas, or not in the revision that was deployed. */
+/**
+ * Returns warnings about applications that are serving, but have too few healthy replicas or are not running
+ * the revision that was last deployed.
+ */
 export function degradedFindings(applications: readonly AppState[]): Finding[] {
   return applications.flatMap((application) => {
     const { name: subject, status, problem, troubles, revision } = application;
@@ -42,7 +49,11 @@ export function degradedFindings(applications: readonly AppState[]): Finding[] {
   });
 }
 
-/** Replaces the forecasts of what is down. One that already says so names the missing nodes, and stays with any other causes added. */
+/**
+ * Replaces the forecast of each application or workload that is down with the finding that it is down. A
+ * forecast that already reports it as down is kept, because it names the missing nodes, and any other causes
+ * are appended.
+ */
 export function withDown(forecasts: readonly Finding[], down: readonly Finding[]): Finding[] {
   const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
   const lines = new Map(forecasts.map((each) => [keyOf(each), each]));
@@ -56,7 +67,10 @@ export function withDown(forecasts: readonly Finding[], down: readonly Finding[]
   return [...lines.values()];
 }
 
-/** Reports whether the causes say more than that a node is missing. A doubt whether the service is down at all is news too. */
+/**
+ * Returns whether `causes` adds information to `verdict` beyond the fact that a node is unreachable.
+ * Uncertainty about whether the service is down at all also counts.
+ */
 function addsNews(causes: string, verdict: string): boolean {
   return causes.includes("may be down") !== verdict.includes("may be down") ||
     causes.split("; ").some((cause) => !cause.endsWith('" is unreachable'));
@@ -111,7 +125,10 @@ function ofWorkload(instance: ListedInstance): Finding[] {
   return [{ ...DOWN, topic: "workload", subject, text: `down now: ${reason}`, remedy, summary }];
 }
 
-/** Reports whether a workload of `spawn` is past its first start, and is neither a job nor meant to have ended. */
+/**
+ * Returns whether a standalone workload is expected to be serving: it is past its first start, is not a job,
+ * and was not meant to exit.
+ */
 function shouldServe({ workload }: ListedInstance): boolean {
   const { sourceRequest: request, status, health, restarts, generation } = workload;
   if (request === undefined || request.replica !== undefined || request.job !== undefined) return false;

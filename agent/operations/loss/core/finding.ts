@@ -4,34 +4,43 @@ import type { PredictedOutcome } from "./forecast.ts";
 /** Statuses of findings, the least severe first. */
 export const STATUSES = ["ok", "warning", "critical"] as const;
 
-/** A line of `hypercore check`; see the message `Finding`. */
+/** One entry in the output of `hypercore check`; see the protobuf message `Finding`. */
 export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
   status: typeof STATUSES[number];
-  /** Tells it from other findings with its topic and subject. Stays the same while the problem lasts. */
+  /**
+   * Distinguishes this finding from others with the same topic and subject. Stays the same for as long as the
+   * problem lasts.
+   */
   aspect?: string;
-  /** Set if it says what a failure would cost, and not what is wrong now. */
+  /** Set if the finding describes what a failure would cause, rather than a current problem. */
   isForecast?: boolean;
-  /** Set if the owner should know of it although its status is `ok`. */
+  /** Set if the finding should be shown to the user although its status is `ok`. */
   isNote?: boolean;
-  /** Time of the probes that have revealed it, milliseconds since the epoch; absent if it is of this moment. */
+  /**
+   * Time of the earlier probes that revealed this finding, in milliseconds since the Unix epoch. Absent if
+   * the finding is from the current check.
+   */
   probedAtMs?: number;
   commands?: string[];
   outcome?: PredictedOutcome["outcome"] | "down" | "unhealthy";
   maxLossMs?: number;
-  /** Ids of the nodes of which any one explains it, if that node has failed. `withCauses` makes `cause` of them. */
+  /**
+   * Ids of nodes whose failure would explain this finding; any one of them is enough. `withCauses` derives
+   * `cause` from this list.
+   */
   blamed?: readonly string[];
   cause?: string;
   summary?: { text: string; remedy: string };
 }
 
-/** What stays the same in a finding while its problem lasts. */
+/** The fields that identify a finding for as long as its problem lasts. */
 export type Identity = Pick<Finding, "topic" | "subject" | "aspect">;
 
 export function identityOf({ topic, subject, aspect = "" }: Identity): string {
   return `${topic} ${subject} ${aspect}`;
 }
 
-/** Reports whether a finding is neither a remark nor a forecast. */
+/** Returns whether a finding reports a current problem, as opposed to an `ok` note or a forecast. */
 export function isWrongNow({ status, isForecast }: Finding): boolean {
   return status !== "ok" && !isForecast;
 }

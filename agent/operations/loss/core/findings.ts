@@ -54,12 +54,18 @@ const RISKS = {
   waits: "would stay down if a node died",
   lost: "would lose data if its node died",
 };
-/** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
+/**
+ * A node's clock is reported if it differs from the other nodes' clocks by more than this, in milliseconds.
+ * Schedules, tokens and backup times depend on the clock.
+ */
 const MAX_CLOCK_OFFSET_MS = 2_000;
-/** Number of intervals after which a backup is late. */
+/** Number of backup intervals without a backup after which the backup counts as late. */
 const LATE_INTERVALS = 2;
 
-/** Returns what happens if a node dies, from the fates that this causes. */
+/**
+ * Returns the finding that says what would happen if a node died, given the predicted outcomes for the
+ * affected workloads.
+ */
 export function nodeFinding(name: string, predictions: readonly PredictedOutcome[]): Finding {
   const line = { topic: "node", subject: name, isForecast: true };
   if (predictions.length === 0) {
@@ -89,7 +95,10 @@ export function nodeFinding(name: string, predictions: readonly PredictedOutcome
   };
 }
 
-/** Returns the worst that one node's death causes to each application, and to each workload of `spawn`. */
+/**
+ * Returns a finding for each application and standalone workload, with the worst outcome that a single node's
+ * failure would cause.
+ */
 export function ownerFindings(snapshot: Snapshot, predictions: readonly PredictedOutcome[]): Finding[] {
   const predictedOutcomesOf = Map.groupBy(predictions, ({ workload }) => workload);
   return byOwner(snapshot).map((workloads) => {
@@ -116,7 +125,10 @@ export function ownerFindings(snapshot: Snapshot, predictions: readonly Predicte
   });
 }
 
-/** Returns those of the {@linkcode ownerFindings} that are no forecast: of what no live node can run now. */
+/**
+ * Returns findings for the applications and workloads that no live node can run now. These are the {@linkcode
+ * ownerFindings} that are not forecasts.
+ */
 export function strandedFindings(snapshot: Snapshot): Finding[] {
   return byOwner(snapshot).flatMap((workloads) => {
     const down = downOf(snapshot, workloads);
@@ -141,7 +153,10 @@ export function ownerOf({ name, request: { replica } }: WorkloadInfo): Pick<Find
     : { topic: "workload", subject: name };
 }
 
-/** Reports the services of which no live node can run a replica. */
+/**
+ * Returns a finding about the services that have no replica that can run on a live node; undefined if there
+ * are none.
+ */
 function downOf(
   snapshot: Snapshot,
   workloads: readonly WorkloadInfo[],
@@ -157,7 +172,7 @@ function downOf(
   ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
     .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
   const [home] = homes;
-  // A mirrored workload runs on without its agent.
+  // A mirrored workload keeps running without its agent, so it is not certain that it is down.
   const verdict = down.every(({ state }) => state.mirrored && state.status === "running")
     ? "may be down"
     : "down now";
@@ -173,10 +188,13 @@ function downOf(
   };
 }
 
-/** Returns the ids of the nodes for lack of whose votes the lease of a workload's volume ends. */
+/**
+ * Returns the ids of the unreachable voting nodes without which a workload's volume cannot renew its lease.
+ */
 export function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadInfo): string[] {
   return volumes.flatMap(({ register }) => {
-    // It runs only while heartbeats renew its lease, for which it needs no other agent.
+    // A running mirrored workload needs no voters. Its lease is renewed by heartbeats, without any other
+    // agent.
     if (isMirrored(register) && state.status === "running") return [];
     const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
     const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);
@@ -186,7 +204,7 @@ export function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadIn
 
 function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): string {
   const [{ outcome, reason, lacksFiles }] = worst;
-  // The line gives one reason, which must be true for all that it names.
+  // The finding gives only one reason, so name only the workloads to which that reason applies.
   const named = worst.filter((predicted) => predicted.reason === reason);
   const nodes = new Set(named.map(({ nodeId }) => nodeName(snapshot, nodeId)));
   const services = new Set(named.map(({ workload }) => shortName(workload)));
@@ -201,7 +219,10 @@ function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): st
   return `${cause}, ${who} would restart automatically`;
 }
 
-/** Like {@linkcode outcomeText}, in words that are the same for all applications with this fate. */
+/**
+ * Like {@linkcode outcomeText}, but without names, so that the text is the same for all applications with
+ * this predicted outcome.
+ */
 function outcomeSummary(worst: readonly PredictedOutcome[]): string {
   const { outcome = "serves", reason } = worst.at(0) ?? {};
   const loss = maxLossOf(worst) > 0 ? " (restoring a backup would lose the later writes)" : "";
@@ -211,7 +232,7 @@ function outcomeSummary(worst: readonly PredictedOutcome[]): string {
   return `it ${RISKS[outcome]}${loss}${why}`;
 }
 
-/** Returns the ids of the nodes that are blamed for each of these fates. */
+/** Returns the ids of the nodes that are blamed for every one of these predicted outcomes. */
 function blamedFor([first, ...others]: readonly PredictedOutcome[]): string[] {
   return first?.blamed?.filter((id) => others.every(({ blamed }) => blamed?.includes(id))) ?? [];
 }
@@ -225,7 +246,7 @@ function maxLossOf(predictions: readonly PredictedOutcome[]): number {
   return predictions.reduce((most, { maxLossMs = 0 }) => Math.max(most, maxLossMs), 0);
 }
 
-/** Returns the fates with the worst outcome, those with a reason first. */
+/** Returns the predictions with the worst outcome. Predictions with a reason come first. */
 function worstOf(predictions: readonly PredictedOutcome[]): PredictedOutcome[] {
   const worst = OUTCOMES.findLast((outcome) =>
     predictions.some((predicted) => predicted.outcome === outcome)
@@ -243,7 +264,10 @@ function shortName({ name, request: { replica } }: WorkloadInfo): string {
   return replica?.service ?? name;
 }
 
-/** Returns what needs an operator now, apart from the consequences of a node's death. */
+/**
+ * Returns the problems that need an operator's attention now. Excludes the effects of a node's failure on
+ * workloads.
+ */
 export function problemsOf(snapshot: Snapshot): Finding[] {
   const live = [...snapshot.nodes.values()].filter(({ life }) => life === "live");
   return [
@@ -289,7 +313,7 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   const held = Map.groupBy(volumes, ({ register }) => register.holder);
   const used = new Set(workloads.map(({ nodeId }) => nodeId));
   return [...nodes.values()].flatMap(({ id, name, life, conditions }): Finding[] => {
-    // It is alive, and its condition has the better remedy.
+    // Skip a node with a bad link. It is alive, and the finding about its condition has a better remedy.
     if (conditions?.includes("network")) return [];
     const names = held.get(id)?.map(({ register }) => register.name) ?? [];
     if (life === "live" || (life === "revoked" && names.length === 0 && !used.has(id))) return [];
@@ -315,7 +339,10 @@ function restartAdvice(node: string): string {
   return `start or reconnect ${node}. If ${node} is gone for good, ${adviseNodeLost(node)}`;
 }
 
-/** Returns a note for each former member that nothing waits for, unless a new member has taken its name. */
+/**
+ * Returns a note for each revoked node that no volume or workload still depends on, unless a new member has
+ * taken the node's name.
+ */
 function revokedNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   const needed = new Set([
     ...volumes.map(({ register }) => register.holder),
@@ -405,7 +432,10 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
   return found;
 }
 
-/** Compares with the median, because the clock of the asking node can be the wrong one. */
+/**
+ * Returns findings for nodes whose clocks are off. Compares with the median, because the clock of the
+ * checking node may be the wrong one.
+ */
 function clocks(live: readonly NodeInfo[]): Finding[] {
   const offsets = live.flatMap(({ name, probe }) => probe ? { name, ms: probe.clockOffsetMs } : [])
     .sort((a, b) => a.ms - b.ms);
@@ -438,9 +468,9 @@ function versions(live: readonly NodeInfo[]): Finding[] {
   }];
 }
 
-/** Reports the workloads of live nodes whose backups are late or fail. */
+/** Returns findings for the workloads on live nodes whose backups are late or failing. */
 export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Snapshot): Finding[] {
-  // A single machine has only offsite backups.
+  // A single-node cluster has only offsite backups, which are checked separately.
   if (offsite !== undefined && headcount.known === 1) return [];
   return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;
@@ -485,7 +515,10 @@ function backupRemedy(command: string, problem: string): string {
     : `correct the cause of that error, and then run ${command} to try again`;
 }
 
-/** Says that a backup is late or, with a `problem`, fails. The words are the same for all workloads and volumes with that cause. */
+/**
+ * Returns a summary that says that a backup is late or, if there is a `problem`, is failing. The text is the
+ * same for all workloads and volumes with the same cause.
+ */
 function backupSummary(problem: string): string {
   if (problem === "") return "it has no recent backup";
   return `it cannot be backed up: ${
@@ -493,7 +526,7 @@ function backupSummary(problem: string): string {
   }`;
 }
 
-/** Reports offsite backups that are late or fail. */
+/** Returns a finding if offsite backups are late or failing. */
 function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
   if (offsite === undefined || (!offsite.isLate && offsite.problem === "")) return [];
   const { completeAtMs, everyMs, problem } = offsite;
@@ -509,19 +542,23 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
   }];
 }
 
-/** Returns the operator's choice if no new copy of a volume has replaced one that was set aside, and still takes its room. */
+/**
+ * Returns the options for the operator if a volume lacks a copy because a diverged copy that was set aside
+ * still occupies the disk space. Otherwise, returns undefined.
+ */
 function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
   const copies = copiesOf(register);
-  // Without any copy, it is a plain folder that awaits its conversion.
+  // A volume without any copies is a plain directory that has not been converted to a mirrored volume yet.
   if (copies.length === 0 || copies.length >= register.mirroring!.wanted) return undefined;
-  // A long name is shortened.
+  // Convert the name back and forth, because a long volume name is truncated in the name of its diverged
+  // copy.
   const origin = divergedFrom(divergedName(register.name, 0));
   const kept = volumes.map((each) => each.register).find(({ name, holder }) =>
     divergedFrom(name) === origin && nodes.get(holder)?.life === "live" &&
     !copies.some(({ nodeId }) => nodeId === holder)
   );
   if (kept === undefined) return undefined;
-  // Nobody can check the data of a volume that is not mounted.
+  // Below the minimum number of copies the volume is not mounted, so the operator cannot check its data.
   const last = copies.length < minCopiesOf(register)
     ? `continue with fewer copies by running "hypercore volume set ${register.name} --min-copies ${copies.length}"`
     : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;
