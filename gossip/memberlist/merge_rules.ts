@@ -427,10 +427,10 @@ export class MergeRules {
 const MAX_INCARNATION = 0xffff_ffff;
 /** Incarnation above which only small increases are accepted, so that a forged message cannot exhaust the range. */
 const HIGH_INCARNATION = 0xff00_0000;
-/** Maximum accepted increase of an incarnation above {@linkcode SCARCE}. */
+/** Maximum accepted increase of an incarnation above {@linkcode HIGH_INCARNATION}. */
 const MAX_HIGH_INCARNATION_STEP = 64;
 /**
- * Margin above {@linkcode SCARCE} that is reserved for a node's own alive messages. It lets the node refute any suspect or dead
+ * Margin above {@linkcode HIGH_INCARNATION} that is reserved for a node's own alive messages. It lets the node refute any suspect or dead
  * message that other nodes have accepted.
  */
 const REFUTATION_MARGIN = 0x1_0000;

@@ -26,7 +26,7 @@ export async function checkSingleFiles({ files, id, shell, owner, readOnly }: Fi
   const put = (path: string, data: Uint8Array, sizeBytes = data.length) =>
     files.put(id, path, { sizeBytes, data: ReadableStream.from([data]) });
   const [odd, content] = ["/tmp/one/-a $b\\n", randomBytes(300_000)];
-  // Set the setuid bit in a separate command, because that fails in a virtual machine.
+  // In a virtual machine, the `chmod u+s` below cannot set the setuid bit.
   await shell(
     `busybox mkdir /tmp/one; cd /tmp/one; echo old >old
     busybox chmod 750 old; busybox chown 7:8 old; busybox chmod u+s old
