@@ -76,7 +76,7 @@ export class ProofQueries {
       if (known === undefined) return answer(unknown("no node is known to have proofs of it"));
       return answer(known.verdict, known.claim);
     } catch (error) {
-      // An invalid id, too many queries, or an unreadable log.
+      // Possible causes are an invalid id, too many concurrent queries, or an unreadable log.
       return answer(unknown(reasonOf(error)));
     }
   }
@@ -86,7 +86,10 @@ function unknown(reason: string): ProofVerdict {
   return { result: "UNKNOWN", reason: reason.slice(0, MAX_REASON_LENGTH) };
 }
 
-/** Returns the hash of a node's identity: SHA-256 of its id, key and rotations in canonical JSON, hex. */
+/**
+ * Returns the hash of a node's identity: the SHA-256 of the node's id, key and rotations in canonical JSON,
+ * in hex.
+ */
 export function registryHash({ nodeId, publicKey, rotations }: IdentityClaim): string {
   return hashOf({
     node_id: nodeId,

@@ -16,13 +16,13 @@ import type { ProofLog, ProofLogs } from "./log.ts";
 import { proofMessage } from "./message.ts";
 import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./verifier.ts";
 
-/** Maximum number of workloads whose resource usage is measured concurrently. Further ones wait. */
+/** Maximum number of workloads whose resource usage is measured concurrently. Further measurements wait. */
 export const MAX_CONCURRENT_PROOFS = 4;
 /** Maximum number of queued operations per proof log. */
 const MAX_QUEUED_PER_LOG = 64;
 /** Interval at which expired proof logs are removed, milliseconds. */
 const SWEEP_INTERVAL_MS = 600_000;
-/** Delay before new proofs are published, milliseconds. It batches the proofs of one interval. */
+/** Delay before new proofs are published, in milliseconds. The delay batches the proofs of one interval. */
 export const TELL_DELAY_MS = 5_000;
 /** Delay before the stream of workload events is reopened after it has closed, milliseconds. */
 const RETRY_MS = 1_000;
@@ -56,7 +56,10 @@ export type ProofObservation =
 interface Tracked {
   log?: ProofLog;
   run?: RunInfo;
-  /** Monotonic time of the workload's newest proof, milliseconds; absent until this agent process has written one. */
+  /**
+   * Monotonic time of the workload's newest proof, in milliseconds. Absent until this agent process has
+   * written a proof.
+   */
   lastMs?: number;
 }
 
@@ -71,9 +74,10 @@ interface Occasion {
 }
 
 /**
- * Records the resource usage of this node's workloads in signed proofs: at each start, exit and stop, and periodically while a
- * workload runs. Operations on a log are serialized. If a proof cannot be written, the failure is logged and counted, and the next
- * proof also covers the time since the last successful one.
+ * Records the resource usage of this node's workloads in signed proofs: at each start, exit and stop, and
+ * periodically while a workload runs. Operations on a log are serialized. If a proof cannot be written, the
+ * failure is logged and counted, and the next proof also accounts for the time since the last successful
+ * proof.
  */
 export class ProofRecorder implements AsyncDisposable {
   readonly #options: ProofRecorderOptions;
@@ -91,14 +95,18 @@ export class ProofRecorder implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Starts reading workload events. Call this before the agent adopts the workloads that kept running during its restart. */
+  /**
+   * Starts reading workload events. Call this before the agent adopts the workloads that kept running while
+   * the agent restarted.
+   */
   start(): void {
     this.#watching = this.#watch();
   }
 
   /**
-   * Continues the proof logs after a restart of the agent. Call this after the running workloads were adopted. The new proofs are
-   * written in the background after `started`, because they would delay the start of a full node.
+   * Continues the proof logs after a restart of the agent. Call this after the running workloads were
+   * adopted. The new proofs are written in the background once `started` resolves, because they would delay
+   * the start of a node with many workloads.
    */
   resume(started: Promise<void>): void {
     const { workloads, logs, log } = this.#options;
@@ -132,7 +140,7 @@ export class ProofRecorder implements AsyncDisposable {
     return this.#tracked.get(id)?.log !== undefined || (await this.lines(id)).length > 0;
   }
 
-  /** Waits for all queued operations on a workload's proof log, then returns its lines. */
+  /** Waits for all queued operations on a workload's proof log, then returns the log's lines. */
   lines(id: string): Promise<string[]> {
     return this.#queue.run(id, () => this.#options.logs.lines(id));
   }
@@ -155,7 +163,10 @@ export class ProofRecorder implements AsyncDisposable {
     });
   }
 
-  /** Resolves when the proofs for all events so far are on disk, and a running round has ended. */
+  /**
+   * Resolves when the proofs for all events so far are on disk, and any round of periodic proofs in progress
+   * has finished.
+   */
   async settled(): Promise<void> {
     await this.#ticking;
     await this.#queue.idle();
@@ -169,7 +180,7 @@ export class ProofRecorder implements AsyncDisposable {
     await this.settled();
   }
 
-  // ---- Events.
+  // ---- Handling of workload events.
 
   async #watch(): Promise<void> {
     const { workloads, log, setTimer } = this.#options;
@@ -223,7 +234,7 @@ export class ProofRecorder implements AsyncDisposable {
       workload: id,
       node: this.#options.identity.nodeId,
       generation: record.generation,
-      // The measurements of a virtual machine include its boot and its VMM.
+      // For a virtual machine, the run starts at boot, because the measurements include the boot and the VMM.
       startedAtMs: bootedFromMs ?? record.startedAtMs,
       waitedMs: record.waitedMs,
       restarts: record.restarts,
@@ -239,9 +250,9 @@ export class ProofRecorder implements AsyncDisposable {
     };
   }
 
-  // ---- Proofs.
+  // ---- Writing of proofs.
 
-  /** Queues a proof, which waits for `after`; never rejects. */
+  /** Queues a proof, which is written once `after` resolves. Never rejects. */
   async #note(occasion: Occasion, after?: Promise<void>): Promise<void> {
     const { id, kind } = occasion;
     const tracked = this.#tracked.get(id) ?? {};
@@ -304,14 +315,14 @@ export class ProofRecorder implements AsyncDisposable {
     }, TELL_DELAY_MS);
   }
 
-  // ---- Timers.
+  // ---- Timers for periodic proofs.
 
   #arm(): void {
     const { setTimer, intervalMs } = this.#options;
     if (this.#closing.signal.aborted) return;
     this.#cancelTimer = setTimer(() => {
       this.#arm();
-      // Skip a tick while a slow one is still running.
+      // Skips this tick if the previous tick is still running.
       this.#ticking ??= this.#tick().finally(() => this.#ticking = undefined);
     }, intervalMs);
   }
@@ -342,8 +353,8 @@ export class ProofRecorder implements AsyncDisposable {
 }
 
 /**
- * Reports whether a queued proof is still needed. A periodic proof is obsolete after the end of the run, because the exit has its
- * own proof.
+ * Reports whether a queued proof is still needed. A periodic proof is obsolete once the run has ended,
+ * because a separate proof records the exit.
  */
 function isCurrent({ kind, workload, run }: Occasion): boolean {
   if (kind !== "interval" && kind !== "resume") return true;
@@ -351,7 +362,7 @@ function isCurrent({ kind, workload, run }: Occasion): boolean {
   return isAlive && workload.record.generation === run?.generation;
 }
 
-/** Returns the kind of proof to write for an event; undefined if the log already covers the event. */
+/** Returns the kind of proof to write for an event, or undefined if the log already records the event. */
 function kindOf({ kind, run }: Occasion, tail: ProofTail | undefined): ProofKind | undefined {
   const isOver = tail !== undefined && hasEnded(tail);
   if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;
@@ -365,7 +376,7 @@ function hasEnded({ body }: ProofTail): boolean {
   return body.kind === "stop" || body.kind === "gone";
 }
 
-/** Restores the constant properties of a run from its newest proof. */
+/** Restores the constant properties of a run from the newest proof. */
 function runOf({ body }: ProofTail): RunInfo {
   return {
     workload: body.workload,
@@ -383,13 +394,15 @@ function runOf({ body }: ProofTail): RunInfo {
   };
 }
 
-/** Maximum length of a list's canonical JSON in {@linkcode specObject}; longer lists are replaced by their hash. */
+/**
+ * Maximum length of a list's canonical JSON in {@linkcode specObject}. A longer list is replaced by a hash.
+ */
 export const MAX_LIST_LENGTH = 8_192;
 
 /**
- * Converts a spawn request to its representation in proof logs. Possible secrets are omitted: only the names of environment
- * variables and the number of arguments are included. Omitted values are not hashed either, because a short secret can be
- * brute-forced from its hash.
+ * Converts a spawn request to the form that is stored in proof logs. Possible secrets are omitted: only the
+ * names of environment variables and the number of arguments are included. Omitted values are not hashed
+ * either, because a short secret can be brute-forced from a hash.
  */
 export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
   return {
@@ -412,7 +425,10 @@ export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
   };
 }
 
-/** Returns the value, or its hash if its canonical JSON is longer than {@linkcode MAX_LIST_LENGTH}. */
+/**
+ * Returns the value itself, or the value's hash if the canonical JSON is longer than {@linkcode
+ * MAX_LIST_LENGTH}.
+ */
 function whole(value: CanonicalValue): CanonicalValue {
   return canonicalJson(value).length <= MAX_LIST_LENGTH ? value : { sha256: hashOf(value) };
 }

@@ -34,7 +34,10 @@ export interface ProofSummary {
   readonly wallMs: number;
 }
 
-/** A proof that a node has published in its state. The log must contain it, unless it is so old that a checkpoint has replaced it. */
+/**
+ * A proof that a node has announced in the published state. The log must contain this proof, unless a
+ * checkpoint has already replaced it.
+ */
 export interface AnnouncedProof {
   hash: string;
   seq: number;
@@ -86,8 +89,8 @@ class LogVerifier {
   }
 
   /**
-   * Verifies the next line, which is passed without its line feed. Returns false once the verdict is final; further lines are
-   * ignored.
+   * Verifies the next line, which must not include the line feed. Returns false once the verdict is final,
+   * after which further lines are ignored.
    */
   push(line: string): boolean {
     if (this.#verdict !== undefined) return false;
