@@ -18,18 +18,19 @@ const VIRTUAL_PREFIX = 16;
 
 /** The IPv4 network of a node's containers. */
 export interface Subnet {
-  /** Canonical `a.b.c.d/n`. */
+  /** The network in the canonical form `a.b.c.d/n`. */
   cidr: string;
   /** First address of the subnet, assigned to the host's end of every container's interface. */
   gateway: string;
   /**
-   * Further networks of the node's containers, IPv4 CIDR; none if absent. They have the same gateway and firewall tables. The list grows
-   * while the agent runs, so read it anew for each change of rules.
+   * Additional networks of the node's containers, as IPv4 CIDRs; none if absent. They share the gateway and
+   * firewall tables of `cidr`. The list can grow while the agent runs, so read it again for each change of
+   * rules.
    */
   further?: readonly string[];
 }
 
-/** Returns all networks of a node's containers, IPv4 CIDR, beginning with the first. */
+/** Returns all networks of a node's containers as IPv4 CIDRs, beginning with the original subnet. */
 export function cidrsOf({ cidr, further = [] }: Pick<Subnet, "cidr" | "further">): string[] {
   return [cidr, ...further];
 }
@@ -40,7 +41,10 @@ export function nftNetworks(subnet: Subnet, convert = (cidr: string) => cidr): s
   return all.length === 1 ? all[0] : `{ ${all.join(", ")} }`;
 }
 
-/** Returns the number of containers for which these IPv4 networks have addresses. Each loses its first two and its last one. */
+/**
+ * Returns the number of container addresses in these IPv4 networks. The first two addresses and the last
+ * address of each network are unusable.
+ */
 export function addressCount(cidrs: readonly string[]): number {
   return cidrs.reduce((sum, cidr) => sum + networkSize(Number(cidr.split("/")[1])) - 3, 0);
 }

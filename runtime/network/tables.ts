@@ -12,10 +12,13 @@ import {
 
 export type { Chain, NamedSet } from "./changes/table_script.ts";
 
-/** Bits of the conntrack mark. */
+/** Bits of the conntrack mark: for admitted connections, and for connections between two workloads. */
 export const ADMITTED_BIT = 0x0100_0000;
 const PRIVATE_BIT = 0x0200_0000;
-/** Only for IPv4: wg-quick copies the mark to packets, and for IPv6 this bit is `LOOP_MARK` (policy/rules.ts). */
+/**
+ * Bit of the conntrack mark for connections to a real host inside the network of virtual addresses. Only for
+ * IPv4, because wg-quick copies the mark to packets, and for IPv6 this bit is `LOOP_MARK` (policy/rules.ts).
+ */
 const REAL_HOST_BIT = 0x0400_0000;
 /** Bit of the conntrack mark of connections that this node forwards from a published port. */
 export const PUBLISHED_BIT = 0x1000_0000;
@@ -37,30 +40,41 @@ export const IS_ADMITTED = `ct mark & ${ADMITTED_BIT} != 0`;
 export const ADMIT_PRIVATE = `ct mark set ct mark | ${ADMITTED_BIT | PRIVATE_BIT}`;
 /** nft condition that matches the packets of connections between two workloads. */
 export const IS_PRIVATE = `ct mark & ${PRIVATE_BIT} != 0`;
-/** nft statement that notes that a connection is to a real host, although its address is in the network of the virtual addresses. */
+/**
+ * nft statement that marks a connection as going to a real host, although its address is in the network of
+ * the virtual addresses.
+ */
 export const NOTE_REAL_HOST = `ct mark set ct mark | ${REAL_HOST_BIT}`;
-/** nft condition that matches the packets of connections without that note. */
+/**
+ * nft condition that matches the packets of connections that are not marked with {@linkcode NOTE_REAL_HOST}.
+ */
 export const MAY_BE_VIRTUAL = `ct mark & ${REAL_HOST_BIT} == 0`;
 
-/** An nft table for one concern, beside the one that isolates the containers. */
+/** A separate nft table for one purpose, in addition to the table that isolates the containers. */
 export interface Table {
   /**
-   * Replaces the rules atomically; without chains, removes the table. Until the first call, the table of an earlier agent stays. Throws
-   * `failed`; the next check of the firewall then tries again.
+   * Replaces the table's rules atomically, or removes the table if there are no chains. Until the first call,
+   * the previous agent's table stays. Throws `failed`, and the next check of the firewall then retries.
    */
   set(chains: readonly Chain[]): Promise<void>;
 }
 
-/** Keeps an nft table as it was set. After the first write, only the differences are sent to the kernel. */
+/**
+ * Keeps an nft table in the state that was last set. After the first write, only the differences are sent to
+ * the kernel.
+ */
 export class ManagedTable implements Table {
   readonly #nft: Nft;
   readonly #sets: readonly string[];
   readonly #lock = new Mutex();
   #wanted?: TableContent;
-  /** What the kernel has; absent if unknown. */
+  /** The content that the kernel's table has; absent if unknown. */
   #written?: TableContent;
 
-  /** `sets` are declarations of nft sets that the rules fill. Their elements outlast changes of the rules. */
+  /**
+   * `sets` are declarations of nft sets that the rules fill dynamically. The elements of these sets survive
+   * changes of the rules.
+   */
   constructor(options: Nft["options"] & { sets?: readonly string[] }) {
     this.#sets = options.sets ?? [];
     this.#nft = new Nft(options);
@@ -71,7 +85,9 @@ export class ManagedTable implements Table {
     return this.#lock.runExclusive(() => this.#write());
   }
 
-  /** Writes the table again if it is not as it was set. Returns whether it was damaged. Throws `failed`. */
+  /**
+   * Rewrites the table if it differs from what was last set. Returns whether it was damaged. Throws `failed`.
+   */
   restore(): Promise<boolean> {
     return this.#lock.runExclusive(async () => {
       if (this.#wanted === undefined) return false;
@@ -89,7 +105,8 @@ export class ManagedTable implements Table {
     const table = `${this.#nft.family} ${this.#nft.options.table}`;
     const replace = () => this.#run(replacement(table, { content: after, declarations: this.#sets }));
     this.#written = undefined;
-    // The differences fail if another program has changed the table.
+    // Applying only the differences fails if another program has changed the table. Then replace the whole
+    // table.
     if (before && canChange(before, after)) {
       await this.#run(difference(table, { before, after })).catch(replace);
     } else await replace();

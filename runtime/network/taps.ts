@@ -1,11 +1,11 @@
 import { CONTAINER_INTERFACE } from "./interface_names.ts";
 
-/** Id of the user, in its container, who can open the tap devices: that of the VMM. */
+/** User id of the VMM inside its container. This user can open the tap devices. */
 export const TAP_USER = 65_534;
 
 /**
- * The tap device that gets all frames of a container's interface, and the MAC address of both that interface and the guest's. All guests
- * can have the same one, because each link has only two ends.
+ * The tap device that receives all frames of a container's interface, and the MAC address that both this
+ * interface and the guest use. All guests can have the same MAC address, because each link has only two ends.
  */
 export const DATA_TAP = { name: "tap0", mac: "02:00:00:00:00:01" };
 
@@ -17,7 +17,10 @@ export const CONTROL_TAP = {
   guestAddress: "169.254.0.2",
 };
 
-/** Returns the commands of `ip` that create both devices in a container's namespace, for the host's user `owner`. */
+/**
+ * Returns the `ip` commands that create both tap devices in a container's namespace, owned by the host user
+ * `owner`.
+ */
 export function tapCommands(owner: number): string[] {
   const { name, mac, hostAddress, guestAddress } = CONTROL_TAP;
   return [
@@ -26,12 +29,16 @@ export function tapCommands(owner: number): string[] {
       `link set ${name} up`,
     ]),
     `address add ${hostAddress}/30 dev ${name}`,
-    // After a restart, an ARP query for the earlier guest could still be failing.
+    // Add a static neighbour entry. After a restart, an ARP query for the previous guest could still be
+    // failing.
     `neighbour add ${guestAddress} lladdr ${mac} dev ${name}`,
   ];
 }
 
-/** Commands of `tc` that connect a container's interface and {@linkcode DATA_TAP}, also after the former was replaced. */
+/**
+ * `tc` commands that connect a container's interface with {@linkcode DATA_TAP}. They also work after the
+ * interface was replaced.
+ */
 export const REDIRECT_COMMANDS: readonly string[] = [
   [CONTAINER_INTERFACE, DATA_TAP.name],
   [DATA_TAP.name, CONTAINER_INTERFACE],

@@ -9,7 +9,7 @@ const CNI_PATH = ["/usr/lib/cni"];
 export const SUBNET = "192.168.127.0/24";
 /** Address of a simulated machine outside the test host. */
 export const OUTSIDE = "10.91.0.2";
-/** IPv6 addresses of the test host and of that machine, after {@linkcode Site.addIpv6}. */
+/** IPv6 addresses of the test host and of the simulated outside machine, after {@linkcode Site.addIpv6}. */
 export const NODE_IPV6 = "2001:db8:91::1", OUTSIDE_IPV6 = "2001:db8:91::2";
 /** Address of the metadata services of cloud providers. In the tests, the simulated machine outside the host has this address. */
 export const METADATA = "169.254.169.254";
@@ -47,7 +47,10 @@ export class Site implements AsyncDisposable {
     await this.host.addIpv6(this.outside, { ...this.uplink, address: NODE_IPV6, peerAddress: OUTSIDE_IPV6 });
   }
 
-  /** Resets the connections with a subnet, in a process of its own: the raw socket must be in the node's network namespace. */
+  /**
+   * Resets the connections with a subnet. Runs in a separate process, because the raw socket must be in the
+   * node's network namespace.
+   */
   async resetConnections(cidr: string): Promise<void> {
     const reset = `import { resetConnections } from "${import.meta.resolve("./resets.ts")}";
       import { ManagedTable } from "${import.meta.resolve("./tables.ts")}";
@@ -140,7 +143,10 @@ export async function assertCutOff(netns: string, target: Target): Promise<void>
   assert.equal(await answers(netns, target, BRIEF_S), false, target.what ?? target.host);
 }
 
-/** Reports whether an HTTP server responds. `connectS` is the timeout for establishing the connection, seconds. */
+/**
+ * Returns whether an HTTP server responds. `connectS` is the timeout for establishing the connection, in
+ * seconds.
+ */
 async function answers(netns: string, { host, port = 8080 }: Target, connectS: number): Promise<boolean> {
   const seconds = ["--connect-timeout", String(connectS), "-m", String(PATIENT_S)];
   const args = [`--net=${netns}`, "curl", "-sg", ...seconds, `http://${host}:${port}/`];

@@ -6,14 +6,20 @@ import { ADMIT_PRIVATE, type Chain, NOTE_REAL_HOST } from "./tables.ts";
 
 /** The private networks that have members on this node. All addresses are IPv4. */
 export interface PrivateNetworkRules {
-  /** Real addresses of each network's members on all nodes. They reach each other with all IP protocols. */
+  /**
+   * The real addresses of each network's members, on all nodes. Members can reach each other with all IP
+   * protocols.
+   */
   networks: readonly { members: readonly string[] }[];
   /**
-   * Groups of this node's containers, by address, for which the virtual addresses lead to the same workloads. The first view that has
-   * both the container and the virtual address counts.
+   * Groups of this node's containers, by address, in which the virtual addresses lead to the same workloads.
+   * If several views contain both a container and a virtual address, the first view applies.
    */
   views: readonly { containers: readonly string[]; targets: readonly DnatTarget[] }[];
-  /** Virtual addresses that are in use, but lead nowhere now. All others without a target are left to real hosts. */
+  /**
+   * Virtual addresses that are in use, but currently have no target. Any other address without a target is
+   * assumed to belong to a real host.
+   */
   idle?: readonly string[];
   waits?: readonly Wait[];
 }
@@ -24,22 +30,27 @@ export interface DnatTarget {
   container: string;
 }
 
-/** What {@linkcode PrivateChains} needs to know of the node. */
+/** What {@linkcode PrivateChains} needs to know about the node. */
 export interface PrivateChainsOptions {
   subnet: Subnet;
   virtualNetwork: string;
   /**
-   * The node's end of each local container's link, by the container's address. A local member counts only on that interface, whose name
-   * is never used again, so the next container with its address inherits nothing.
+   * The name of the host's end of each local container's link, by the container's address. A local member is
+   * recognized only on that interface. Interface names are never reused, so the next container with the same
+   * address inherits no access.
    */
   interfaces: ReadonlyMap<string, string>;
-  /** Whether other chains have further networks. Only those can then tell which addresses belong to real hosts. */
+  /**
+   * Whether these chains cover only some of the networks. Only the chains with the other networks can then
+   * tell which addresses belong to real hosts.
+   */
   isPartial?: boolean;
 }
 
 /**
- * The nft chains that translate virtual addresses, and admit connections between the members of a network. The nodes of both ends apply
- * them. All addresses are in sets, so that a workload changes only its own elements.
+ * Builds the nft chains that translate virtual addresses, and admit connections between the members of a
+ * network. The nodes at both ends of a connection apply them. All addresses are in sets, so that a change of
+ * a workload changes only that workload's elements.
  */
 export class PrivateChains {
   readonly #networks = new AddressGroups("networks");
@@ -67,7 +78,8 @@ export class PrivateChains {
         ...levels.map(({ match }) => `${match} ${ADMIT_PRIVATE} accept`),
       ],
     }, {
-      // The responses of a container to itself must pass the node, which translates their addresses back.
+      // Masquerade a container's connections to itself, so that the responses pass the node, which translates
+      // their addresses back.
       name: "hairpin",
       hook: "type nat hook postrouting priority srcnat",
       sets: [{
@@ -121,7 +133,10 @@ function translatingChain(
   };
 }
 
-/** Reports whether a virtual address may lead one of the remaining containers elsewhere than before. `before` is undefined if unknown. */
+/**
+ * Returns whether, for any container that still exists, a virtual address may now lead to a different target.
+ * `before` is undefined if the previous rules are unknown.
+ */
 export function mayRedirect(before: PrivateNetworkRules | undefined, after: PrivateNetworkRules): boolean {
   if (before === undefined) return after.views.length > 0;
   const destination = destinations(after);
@@ -135,8 +150,9 @@ export function mayRedirect(before: PrivateNetworkRules | undefined, after: Priv
 }
 
 /**
- * Returns filters for `conntrack -D` that select the flows of a listing whose virtual address leads elsewhere by now. They would stay with
- * the former workload for as long as their client keeps sending. Of TCP, these are only the attempts to connect.
+ * Returns filters for `conntrack -D` that select the listed flows whose virtual address now has a different
+ * target. Such flows would stay with the previous workload for as long as the client keeps sending. For TCP,
+ * only connection attempts are selected.
  */
 export function misdirectedFlows(listing: string, rules: PrivateNetworkRules): string[][] {
   const destination = destinations(rules);
@@ -150,7 +166,7 @@ export function misdirectedFlows(listing: string, rules: PrivateNetworkRules): s
   return Array.from(filters, (filter) => filter.split(" "));
 }
 
-/** Returns a function that finds the real address to which a virtual one leads a container. */
+/** Returns a function that resolves a virtual address to a real address, as seen from a client container. */
 function destinations(
   { views }: PrivateNetworkRules,
 ): (client: string, address: string) => string | undefined {

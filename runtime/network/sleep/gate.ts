@@ -1,60 +1,84 @@
 import { sleep } from "../../lib/async.ts";
 import type { QueuedPacket, Verdict } from "./packet_queue.ts";
 
-/** Maximum number of packets that wait for one workload. A further one drops the oldest, which a TCP client sends again. */
+/**
+ * Maximum number of packets that are held for one workload. Beyond that, the oldest packet is dropped, and a
+ * TCP client retransmits it.
+ */
 export const MAX_HELD_PACKETS = 256;
-/** Maximum number of ports that are probed at once. Further ones take turns. */
+/**
+ * Maximum number of a waking workload's ports that are probed at once. Additional ports are probed in
+ * rotation.
+ */
 export const MAX_PROBED_PORTS = 8;
-/** Longest delay between two probes, milliseconds. */
+/** Maximum delay between two probes of a waking workload's ports, in milliseconds. */
 const PROBE_DELAY_MS = 100;
-/** Delay between two probes, as a fraction of the time since the first. */
+/** Delay between two probes, as a fraction of the time since the first probe. */
 const PROBE_DELAY_SHARE = 1 / 8;
 
-/** Use of a workload by the connections that the kernel forwards to it. */
+/** How actively a workload is used by the connections that the kernel forwards to it. */
 export interface ForwardedActivity {
-  /** Number of open TCP connections and waiting packets. */
+  /** Number of open TCP connections and held packets. */
   inUse: number;
-  /** Time since the last packet of a client, milliseconds. */
+  /** Time since the last packet from a client, in milliseconds. */
   idleMs: number;
 }
 
-/** Holds the connections that the kernel forwards to one workload while that sleeps. Disposal drops their packets. */
+/**
+ * Holds the connections that the kernel forwards to one workload while the workload sleeps. Disposal drops
+ * the held packets.
+ */
 export interface SleepGate extends Disposable {
   readonly address: string;
-  /** Throws a RuntimeError if the kernel cannot tell, or could not hold connections. */
+  /**
+   * Returns the workload's current activity. Throws a RuntimeError if the kernel cannot report it, or would
+   * be unable to hold connections.
+   */
   use(): Promise<ForwardedActivity>;
-  /** Holds new connections, of which the first triggers `onRequest`. The result includes all earlier ones. Throws like `use`. */
+  /**
+   * Starts holding new connections, and calls `onRequest` when the first one arrives. Returns the activity,
+   * which includes all connections from before this call. Throws like `use`.
+   */
   hold(onRequest: () => void): Promise<ForwardedActivity>;
   /** Lets datagrams pass, and each TCP connection as soon as the workload listens on its port. */
   release(): void;
-  /** Lets the held connections fail. New ones are held again. */
+  /** Makes the held connections fail. New connections are held again. */
   refuse(): void;
 }
 
-/** State of a gate. While it is `waking`, only TCP connections to other ports than `listening` are held. */
+/**
+ * State of a gate. In the state `waking`, only TCP connections are held, and only to ports that are not in
+ * `listening`.
+ */
 export type GateState =
   | { kind: "awake" }
   | { kind: "asleep"; onRequest: () => void; isAsked: boolean }
   | { kind: "waking"; listening: Set<number> };
 
 export interface GateOptions {
-  /** Longest wait of a packet that is not sent again, and duration of the state `waking`, milliseconds. */
+  /**
+   * How long a packet is held unless it is retransmitted, and how long the state `waking` lasts, in
+   * milliseconds.
+   */
   timeoutMs: number;
-  /** Whether that time also limits a TCP connection whose first packet is sent again. */
+  /**
+   * Whether the timeout runs from a TCP connection's first packet, instead of restarting with each
+   * retransmission.
+   */
   countsFromFirstPacket?: boolean;
-  /** Brings the firewall up to date, and then reads the kernel's part of the activity. */
+  /** Updates the firewall rules, and then reads the activity that the kernel has recorded. */
   measure(): Promise<ForwardedActivity>;
-  /** Returns those of the TCP ports on which the workload listens. Never throws. */
+  /** Returns the subset of the TCP ports on which the workload listens. Never throws. */
   probe(ports: readonly number[], isIpv6: boolean): Promise<number[]>;
-  /** Called when the firewall may hold fewer packets. */
+  /** Called when the gate has opened further, so that the firewall can queue fewer packets. */
   onOpened(): void;
   onDisposed(): void;
 }
 
-/** Decides on the packets that the firewall has queued for a workload. */
+/** Decides when to accept or drop the packets that the firewall has queued for a workload. */
 export class Gate implements SleepGate {
   state: GateState = { kind: "awake" };
-  /** Waiting packets with the ends of their waits, the oldest first. */
+  /** The held packets with their deadlines, oldest first. */
   readonly #held = new Map<QueuedPacket, { timer: ReturnType<typeof setTimeout>; endMs: number }>();
   #wakingTimer?: ReturnType<typeof setTimeout>;
   #isProbing = false;
@@ -62,7 +86,8 @@ export class Gate implements SleepGate {
   constructor(readonly address: string, private readonly options: GateOptions) {}
 
   async use(): Promise<ForwardedActivity> {
-    // Also counted before, because a packet that passes meanwhile may be missing in the kernel's figures.
+    // Count the held packets before measuring too, because a packet that passes during the measurement may be
+    // missing from the kernel's figures.
     const before = this.#held.size;
     const { inUse, idleMs } = await this.options.measure();
     return { inUse: inUse + Math.max(before, this.#held.size), idleMs };
@@ -95,7 +120,7 @@ export class Gate implements SleepGate {
 
   refuse(): void {
     if (this.state.kind === "asleep") this.state.isAsked = false;
-    this.#decide("accept"); // nothing listens, so the kernel refuses them
+    this.#decide("accept"); // nothing listens, so the kernel refuses the accepted packets
   }
 
   receive(packet: QueuedPacket): void {
@@ -118,7 +143,7 @@ export class Gate implements SleepGate {
 
   [Symbol.dispose](): void {
     this.#enter({ kind: "awake" });
-    this.#decide("drop"); // when they are sent again, they may get to another replica
+    this.#decide("drop"); // a retransmitted packet may then reach another replica
     this.options.onDisposed();
   }
 
@@ -167,7 +192,7 @@ export class Gate implements SleepGate {
   }
 }
 
-/** Sends a packet through gates, one after the other, and accepts it after the last. */
+/** Sends a packet through several gates in turn, and accepts it after the last one. */
 export function passGates(packet: QueuedPacket, [first, ...rest]: readonly Gate[]): void {
   if (first === undefined) return packet.decide("accept");
   first.receive({

@@ -1,7 +1,9 @@
 /**
- * Connections that the kernel forwards to workloads that can sleep. The firewall (`rules.ts`) keeps their first packets in a queue
- * (`packet_queue.ts`), until the workload's gate (`gate.ts`) finds that it listens (`port_probe.ts`). No connection passes through the agent.
- * Connections to a service that is switching wait in the same queue (`switch_gates.ts`, `switch_rules.ts`).
+ * Holds connections that the kernel forwards to a sleeping workload. The firewall (`rules.ts`) puts the first
+ * packet of each connection in a queue (`packet_queue.ts`), until the workload's gate (`gate.ts`) finds that
+ * the workload is listening (`port_probe.ts`). The data of a connection never passes through the agent.
+ * Connections to a temporarily unavailable service wait in the same queue (`switch_gates.ts`,
+ * `switch_rules.ts`).
  */
 
 import { Mutex } from "async-mutex";
@@ -16,10 +18,16 @@ import { SwitchGates, type Wait, type WaitSource } from "./switch_gates.ts";
 
 export type { SleepGate } from "./gate.ts";
 
-/** Delay of the updates of the firewall for which nothing waits, so that they do not slow down a wake, milliseconds. */
+/**
+ * Delay of firewall updates that are not urgent, so that they do not slow down the wake-up of a workload, in
+ * milliseconds.
+ */
 const UPDATE_DELAY_MS = 100;
 
-/** The gates of a node's workloads. A node that never had one has no rules and no queue for them. */
+/**
+ * The gates that hold connections for a node's sleeping workloads. The firewall rules and the packet queue
+ * are created only when the first gate is needed.
+ */
 export class SleepGates {
   readonly #gates = new Map<string, Gate>();
   readonly #switches = new SwitchGates({
@@ -32,7 +40,10 @@ export class SleepGates {
   #queue?: PacketQueue;
   #timer?: ReturnType<typeof setTimeout>;
   #isStarted = false;
-  /** Time since which the table has noted all packets; monotonic, in milliseconds. */
+  /**
+   * Time since which the nft table has recorded all packets without a gap, in milliseconds on the monotonic
+   * clock.
+   */
   #sinceMs = 0;
 
   constructor(options: ConstructorParameters<typeof SleepRules>[0] & { log: Log }) {
@@ -40,7 +51,10 @@ export class SleepGates {
     this.#log = options.log;
   }
 
-  /** Begins to watch the workload at an address. Its connections wait at most `timeoutMs`. */
+  /**
+   * Creates a gate for the workload at an address. Connections to the workload are held for at most
+   * `timeoutMs`.
+   */
   open(address: string, { timeoutMs }: { timeoutMs: number }): SleepGate {
     const gate: Gate = new Gate(address, {
       timeoutMs,
@@ -58,8 +72,9 @@ export class SleepGates {
   }
 
   /**
-   * Replaces the waits of a source while `redirect` changes where connections lead: new waits begin before it, and the others end after
-   * it. Throws only what `redirect` throws; connections that cannot be held are refused.
+   * Replaces a source's list of held connections while `redirect` changes where connections lead. New waits
+   * begin before `redirect`, and obsolete waits end after it. Throws only what `redirect` throws. Connections
+   * that cannot be held are refused.
    */
   async setWaits(source: WaitSource, waits: readonly Wait[], redirect: () => Promise<void>): Promise<void> {
     if (this.#isStarted && waits.length > 0) {
@@ -70,8 +85,9 @@ export class SleepGates {
   }
 
   /**
-   * Replaces the rules of the previous agent; call it once the sleeping workloads have their gates. After disposal the rules stay, and
-   * drop the packets for sleeping workloads, so that clients keep trying until the next agent runs.
+   * Starts the gates, which replaces the previous agent's rules. Call this once all sleeping workloads have
+   * their gates. After disposal, the rules stay and drop the packets for sleeping workloads, so that clients
+   * keep retrying until the next agent runs.
    */
   start(): AsyncDisposable {
     this.#isStarted = true;
@@ -89,7 +105,10 @@ export class SleepGates {
     };
   }
 
-  /** Restores the rules that another program has removed; returns whether it did. Throws `failed`. */
+  /**
+   * Restores the rules that another program has removed, and returns whether any were missing. Throws
+   * `failed`.
+   */
   async restore(): Promise<boolean> {
     await this.#tryUpdate();
     return await this.#lock.runExclusive(async () => {
@@ -130,7 +149,8 @@ export class SleepGates {
       const write = () => this.#rules.set([...this.#gates.values()], this.#switches.active());
       if (this.#queue === undefined && this.#gates.size + this.#switches.active().length > 0) {
         await this.#rules.ensureQueueRules();
-        // Before the queue is open, because the kernel empties it when a table is replaced.
+        // Write the table before opening the queue, because the kernel empties the queue when a table is
+        // replaced.
         await write();
         this.#queue = new PacketQueue(this.#rules.queue, (packet) => {
           const sleeping = packet.isTranslated && this.#gates.get(packet.address);

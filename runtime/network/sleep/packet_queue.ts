@@ -18,11 +18,14 @@ const PACKET_HDR = 1, VERDICT_HDR = 2, PAYLOAD = 10;
 const HOOK_POSTROUTING = 4;
 const VERDICTS = { drop: 0, accept: 1 };
 const IPPROTO_TCP = 6, IPPROTO_UDP = 17;
-/** Sizes of `struct nlmsghdr` and `struct nfgenmsg`, bytes. */
+/** Sizes of `struct nlmsghdr` and `struct nfgenmsg`, in bytes. */
 const HEADER_BYTES = 16, FIXED_BYTES = 4;
-/** Part of a packet that is read: the longest IPv4 header, or that of IPv6, and both ports, bytes. */
+/**
+ * Number of bytes that are read from each packet. This is enough for the longest IPv4 header or the IPv6
+ * header, and both ports.
+ */
 const COPIED_BYTES = 64;
-/** Length of the kernel's queue. It is long, so that the limits of single workloads apply first. */
+/** Length of the kernel's packet queue. It is long, so that the per-workload limits apply first. */
 const QUEUE_LENGTH = 65_536;
 /** Number of packets that are read in one turn of the event loop. */
 const READS_PER_TURN = 256;
@@ -34,39 +37,45 @@ export interface QueuedPacket {
   protocol: "tcp" | "udp";
   /** Source, as `address:port`. */
   client: string;
-  /** Destination; of an IPv6 address the last four bytes, which are a container's IPv4 address. */
+  /** Destination address. For IPv6, this is the last four bytes, which are the container's IPv4 address. */
   address: string;
   isIpv6?: boolean;
-  /** Whether it has passed address translation, and is about to enter a container. */
+  /** Whether the packet has passed address translation, and is about to enter a container. */
   isTranslated?: boolean;
   port: number;
-  /** Lets the packet go on, or drops it. Must be called once. */
+  /** Accepts or drops the packet. Must be called exactly once. */
   decide(verdict: Verdict): void;
 }
 
-/** Receives the packets that the iptables target NFQUEUE holds in this process's network namespace. Disposal drops them. */
+/**
+ * Receives the packets that the iptables target NFQUEUE holds in this process's network namespace. Disposal
+ * drops the held packets.
+ */
 export class PacketQueue implements AsyncDisposable {
   readonly #socket = libc.socket(
     AF_NETLINK,
     SOCK_RAW | NONBLOCK | CLOEXEC,
     NETLINK_NETFILTER,
   );
-  /** Interrupts the wait for packets. */
+  /** An eventfd that interrupts the wait for packets. */
   readonly #event = libc.eventfd(0, CLOEXEC);
   readonly #buffer = new Uint8Array(8_192);
   readonly #reading: Promise<void>;
   #isClosed = false;
 
-  /** Binds the queue with this number. Throws `precondition` if the kernel has no queues, or another program has this one. */
+  /**
+   * Binds the netfilter queue with this number. Throws `precondition` if the kernel does not support queues,
+   * or if another program has bound this queue.
+   */
   constructor(private readonly number: number, private readonly onPacket: (packet: QueuedPacket) => void) {
     const isSent = this.#event >= 0 && this.#send(MSG_CONFIG, [
       ...attribute(CFG_CMD, [CMD_BIND, 0, 0, 0]),
       ...attribute(CFG_PARAMS, [...uint32(COPIED_BYTES), COPY_PACKET]),
       ...attribute(CFG_QUEUE_MAXLEN, uint32(QUEUE_LENGTH)),
-      // A batch of datagrams stays one packet, as which the firewall has counted it.
+      // Keep a GSO batch of datagrams as one packet, because the firewall has counted it as one.
       ...[CFG_MASK, CFG_FLAGS].flatMap((type) => attribute(type, uint32(CFG_F_GSO))),
     ]);
-    // The kernel has already reported a failure when `send` returns.
+    // Read once to check for an error. The kernel has already queued any error when `send` returns.
     const first = isSent ? this.#receive() : [];
     if (!isSent || first[0]?.type === NLMSG_ERROR) {
       const errno = isSent ? -viewOf(first[0].body).getInt32(0, true) : lastErrno();
@@ -106,7 +115,7 @@ export class PacketQueue implements AsyncDisposable {
 
   #deliver(messages: readonly NetlinkMessage[]): void {
     for (const { type, body } of messages) {
-      if (type !== MSG_PACKET) continue; // a verdict came for a packet that the kernel had dropped
+      if (type !== MSG_PACKET) continue; // an error about a verdict for a packet that the kernel had already dropped
       const attributes = parseAttributes(body.subarray(FIXED_BYTES));
       const header = attributes.get(PACKET_HDR)!;
       const id = header.slice(0, 4);
@@ -136,7 +145,10 @@ export class PacketQueue implements AsyncDisposable {
   }
 }
 
-/** Parses the start of a packet; undefined if it ends before the ports, or has IPv6 extension headers. */
+/**
+ * Parses the addresses and ports of a packet. Returns undefined if the packet ends before the ports, or has
+ * IPv6 extension headers.
+ */
 function parseEnds(packet: Uint8Array = new Uint8Array()): Omit<QueuedPacket, "decide"> | undefined {
   const isIpv6 = packet[0] >> 4 === 6;
   const view = viewOf(packet);

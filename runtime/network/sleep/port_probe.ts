@@ -1,9 +1,14 @@
 import { PortProber } from "../probe/port_prober.ts";
 
-/** Time for a response, milliseconds. A container responds at once, a virtual machine later. */
+/**
+ * Timeout of a port probe, in milliseconds. A container responds at once, but a virtual machine takes longer.
+ */
 const RESPONSE_MS = 500;
 
-/** Returns those of the TCP ports on which a server listens at an IP address. The server gets no connection. */
+/**
+ * Returns the subset of the TCP ports on which a server listens at an IP address. The server sees no
+ * connection.
+ */
 export async function listeningPorts(host: string, ports: readonly number[]): Promise<number[]> {
   const prober = new PortProber();
   const states = await Promise.all(

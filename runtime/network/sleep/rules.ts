@@ -12,15 +12,24 @@ import type { ActiveWait } from "./switch_gates.ts";
 import { switchChains } from "./switch_rules.ts";
 
 const TIMEOUT_MS = 30_000;
-/** Bits of the packet mark that send a packet to the queue. Without an agent, the first drops it, and the second lets it pass. */
+/**
+ * Bits of the packet mark that send a packet to the queue. While no agent is running, packets with
+ * `ASLEEP_MARK` are dropped, and packets with `WAKING_MARK` pass.
+ */
 const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
-/** The same before address translation, where the first bit is free. Without an agent, the packet passes. */
+/**
+ * Mark that queues a packet for a temporarily unavailable service, before address translation. At that point,
+ * the bit of `ASLEEP_MARK` is unused. While no agent is running, the packet passes.
+ */
 const UNAVAILABLE_MARK = ASLEEP_MARK;
 const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
-/** Timeout of the nft set `used`, longer than the week that a workload may idle. Each packet restarts it, so the rest tells when the last one came. */
+/**
+ * Timeout of the nft set `used`, in days. It exceeds the week that a workload may idle. Each packet restarts
+ * the timeout, so the remaining time shows when the last packet came.
+ */
 const USED_DAYS = 8;
 
-/** An IP version, with the names that nft and iptables have for its parts. */
+/** An IP version, with the keywords and names that nft and iptables use for it. */
 const IPV4 = {
   ip: "ip",
   suffix: "",
@@ -44,8 +53,9 @@ const DYNAMIC_SETS = [IPV4, IPV6].flatMap(({ ip, suffix, used }) => [
 ]);
 
 /**
- * The firewall's part of sleep. An nft table notes when workloads were used, and marks the packets that must wait. iptables queues
- * these, because some kernels lack nft's own statement for that. For sleep, both come after all filters. All methods throw `failed`.
+ * The firewall rules for sleeping workloads. An nft table records when workloads were last used, and marks
+ * the packets that must wait. iptables then queues the marked packets, because some kernels lack nft's own
+ * `queue` statement. For sleeping workloads, both steps come after all filters. All methods throw `failed`.
  */
 export class SleepRules {
   /** Number of the netfilter queue. It depends on the subnet, so that several agents can share a machine. */
@@ -56,7 +66,7 @@ export class SleepRules {
   readonly #subnet: Subnet;
   readonly #hasIpv6: () => boolean;
 
-  /** `hasIpv6` reports whether containers have IPv6 by now. */
+  /** `hasIpv6` returns whether containers currently have IPv6. */
   constructor(
     { subnet, run, hasIpv6 = () => false }: { subnet: Subnet; run: RunCommand; hasIpv6?: () => boolean },
   ) {
@@ -82,7 +92,7 @@ export class SleepRules {
     return this.#table.restore();
   }
 
-  /** Adds the missing iptables rules; returns whether there were any. */
+  /** Adds the missing iptables rules, and returns whether any were missing. */
   async ensureQueueRules(): Promise<boolean> {
     const counts = await Promise.all(
       this.#families().map(async (family) => {
@@ -95,7 +105,7 @@ export class SleepRules {
     return counts.some((count) => count > 0);
   }
 
-  /** Returns the iptables rules that exist, once per copy. */
+  /** Returns the iptables rules that exist, once per duplicate. */
   async presentQueueRules(): Promise<string[]> {
     return (await Promise.all(this.#families().map((family) => this.#present(family)))).flat();
   }
@@ -106,7 +116,10 @@ export class SleepRules {
     }
   }
 
-  /** Returns the use of an address that has a gate. `idleMs` is Infinity if the table has seen no packet. */
+  /**
+   * Returns the activity of a container address that has a gate. `idleMs` is Infinity if the nft table has
+   * seen no packet.
+   */
   async activity(address: string): Promise<ForwardedActivity> {
     const total = { inUse: 0, idleMs: Infinity };
     for (const family of this.#families()) {
@@ -118,7 +131,8 @@ export class SleepRules {
   }
 
   async #activity(address: string, family: Family): Promise<ForwardedActivity> {
-    // In this order, a connection that ends in between is seen by its last packet.
+    // Read the connections before the set `used`, so that a connection that closes in between is still seen
+    // through its last packet.
     const flows = await this.#output(
       "conntrack",
       `-L -p tcp --reply-src ${family.of(address)} --mark ${ADMITTED_BIT}/${ADMITTED_BIT}`,
@@ -208,7 +222,8 @@ function gateRules({ ip, suffix, used, closed }: Family): string[] {
   const mark = (bit: string) => `${IS_ADMITTED} meta mark set meta mark | ${bit}`;
   const isTooMany = isOverRate(`rates${suffix}`, `${ip} saddr`, MAX_WAKE_PACKETS);
   return [
-    // A UDP client that is told of a closed port gives up, instead of sending again.
+    // Drop "port unreachable" from a sleeping workload, because a UDP client that receives it gives up
+    // instead of sending again.
     `${closed} port-unreachable ${ip} saddr @held${suffix} drop`,
     "ct direction reply accept",
     `${ip} daddr != @gated${suffix} accept`,

@@ -1,20 +1,26 @@
 import { SWITCH_WAIT_MS } from "./switch_gates.ts";
 
-/** A service at one moment. */
+/** The current state of a service. */
 export interface ServiceRun {
   key: string;
-  /** Whether it serves or is switching. */
+  /** Whether clients expect the service, because it is serving or only temporarily unavailable. */
   isAwaited: boolean;
-  /** Addresses of its containers that run. */
+  /** Addresses of the service's running containers. */
   containers: readonly string[];
 }
 
-/** Notices the containers that start for a service that clients already use. They may not listen yet. */
+/**
+ * Detects newly started containers of a service that clients already use. Such containers may not be
+ * listening yet.
+ */
 export class Successors {
   #awaited: ReadonlySet<string> = new Set();
   #untilMs: ReadonlyMap<string, number> = new Map();
 
-  /** Takes all services. Returns the successors by address, with the time until which clients wait for them to listen, on the clock of `nowMs`. */
+  /**
+   * Takes the current state of all services. Returns the new containers by address, each with the time until
+   * which clients wait for it to listen, on the clock of `nowMs`.
+   */
   update(services: readonly ServiceRun[], nowMs: number): Map<string, number> {
     const untilMs = new Map<string, number>();
     for (const { key, isAwaited, containers } of services) {

@@ -1,20 +1,42 @@
 import { Gate, type GateOptions } from "./gate.ts";
 import type { QueuedPacket } from "./packet_queue.ts";
 
-/** Longest wait of a connection for a service's next container, and the time that this has to begin listening, milliseconds. */
+/**
+ * How long a connection waits for a service's next container, and how long that container has to start
+ * listening, in milliseconds.
+ */
 export const SWITCH_WAIT_MS = 30_000;
-/** Longest wait for the health check of a container that listens, milliseconds. It is short, because the check may need the client. */
+/**
+ * How long a connection waits for the health check of a container that already listens, in milliseconds. It
+ * is short, because the check may depend on the waiting client.
+ */
 export const HEALTH_WAIT_MS = 2_000;
-/** Time that the node of a new container gets to admit connections, milliseconds. It would drop a packet that comes too early. */
+/**
+ * Delay before held connections are released, in milliseconds. The new container's node needs this time to
+ * admit connections, and would drop a packet that comes too early.
+ */
 export const RELEASE_DELAY_MS = 200;
 
-/** New TCP connections that wait for a service that is switching. The addresses of containers are IPv4. */
+/**
+ * Describes which new TCP connections are held while a service is temporarily unavailable. Container
+ * addresses are IPv4.
+ */
 export type Wait =
-  /** Those of the containers `clients` to a virtual or real address. They are translated only after the wait. */
+  /**
+   * Holds connections from the containers `clients` to a virtual or real address. The connections are
+   * translated only after the wait.
+   */
   | { kind: "address"; address: string; clients: readonly string[] }
-  /** Likewise those to `count` ports of this node, at `hosts` or all addresses, unless they come from the containers `spared`. */
+  /**
+   * Holds connections to `count` ports of this node, on `hosts` or on all addresses, unless they come from
+   * the containers `spared`. The connections are translated only after the wait.
+   */
   | { kind: "port"; hostPort: number; count: number; hosts?: readonly string[]; spared: readonly string[] }
-  /** Those to a new container of this node, until it listens on their port: of `clients`, or else those from published ports, except of `spared`. */
+  /**
+   * Holds connections to a new container on this node until it listens on the requested port. Applies to
+   * connections from `clients`, or else to connections through published ports that do not come from
+   * `spared`.
+   */
   | {
     kind: "start";
     address: string;
@@ -23,10 +45,10 @@ export type Wait =
     awaitsHealth?: boolean;
   };
 
-/** A wait that is in force, with the ports that have ended it. */
+/** An active wait, with the ports that are already listening and therefore no longer held. */
 export type ActiveWait = Wait & { listening: readonly number[] };
 
-/** Each of these has its own list of waits. */
+/** The origin of a list of waits: private network names, or published ports. Each source has its own list. */
 export type WaitSource = "names" | "ports";
 
 interface Entry {
@@ -37,13 +59,16 @@ interface Entry {
 }
 
 export interface SwitchGatesOptions {
-  /** Returns those of the TCP ports on which a container listens. Never throws. */
+  /** Returns the subset of the TCP ports on which a container listens. Never throws. */
   probe(address: string, ports: readonly number[]): Promise<number[]>;
-  /** Called when the firewall may hold fewer packets. */
+  /** Called when a gate has opened further, so that the firewall can queue fewer packets. */
   onOpened(): void;
 }
 
-/** Has a gate for each {@linkcode Wait}. Disposal drops the packets. */
+/**
+ * Holds connections to temporarily unavailable services, with one gate for each {@linkcode Wait}. Disposal
+ * drops the held packets.
+ */
 export class SwitchGates implements Disposable {
   readonly #entries = new Map<string, Entry>();
 
@@ -68,12 +93,13 @@ export class SwitchGates implements Disposable {
     }
   }
 
-  /** Ends all other waits of a source. */
+  /** Ends all waits of a source except the given ones. */
   retain(source: WaitSource, waits: readonly Wait[]): void {
     const kept = new Set(waits.map((wait) => keyOf(source, wait)));
     for (const [key, entry] of this.#entries) {
       if (entry.source !== source || kept.has(key)) continue;
-      // Packets for a container that has ended are dropped, so that they are translated anew when they are sent again.
+      // Drop the packets for a container that has exited, so that their retransmissions are translated to a
+      // current target.
       if (entry.wait.kind === "start") entry.gate[Symbol.dispose]();
       else {
         entry.releasing ??= setTimeout(() => {
@@ -104,7 +130,10 @@ export class SwitchGates implements Disposable {
     }
   }
 
-  /** Two new containers that dial each other before they listen would wait in vain, so the packets of both pass. */
+  /**
+   * Returns the gates for a packet to a new container. Two new containers that connect to each other before
+   * they listen would deadlock, so the packets of both pass.
+   */
   #startGates({ address, client }: QueuedPacket): Gate[] {
     const [from] = client.split(":");
     const entries = this.#entriesAt("start", address);
@@ -137,7 +166,10 @@ export class SwitchGates implements Disposable {
     return gate;
   }
 
-  /** Returns a probe that also gives the health check some time, because a database may listen before it takes queries. */
+  /**
+   * Returns a port probe that also waits briefly for the health check, because a database may listen before
+   * it accepts queries.
+   */
   #probeOf(key: string): GateOptions["probe"] {
     let listensSinceMs: number | undefined;
     return async (ports) => {

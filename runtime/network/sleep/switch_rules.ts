@@ -7,15 +7,16 @@ import type { ActiveWait } from "./switch_gates.ts";
 const IS_FIRST_PACKET = "tcp flags & (syn | ack) == syn ct state new";
 
 /**
- * Returns the chains that mark the packets of waits for the queue: with the bit `early` before address translation, and with `late`
- * on their way into a container. They use the sets of rates in rules.ts.
+ * Returns the nft chains that mark the packets to hold, so that they are queued. Packets get the bit `early`
+ * before address translation, or the bit `late` on their way into a container. The chains use the rate limit
+ * sets that rules.ts declares.
  */
 export function switchChains(waits: readonly ActiveWait[], marks: { early: string; late: string }): Chain[] {
   return waits.length === 0 ? [] : [...earlyChains(waits, marks.early), ...lateChains(waits, marks.late)];
 }
 
 function earlyChains(waits: readonly ActiveWait[], bit: string): Chain[] {
-  // Packets on loopback and in the loop of published ports have been here before.
+  // Skip packets from loopback and from the loop of published ports, which have already passed these chains.
   const hooks = { prerouting: `iifname != "lo" iifname != "${PORT_LOOP_PREFIX}*"`, output: `oifname "lo"` };
   return [
     markingChain("hold_early", bit),

@@ -17,7 +17,7 @@ const { server, client, stranger, outside, virtual } = JSON.parse(Deno.args[0]) 
   & { outside: { netnsPath: string }; virtual: string };
 const options = { subnet: parseSubnet(SUBNET), run: runCommand, log: silentLog, hasIpv6: () => true };
 const TIMEOUT_MS = 60_000;
-/** Resolution of the kernel's clock for timeouts of sets. */
+/** Resolution of the kernel's clock for the timeouts of nft sets, in milliseconds. */
 const TICK_MS = 20;
 
 const shell = async (script: string) =>
@@ -32,7 +32,10 @@ async function python({ netnsPath }: { netnsPath: string }, code: string): Promi
 
 const ask = (port = 80) =>
   python(client, `print(create_connection(("${virtual}", ${port})).recv(99).decode())`);
-/** Tells one client its address. It would miss that client if it got a connection from a probe. */
+/**
+ * Accepts one connection in the server, and tells the client its address. If a probe caused a connection, the
+ * real client would get no answer.
+ */
 const answer = (port = 80) =>
   python(server, `c, a = create_server(("", ${port})).accept(); c.send(a[0].encode())`);
 

@@ -25,7 +25,7 @@ const python = ({ netnsPath }: Place, code: string) =>
   run("nsenter", `--net=${netnsPath}`, "python3", "-Sc", `from socket import *\n${code}`);
 const ask = (from: Place, host: string) =>
   python(from, `print(create_connection(("${host}", ${PORT})).recv(99).decode())`);
-/** Tells `count` clients their addresses. */
+/** Accepts `count` connections in the server, and tells each client its address. */
 const answer = (count = 1) =>
   python(
     server,

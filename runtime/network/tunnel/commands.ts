@@ -4,7 +4,10 @@ import { MAX_LISTING_BYTES } from "../nft.ts";
 
 const TIMEOUT_MS = 30_000;
 
-/** Runs the programs that configure the tunnel. Methods throw `failed` with the last words of a program that fails. */
+/**
+ * Runs the programs that configure the tunnel. If a program fails, the methods throw `failed` with the last
+ * line of its error output.
+ */
 export class Commands {
   constructor(private readonly run: RunCommand) {}
 
@@ -13,19 +16,25 @@ export class Commands {
     const limits = { timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES };
     const { code, stdout, stderr } = await this.run({ program, args, stdin, cwd: "/", ...limits });
     if (code === 0) return stdout;
-    // The kernel creates the routing table with its first route.
+    // A missing routing table counts as empty, because the kernel creates a table only with its first route.
     if (stderr.includes("FIB table does not exist")) return "";
-    // wireguard-go prints a framed banner first, and its errors to standard output.
+    // Take the last line from both streams, because wireguard-go prints a framed banner first, and its errors
+    // to standard output.
     const lines = `${stderr}${stdout}`.split("\n").filter((line) => /^(?!Command failed)\w/.test(line));
     throw new RuntimeError("failed", `${program}: ${lines.at(-1) ?? `exit code ${code}`}`);
   }
 
-  /** Returns a listing of iproute2. `words` are separated by spaces. */
+  /**
+   * Returns the parsed JSON output of an iproute2 command. `words` are the arguments, separated by spaces.
+   */
   async list<T>(program: "ip" | "bridge", words: string): Promise<T[]> {
     return JSON.parse(await this.output([program, "-json", ...words.split(" ")]) || "[]");
   }
 
-  /** Runs commands of iproute2 in one process, the others also if one fails. Returns whether there were any. */
+  /**
+   * Runs iproute2 commands in one process, and continues after a failing command. Returns whether there were
+   * any commands.
+   */
   async batch(program: "ip" | "bridge", lines: readonly string[], ...flags: string[]): Promise<boolean> {
     if (lines.length > 0) {
       await this.output([program, ...flags, "-force", "-batch", "-"], `${lines.join("\n")}\n`);

@@ -2,20 +2,29 @@
 export const TUNNEL_KINDS = ["wireguard", "vxlan"] as const;
 export type TunnelKind = typeof TUNNEL_KINDS[number];
 
-/** Another node. All fields become parts of commands, so the caller must have validated them. */
+/**
+ * Another node at the far end of the tunnel. All fields become parts of commands, so the caller must have
+ * validated them.
+ */
 export interface TunnelPeer {
-  /** Subnet of its containers, IPv4 CIDR. */
+  /** Subnet of the peer's containers, as an IPv4 CIDR. */
   subnet: string;
-  /** Further subnets of its containers, which have the gateway of the first; none if absent. */
+  /** Additional subnets of the peer's containers, which share the gateway of `subnet`; none if absent. */
   further?: readonly string[];
-  /** IP address, without brackets, and UDP port of its end of the tunnel. */
+  /** IP address, without brackets, and UDP port of the peer's end of the tunnel. */
   host: string;
   port: number;
-  /** Its WireGuard key, base64. */
+  /** The peer's public WireGuard key, in base64. */
   publicKey: string;
-  /** Size of the largest packet that reaches it, bytes; if absent, its route keeps the MTU that it has. */
+  /**
+   * Size of the largest packet that reaches the peer, in bytes. If absent, the route to the peer keeps its
+   * current MTU.
+   */
   mtu?: number;
-  /** Whether its machine is gone. Connections to its workloads are then refused, so that their clients do not wait. */
+  /**
+   * Whether the peer's machine is gone. Connections to its workloads are then refused, so that clients do not
+   * wait for a timeout.
+   */
   isDead?: boolean;
 }
 
@@ -34,25 +43,37 @@ export interface TunnelPlan {
   port: number;
   /** Whether `host` is not an address of this machine. */
   isBehindNat: boolean;
-  /** WireGuard key, base64. */
+  /** This node's private WireGuard key, in base64. */
   privateKey: string;
-  /** Subnets of other nodes (CIDR), whose packets must not take the default route while they have no peer. */
+  /**
+   * Subnets of other nodes (CIDR). While such a subnet has no peer, it is unreachable, so that its packets do
+   * not take the default route.
+   */
   reserved: readonly string[];
-  /** Without peers, there is no interface. */
+  /** The other nodes. If there are none, the tunnel interface is removed. */
   peers: readonly TunnelPeer[];
 }
 
-/** A node's end of the tunnel. It is kernel state, which outlives the agent. */
+/** A node's end of the tunnel. The tunnel is kernel state, which outlives the agent. */
 export interface Tunnel {
-  /** MTU of the interface, bytes; undefined while it is not set up. */
+  /** MTU of the tunnel interface, in bytes. Undefined while the interface is not set up. */
   readonly mtu: number | undefined;
-  /** Why the plan is not in force, with the way out; undefined if it is. */
+  /** Why the tunnel could not be set up as planned, with a remedy. Undefined if it works. */
   readonly failure: string | undefined;
-  /** Changes what differs from the plan, and keeps it so. Until the first call, the tunnel of an earlier agent stays. Never throws. */
+  /**
+   * Makes the tunnel match the plan, and keeps repairing it afterwards. Until the first call, the previous
+   * agent's tunnel stays. Never throws.
+   */
   set(plan: TunnelPlan): Promise<void>;
-  /** Compares the tunnel with the plan soon. For damage that the kernel does not announce, such as a removed peer. */
+  /**
+   * Schedules an early comparison of the tunnel with the plan. Use this for damage that the kernel does not
+   * report, such as a removed peer.
+   */
   verify(): void;
-  /** Sends ICMP echo requests of these sizes (whole packets, bytes) to a peer's gateway. Returns the largest that is answered, or 0. */
+  /**
+   * Pings a peer's gateway with packets of these total sizes, in bytes. Returns the largest size that is
+   * answered, or 0.
+   */
   echo(gateway: string, options: { sizes: readonly number[]; signal: AbortSignal }): Promise<number>;
 }
 
@@ -66,13 +87,16 @@ export interface Link {
   addr_info: { local?: string }[];
 }
 
-/** What differs between the kinds of tunnels. Methods throw RuntimeError with a reason as its message. */
+/**
+ * The operations that differ between WireGuard and VXLAN. Methods throw a RuntimeError whose message is the
+ * reason.
+ */
 export interface TunnelDriver {
-  /** Returns the MTU of the interface on a network with the MTU `underlay`, bytes. */
+  /** Returns the MTU of the tunnel interface on a network with the MTU `underlay`, in bytes. */
   mtu(underlay: number, plan: TunnelPlan): number;
-  /** Reports whether an existing interface can serve the plan. */
+  /** Returns whether an existing interface can be reused for the plan. */
   canAdopt(link: Link, plan: TunnelPlan): Promise<boolean>;
   create(plan: TunnelPlan): Promise<void>;
-  /** Changes the settings and peers that differ from the plan. Returns whether any did. */
+  /** Changes the settings and peers that differ from the plan. Returns whether anything was changed. */
   configure(plan: TunnelPlan): Promise<boolean>;
 }

@@ -5,7 +5,10 @@ import { ipv4Bytes } from "../../lib/ipv4.ts";
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Tunnel } from "./contract.ts";
 
-/** Requests are sent in rounds, so that a lost packet decides nothing. Polls are counted, so that a stall of this process does not either. */
+/**
+ * Pings are sent in several rounds, so that one lost packet does not decide the result. Time is counted in
+ * polls, so that a stall of this process does not cause a timeout.
+ */
 const ROUNDS = 5, POLLS_PER_ROUND = 3, POLL_MS = 100;
 /** Maximum number of packets that one poll reads. */
 const MAX_READS = 256;
@@ -16,8 +19,9 @@ const MSG_TRUNC = 0x20;
 const IP_HEADER_BYTES = 20, ICMP_HEADER_BYTES = 8, ECHO_REQUEST = 8, ECHO_REPLY = 0, ID_AT = 4;
 
 /**
- * Implements {@linkcode Tunnel.echo} (RFC 792). Requests are not fragmented, whatever the MTU of the route. Takes 1.5 s unless the largest
- * is answered. Throws `failed` if this machine cannot send into the tunnel, and the signal's reason.
+ * Implements {@linkcode Tunnel.echo} with ICMP echo requests (RFC 792). Requests are not fragmented,
+ * regardless of the route's MTU. Takes 1.5 s unless the largest request is answered. Throws `failed` if this
+ * machine cannot send into the tunnel, and the signal's reason if it aborts.
  */
 export async function echo(
   gateway: string,

@@ -1,7 +1,8 @@
 /**
- * This node's end of the tunnel to the subnets of other nodes: one interface (wireguard.ts or vxlan.ts) and a route per peer (routes.ts).
- * Setting it up, adopting it and repairing it are one operation, which reads the kernel's state and changes only what differs.
- * agent/network/tunnel/ decides who the peers are, and probes them with echo.ts.
+ * This node's end of the tunnel to the subnets of other nodes: one interface (wireguard.ts or vxlan.ts) and a
+ * route per peer (routes.ts). Setting up, adopting and repairing the tunnel are the same operation, which
+ * reads the kernel's state and changes only what differs. agent/network/tunnel/ decides who the peers are,
+ * and probes them with echo.ts.
  */
 
 import { isDeepStrictEqual } from "node:util";
@@ -29,25 +30,37 @@ import { reserveNetworks, type Route, routePeers } from "./routes.ts";
 import { Vxlan, vxlanChains } from "./vxlan.ts";
 import { WireGuard } from "./wireguard.ts";
 
-/** Interval for reading the kernel's change events, and maximum backoff between two repairs, milliseconds. */
+/**
+ * Interval for reading the kernel's change events, and maximum backoff between two repairs of the tunnel, in
+ * milliseconds.
+ */
 const POLL_MS = 500, MAX_REPAIR_PAUSE_MS = 4_000;
-/** Interval of checks while the kernel reports no change and all probes are answered, milliseconds. Each one starts about nine programs. */
+/**
+ * Interval between checks of the tunnel while the kernel reports no change and all probes are answered, in
+ * milliseconds. Each check starts about nine programs.
+ */
 const IDLE_CHECK_MS = 300_000;
 const ETHERNET_MTU = 1_500;
-/** Lowest port that a peer can close to containers. Otherwise it could take DNS from them. */
+/**
+ * A peer's tunnel port is blocked for containers only if it is at least this number. Otherwise, a peer could
+ * announce port 53 and block the containers' DNS.
+ */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
 
 export interface KernelTunnelOptions {
   /** The tunnel's own nft table. */
   table: Table;
-  /** Top-level cgroup for wireguard-go; that of this process by default. */
+  /** Top-level cgroup for wireguard-go. Defaults to this process's cgroup. */
   cgroup?: string;
   log: Log;
   run?: RunCommand;
   hasProgram?: (name: string) => boolean;
 }
 
-/** The tunnel of this process's network namespace. Disposal ends its supervision, and leaves it working. */
+/**
+ * The tunnel in this process's network namespace. Disposal stops the supervision, and leaves the tunnel
+ * working.
+ */
 export class KernelTunnel implements Tunnel, AsyncDisposable {
   mtu: number | undefined;
   failure: string | undefined;
@@ -59,7 +72,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   readonly #schedule = new CheckSchedule(performance.now(), IDLE_CHECK_MS, MAX_REPAIR_PAUSE_MS);
   #supervision: DisposableStack | undefined;
   #plan: TunnelPlan | undefined;
-  /** The plan of the last attempt. */
+  /** The plan that was last applied or attempted. */
   #tried: TunnelPlan | undefined;
   #pending = 0;
 
@@ -135,8 +148,9 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   }
 
   /**
-   * Applies a plan that differs from the working one only in its peers, with the few programs that this needs: every node does so twice
-   * for each node that joins. Returns false if the whole tunnel must be reconciled.
+   * Fast path for a plan that differs from the working plan only in its peers. It runs few programs, because
+   * every node does this twice for each node that joins. Returns false if the whole tunnel must be
+   * reconciled.
    */
   async #changePeers(before: TunnelPlan, plan: TunnelPlan): Promise<boolean> {
     const commands = this.#commands;
@@ -163,7 +177,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
     }
   }
 
-  /** Returns whether anything differed from the plan. */
+  /** Reconciles the whole tunnel with the plan. Returns whether anything differed. */
   async #apply(plan: TunnelPlan): Promise<boolean> {
     const commands = this.#commands;
     const driver = this.#drivers[plan.kind];
@@ -176,7 +190,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
       link = this.mtu = undefined;
       await commands.batch("ip", [`link delete ${TUNNEL_INTERFACE}`]);
     }
-    // In this order, VXLAN's port is never open without its rules.
+    // Set the rules before creating the interface, so that VXLAN's port is never open without them.
     await this.#options.table.set(isNeeded ? chainsOf(plan) : []);
     if (!isNeeded) return true;
     if (link === undefined) await driver.create(plan);
@@ -199,7 +213,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
     }
   }
 
-  /** Returns the MTU of the interface that leads to a host; that of Ethernet while there is no route. */
+  /** Returns the MTU of the interface that leads to a host, or Ethernet's MTU while there is no route. */
   async #underlayMtu(host: string): Promise<number> {
     const name = (await this.#commands.list<Route>("ip", `route get ${host}`).catch(() => [])).at(0)?.dev;
     const link = name === undefined || name === TUNNEL_INTERFACE ? undefined : await this.#link(name);
@@ -207,7 +221,10 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   }
 }
 
-/** Returns the tunnel's rules. They close its ports to containers also while gossip does not list the peers, as after a restart. */
+/**
+ * Returns the tunnel's nft chains. They block the tunnel's ports for containers, even while gossip does not
+ * list the peers yet, as after a restart.
+ */
 function chainsOf(plan: TunnelPlan): Chain[] {
   const ports = [
     plan.port,
@@ -216,7 +233,8 @@ function chainsOf(plan: TunnelPlan): Chain[] {
   const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*" ct direction original`;
   return [
     {
-      // Not in postrouting, where the packets of the kernel's WireGuard have the tunnel as their incoming interface.
+      // Use the hook forward. In postrouting, the kernel WireGuard's own packets have the tunnel as their
+      // incoming interface, and would match too.
       name: "forward",
       hook: "type filter hook forward priority filter",
       rules: [`udp dport ${setOf(ports)} ${outward} drop`],
@@ -238,7 +256,10 @@ function refusingChains({ peers }: TunnelPlan): Chain[] {
   }));
 }
 
-/** Returns the commands of `ip` that set the interface up with the gateway as its only address. `link` is undefined for a new one. */
+/**
+ * Returns the `ip` commands that bring the tunnel interface up, with the gateway as its only address. `link`
+ * is undefined for a new interface.
+ */
 function linkChanges(link: Link | undefined, { mtu, gateway }: { mtu: number; gateway: string }): string[] {
   const addresses = link?.addr_info.flatMap(({ local }) => local?.includes(".") ? local : []) ?? [];
   const device = `dev ${TUNNEL_INTERFACE}`;
@@ -251,7 +272,8 @@ function linkChanges(link: Link | undefined, { mtu, gateway }: { mtu: number; ga
 
 function harms(event: LinkEvent, { peers, reserved }: TunnelPlan): boolean {
   if (event.kind !== "route") return event.kind === "interface" && event.name === TUNNEL_INTERFACE;
-  // The routes of containers come and go, and no network has the address of a container.
+  // Match only routes to whole subnets. The routes to single containers come and go, and a container's
+  // address is never a network address.
   const prefix = `${event.destination}/`;
   return reserved.some((cidr) => cidr.startsWith(prefix)) ||
     peers.some((peer) => subnetsOf(peer).some((cidr) => cidr.startsWith(prefix)));

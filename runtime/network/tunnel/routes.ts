@@ -5,7 +5,7 @@ import { subnetsOf, type TunnelPlan } from "./contract.ts";
 
 /** Routing protocol number that marks the agent's routes to other nodes; unassigned in linux/rtnetlink.h. */
 export const ROUTE_PROTOCOL = 104;
-/** Metrics of the routes. They are high, so that none replaces a route of the machine's owner. */
+/** Metrics of the agent's routes. They are high, so that no route of the machine's owner is replaced. */
 const PEER_METRIC = 30_000, RESERVED_METRIC = 30_001;
 
 /** A route, as `ip -json route` lists it. */
@@ -17,7 +17,10 @@ export interface Route {
   metrics?: { mtu?: number }[];
 }
 
-/** Makes these networks, and no others, unreachable where no peer has them. Returns whether it changed a route. */
+/**
+ * Installs fallback routes that make exactly these networks unreachable unless a peer has them. Returns
+ * whether any route was changed.
+ */
 export async function reserveNetworks(commands: Commands, networks: readonly string[]): Promise<boolean> {
   const routes = await commands.list<Route>("ip", `-4 route show proto ${ROUTE_PROTOCOL} type unreachable`);
   const [present, wanted] = [routes.map(({ dst }) => dst), networks].map((all) =>
@@ -26,7 +29,10 @@ export async function reserveNetworks(commands: Commands, networks: readonly str
   return await commands.batch("ip", changesOf("route", { present, wanted }));
 }
 
-/** Routes the peers' subnets, and no others, into the tunnel, whose interface has the MTU `mtu`. Returns whether it changed a route. */
+/**
+ * Routes exactly the peers' subnets into the tunnel, whose interface has the MTU `mtu`. Returns whether any
+ * route was changed.
+ */
 export async function routePeers(commands: Commands, plan: TunnelPlan & { mtu: number }): Promise<boolean> {
   const listed = `-4 route show proto ${ROUTE_PROTOCOL} dev ${TUNNEL_INTERFACE}`;
   const routes = await commands.list<Route>("ip", listed);

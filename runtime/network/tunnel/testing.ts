@@ -5,7 +5,7 @@ import { ManagedTable } from "../tables.ts";
 import type { TunnelPeer, TunnelPlan } from "./contract.ts";
 import { KernelTunnel, type KernelTunnelOptions } from "./mod.ts";
 
-/** The end of a tunnel on a test host. Number `n` has the subnet 10.48.n.0/24. */
+/** The end of a tunnel on a test host. The end with the number `n` has the subnet 10.48.n.0/24. */
 export class TestEnd implements AsyncDisposable {
   /** The lines of all commands that have changed the tunnel since the last {@linkcode set}. */
   changes: string[] = [];
@@ -32,13 +32,13 @@ export class TestEnd implements AsyncDisposable {
     if (this.tunnel.failure !== undefined) throw new Error(this.tunnel.failure);
   }
 
-  /** Forgets all that is not in the kernel, as a restart of the agent does. */
+  /** Simulates a restart of the agent, which loses all state that is not in the kernel. */
   async restart(options: Partial<KernelTunnelOptions> = {}): Promise<void> {
     await this.tunnel[Symbol.asyncDispose]();
     this.tunnel = this.#open(options);
   }
 
-  /** Returns the largest of the sizes that reaches another end, or 0. */
+  /** Returns the largest of the packet sizes that reaches another end of the tunnel, or 0. */
   echo({ plan }: TestEnd, sizes = [this.tunnel.mtu ?? 576]): Promise<number> {
     const { signal } = new AbortController();
     return this.#inside(() => this.tunnel.echo(plan.gateway, { sizes, signal })).catch(() => 0);
@@ -61,7 +61,10 @@ export class TestEnd implements AsyncDisposable {
     });
   }
 
-  /** Calls a function in the host's network namespace. The sockets that it opens before it returns stay there. */
+  /**
+   * Calls a function in the test host's network namespace. Sockets that the function opens synchronously stay
+   * in that namespace.
+   */
   #inside<T>(call: () => T): T {
     using stack = new DisposableStack();
     const { open, setns, close } = libc;

@@ -8,13 +8,16 @@ import type { Link, TunnelDriver, TunnelPlan } from "./contract.ts";
 
 /** VXLAN network identifier: "hc" in ASCII. */
 const VNI = 0x6863;
-/** Size of the headers of IP, UDP, VXLAN and the inner Ethernet, bytes. */
+/** Total size of the outer IP, UDP and VXLAN headers and the inner Ethernet header, in bytes. */
 const OVERHEAD = { ipv4: 50, ipv6: 70 };
-/** MTU of containers' interfaces, bytes. */
+/** MTU of the containers' interfaces, in bytes. */
 const CONTAINER_MTU = 1_500;
 const DEVICE = `dev ${TUNNEL_INTERFACE}`;
 
-/** VXLAN (RFC 7348) without learning and flooding: a node's MAC address follows from its gateway. All hosts must be of one IP version. */
+/**
+ * VXLAN (RFC 7348) without learning and flooding, because a node's MAC address is derived from its gateway
+ * address. All hosts must use the same IP version.
+ */
 export class Vxlan implements TunnelDriver {
   constructor(private readonly commands: Commands) {}
 
@@ -65,8 +68,9 @@ type Remote = { mac: string; dst: string; port?: number };
 type Neighbour = { dst: string; lladdr: string };
 
 /**
- * Returns the rules that accept VXLAN only from the peers' addresses. Since masquerading would give this node's address to the packets of
- * containers, also to those of other engines, these are not forwarded to a peer's port. Outer packets need no connection tracking.
+ * Returns the nft chains that accept VXLAN only from the peers' addresses. They also keep packets of
+ * containers, including those of other engines, from being forwarded to a peer's VXLAN port, because
+ * masquerading would give them this node's address. The outer packets bypass connection tracking.
  */
 export function vxlanChains({ host, port, peers }: TunnelPlan): Chain[] {
   const ip = isIPv6(host) ? "ip6" : "ip";

@@ -7,29 +7,38 @@ import { type Link, subnetsOf, type TunnelDriver, type TunnelPeer, type TunnelPl
 
 /** Maximum number of peers to which a node behind NAT sends keepalives. With more, the NAT must forward the tunnel's port. */
 export const MAX_KEPT_ALIVE = 256;
-/** Interval of keepalives, seconds, as wg(8) recommends. */
+/** Interval between keepalives, in seconds, as wg(8) recommends. */
 const KEEPALIVE_S = "25";
-/** Lifetime of a session, seconds: Reject-After-Time in §6.1 of the WireGuard paper. */
+/** Lifetime of a WireGuard session, in seconds: Reject-After-Time in §6.1 of the WireGuard paper. */
 const SESSION_S = 180;
-/** Size of the headers of IPv6, UDP and WireGuard, the unit of its padding, and its usual MTU, bytes. */
+/**
+ * Total size of the IPv6, UDP and WireGuard headers, the unit of WireGuard's padding, and WireGuard's usual
+ * MTU, in bytes.
+ */
 const OVERHEAD = 80, PADDING = 16, USUAL_MTU = 1_420;
-/** Enters the cgroups whose `cgroup.procs` are the arguments, and starts the daemon for the interface `$0` in its own session. */
+/**
+ * Shell script that joins the cgroups whose `cgroup.procs` files are the arguments, and starts wireguard-go
+ * for the interface `$0` in a new session.
+ */
 const START = /* sh */ 'for procs; do echo $$ >"$procs" || exit; done; exec setsid --wait wireguard-go "$0"';
 
 export interface WireGuardOptions {
   commands: Commands;
-  /** Top-level cgroup for wireguard-go; that of this process by default. */
+  /** Top-level cgroup for wireguard-go. Defaults to this process's cgroup. */
   cgroup?: string;
   hasProgram: (name: string) => boolean;
 }
 
-/** The kernel's WireGuard, or else wireguard-go. That daemon ends when its interface is deleted, and the reverse. */
+/**
+ * The tunnel driver for WireGuard. Uses the kernel module if available, and otherwise wireguard-go. That
+ * daemon exits when its interface is deleted, and the interface disappears when the daemon exits.
+ */
 export class WireGuard implements TunnelDriver {
   readonly #options: WireGuardOptions;
   /** Name by which `wg` finds the interface. */
   #name = TUNNEL_INTERFACE;
   #daemonName: string | undefined;
-  /** Endpoints of the previous plan, by public key. */
+  /** The endpoints that the peers announced in the previous plan, by public key. */
   #announced = new Map<string, string>();
 
   constructor(options: WireGuardOptions) {
@@ -83,12 +92,16 @@ export class WireGuard implements TunnelDriver {
     return removals.length + lines.length > 0;
   }
 
-  /** Returns a peer's lines of the configuration; none if its `row` of `wg show dump` is right. */
+  /**
+   * Returns the configuration lines for a peer, or none if the peer's `row` in `wg show dump` is already
+   * correct.
+   */
   #section(peer: TunnelPeer, { row = [], keepalive }: { row?: string[]; keepalive: string }): string[] {
     const [, , endpoint, allowed, handshakeS, , , presentKeepalive] = row;
     const wanted = endpointOf(peer);
     const hasMoved = (this.#announced.get(peer.publicKey) ?? wanted) !== wanted;
-    // WireGuard learns where a peer's packets come from, which behind NAT is not what the peer announces. `wg syncconf` would undo that.
+    // Keep an endpoint that WireGuard has learned from the peer's packets. Behind NAT it differs from the
+    // announced endpoint, and `wg syncconf` would undo it.
     const keepsEndpoint = endpoint === wanted ||
       (!hasMoved && Date.now() / 1_000 - Number(handshakeS) < SESSION_S);
     const subnets = subnetsOf(peer).sort().join();
@@ -109,18 +122,19 @@ export class WireGuard implements TunnelDriver {
     this.#require({ "wg": "wireguard-tools", "wireguard-go": "wireguard-go" });
     const name = this.#name = await this.#nameOfDaemon();
     const ask = () => commands.output(["wg", "show", name, "listen-port"]);
-    // It runs already if an agent was killed before the renaming.
+    // The daemon is already running if an agent was killed before it renamed the interface.
     await ask().catch(async () => {
       await commands.output(["sh", "-c", START, name, ...cgroup ? await cgroupEntries(cgroup) : []]);
-      // Once it answers, it has read the name of its interface.
+      // Wait for an answer before the rename. Once the daemon answers, it has read the name of its interface.
       await ask();
     });
     await commands.batch("ip", [`link set ${name} name ${TUNNEL_INTERFACE}`]);
   }
 
   /**
-   * Returns the name with which wireguard-go creates its interface. It also names the control socket in /run/wireguard, which all network
-   * namespaces share, so it contains the number of this one.
+   * Returns the name with which wireguard-go creates its interface. The name is also used for the control
+   * socket in /run/wireguard, which all network namespaces share, so it contains the number of this
+   * namespace.
    */
   async #nameOfDaemon(): Promise<string> {
     return this.#daemonName ??= `${INTERFACE_PREFIX}w${
@@ -128,7 +142,7 @@ export class WireGuard implements TunnelDriver {
     }`;
   }
 
-  /** Throws `precondition` if a program is missing. `packages` has Debian's package of each. */
+  /** Throws `precondition` if a program is missing. `packages` maps each program to its Debian package. */
   #require(packages: Record<string, string>): void {
     const missing = Object.keys(packages).filter((name) => !this.#options.hasProgram(name));
     if (missing.length === 0) return;
