@@ -1,6 +1,6 @@
 import type net from "node:net";
 import { endpointsOf } from "../../runtime/lib/text.ts";
-import { type Place, Shares } from "../proxy/io/shares.ts";
+import { FairPool, type PoolSlot } from "../proxy/io/fair_pool.ts";
 import { UnauthenticatedConnections } from "../../gossip/mod.ts";
 
 /**
@@ -25,7 +25,7 @@ interface Connection {
    * The connection's slot in the pool of authorized connections. Absent until the connection is authorized
    * and gets a slot.
    */
-  place?: Place;
+  slot?: PoolSlot;
 }
 
 /**
@@ -39,14 +39,14 @@ interface Connection {
 export class Connections {
   readonly #options: ConnectionsOptions;
   readonly #openings: UnauthenticatedConnections;
-  readonly #authorized: Shares;
+  readonly #authorized: FairPool;
   /** Open connections, by the key that {@linkcode endpointsOf} returns. */
   readonly #open = new Map<string, Connection>();
 
   constructor(options: ConnectionsOptions) {
     this.#options = options;
     this.#openings = new UnauthenticatedConnections(options.max);
-    this.#authorized = new Shares(Math.ceil(options.max * (1 - OPENING_FRACTION)));
+    this.#authorized = new FairPool(Math.ceil(options.max * (1 - OPENING_FRACTION)));
   }
 
   /** Adds a TCP connection. At the limit, evicts an unauthenticated connection or, if there is none, closes the new one. */
@@ -62,7 +62,7 @@ export class Connections {
     this.#open.get(endpoints)?.socket.destroy();
     const gone = () => {
       connection.opened();
-      connection.place?.release();
+      connection.slot?.release();
       if (this.#open.get(endpoints) === connection) this.#open.delete(endpoints);
     };
     const evict = () => {
@@ -86,11 +86,11 @@ export class Connections {
   accepted(socket: net.Socket, name = ""): void {
     const connection = this.#open.get(endpointsOf(socket));
     if (connection === undefined) return;
-    connection.place ??= this.#authorized.take({
+    connection.slot ??= this.#authorized.take({
       client: connection.socket.remoteAddress ?? "",
       workload: name,
     }, connection);
-    if (connection.place !== undefined) connection.opened();
+    if (connection.slot !== undefined) connection.opened();
   }
 
   /** Closes all connections, or only those that the filter `which` accepts. */

@@ -8,7 +8,7 @@ import type { StaleRoutes } from "./routing/stale_routes.ts";
 import type { WaitingRequests } from "./routing/waiting.ts";
 import type { Clients } from "./rules/clients.ts";
 import type { PasswordChecks } from "./rules/password_checks.ts";
-import type { Place, Shares } from "./io/shares.ts";
+import type { FairPool, PoolSlot } from "./io/fair_pool.ts";
 import type { LocalWorkloads } from "./sleep/local_workloads.ts";
 import type { AccessLog } from "./telemetry/access_log.ts";
 import type { Counters } from "./telemetry/counters.ts";
@@ -34,9 +34,9 @@ export interface WorkerContext {
    * The worker's overall pool of file descriptors, shared by all connection pools; see {@linkcode
    * ProxyLimits.maxTotal}.
    */
-  readonly total: Shares;
+  readonly total: FairPool;
   /** Pool that limits the total number of streams across all HTTP/2 connections. */
-  readonly streams: Shares;
+  readonly streams: FairPool;
   readonly routes: RouteTable;
   /** Domains with certificates; replaced after each change of the certificates. */
   sites: Sites;
@@ -79,7 +79,7 @@ export interface ClientInfo {
    * The connection's slot in the connection pool. The slot is charged to the client and the workload of the
    * latest request.
    */
-  readonly place?: Place;
+  readonly slot?: PoolSlot;
 }
 
 /**
@@ -91,20 +91,20 @@ export class AcceptedClient implements ClientInfo {
   readonly hostPort: number;
   readonly host: string;
   readonly secure: boolean;
-  readonly place: Place;
+  readonly slot: PoolSlot;
   readonly #context: Pick<WorkerContext, "isTrustedProxy" | "areProxiesUnknown">;
   #askedOf?: TrustedProxies;
   #isTrusted = false;
 
   constructor(
-    { hostPort, host, secure, place }: Pick<AcceptedClient, "hostPort" | "host" | "secure" | "place">,
+    { hostPort, host, secure, slot }: Pick<AcceptedClient, "hostPort" | "host" | "secure" | "place">,
     context: Pick<WorkerContext, "isTrustedProxy" | "areProxiesUnknown">,
   ) {
-    this.address = place.client;
+    this.address = slot.client;
     this.hostPort = hostPort;
     this.host = host;
     this.secure = secure;
-    this.place = place;
+    this.slot = slot;
     this.#context = context;
   }
 

@@ -1,7 +1,7 @@
 export interface ProxyLimits {
   /**
    * Maximum number of client connections across all workers. At the limit, a new connection evicts a
-   * connection of the heaviest client or workload (see `Shares`), or gets 503. The other pools are shared in
+   * connection of the heaviest client or workload (see `FairPool`), or gets 503. The other pools are shared in
    * the same way.
    */
   maxConnections: number;
@@ -223,7 +223,7 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
  * File descriptors to allow per slot of `maxTotal`: two for the two sides of a connection, and a third for
  * the rest of the agent.
  */
-const FILES_PER_PLACE = 3;
+const FILES_PER_SLOT = 3;
 /**
  * One unauthenticated connection to the hop port is allowed per this many file descriptors of the process.
  */
@@ -241,7 +241,7 @@ export function workerLimits(
   return {
     ...limits,
     maxConnections: share(limits.maxConnections),
-    maxTotal: share(Math.min(limits.maxTotal, openFiles / FILES_PER_PLACE)),
+    maxTotal: share(Math.min(limits.maxTotal, openFiles / FILES_PER_SLOT)),
     maxOpenStreams: share(limits.maxOpenStreams),
     maxHopConnections: share(limits.maxHopConnections),
     maxHopOpenings: share(Math.min(limits.maxHopOpenings, openFiles / FILES_PER_HOP_OPENING)),

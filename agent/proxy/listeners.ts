@@ -14,15 +14,15 @@ import {
   closeAll,
   type Connection,
   isPeerFailure,
-  Occupying,
   Opening,
+  PooledConnection,
   stopAccepting,
   whenFree,
 } from "./io/accepting.ts";
 import { addressOf, closeQuietly, isSecure, type NetConn, type WriteHalf } from "./io/conn.ts";
 import { preferNewest } from "./io/prefer_newest.ts";
 import { Source } from "./io/source.ts";
-import { type Place, Shares } from "./io/shares.ts";
+import { FairPool, type PoolSlot } from "./io/fair_pool.ts";
 import type { Sites } from "./tls/sites.ts";
 import type { PortFailure } from "./types.ts";
 
@@ -56,13 +56,13 @@ interface OpenPort {
 export class Listeners {
   readonly #open = new Map<number, OpenPort>();
   readonly #connections = new Map<Connection, number>();
-  readonly #places: Shares;
+  readonly #slots: FairPool;
   #ports: readonly number[] = [];
   /** Current version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
   #version = 0;
 
   constructor(private readonly options: ListenersOptions) {
-    this.#places = new Shares(options.maxConnections, options.context.total);
+    this.#slots = new FairPool(options.maxConnections, options.context.total);
   }
 
   /** Opens and closes listeners, so that exactly `ports` are open. Returns the ports that could not be opened. */
@@ -162,9 +162,9 @@ export class Listeners {
   async #serve(conn: NetConn, hostPort: number): Promise<void> {
     const { context } = this.options;
     const holder = { client: addressOf(conn.remoteAddr), workload: context.routes.ownerOf(hostPort) ?? "" };
-    const occupant = new Occupying(context.counters);
-    const place = occupant.place = this.#places.take(holder, occupant);
-    if (place === undefined) {
+    const occupant = new PooledConnection(context.counters);
+    const slot = occupant.slot = this.#slots.take(holder, occupant);
+    if (slot === undefined) {
       context.counters.refused++;
       context.closer.end(conn, TOO_MANY);
       return;
@@ -174,7 +174,7 @@ export class Listeners {
     const opening = occupant.connection = new Opening(conn, context);
     this.#connections.set(opening, hostPort);
     try {
-      connection = occupant.connection = await this.#detect(conn, { hostPort, opening, place });
+      connection = occupant.connection = await this.#detect(conn, { hostPort, opening, slot });
       this.#connections.delete(opening);
       this.#connections.set(connection, hostPort);
       opening.done();
@@ -183,7 +183,7 @@ export class Listeners {
     } catch (error) {
       if (!isPeerFailure(error)) context.notices.fault(error);
     } finally {
-      place.release();
+      slot.release();
       opening.done();
       this.#connections.delete(opening);
       if (connection) this.#connections.delete(connection);
@@ -195,12 +195,12 @@ export class Listeners {
   /** Detects the protocol of an accepted connection, and returns the object that serves it. */
   async #detect(
     conn: NetConn,
-    { hostPort, opening, place }: { hostPort: number; opening: Opening; place: Place },
+    { hostPort, opening, slot }: { hostPort: number; opening: Opening; slot: PoolSlot },
   ): Promise<Connection> {
     const { context } = this.options;
     const secure = isSecure(conn);
     const host = formatHostPort({ host: addressOf(conn.localAddr), port: hostPort });
-    const client = new AcceptedClient({ hostPort, host, secure, place }, context);
+    const client = new AcceptedClient({ hostPort, host, secure, slot }, context);
     const source = new Source(conn, context.buffers);
     if (!secure) (conn as Deno.TcpConn).setNoDelay(true);
     try {

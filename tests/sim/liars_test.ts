@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Reputation, type SharedObservation, type Testimony } from "../../agent/trust/beacon/reputation.ts";
+import { type PeerReport, Reputation, type SharedObservation } from "../../agent/trust/beacon/reputation.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 
 /** Number of simulated nodes; the first `liars` of them are dishonest. */
@@ -44,8 +44,8 @@ function world(random: Random, liars: number): World {
  * Returns the testimonies of all nodes. Honest nodes report their observations; liars give each other the
  * best score and all honest nodes the worst.
  */
-function testimonies({ ids, minds, liars }: World, options: { isLying: boolean }): Testimony[] {
-  return ids.map((by): Testimony => {
+function testimonies({ ids, minds, liars }: World, options: { isLying: boolean }): PeerReport[] {
+  return ids.map((by): PeerReport => {
     if (!options.isLying || !liars.has(by)) return { by, observations: minds.get(by)!.share(0) };
     const observations = ids.filter((id) => id !== by).map((nodeId): SharedObservation => ({
       nodeId,
@@ -85,7 +85,7 @@ function largestMove(random: Random, liars: number): { known: number; newcomer: 
 }
 
 /** Returns the plain mean of all testimonies, for comparison. */
-function meanOf(said: readonly Testimony[], id: string): number {
+function meanOf(said: readonly PeerReport[], id: string): number {
   const scores = said.flatMap(({ observations }) => observations.filter(({ nodeId }) => nodeId === id));
   return scores.reduce((sum, { score }) => sum + score / 1_000, 0) / scores.length;
 }

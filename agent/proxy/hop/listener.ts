@@ -8,8 +8,8 @@ import {
   closeAll,
   type Connection,
   isPeerFailure,
-  Occupying,
   Opening,
+  PooledConnection,
   stopAccepting,
   whenFree,
 } from "../io/accepting.ts";
@@ -18,7 +18,7 @@ import { closeQuietly, type WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { preferNewest } from "../io/prefer_newest.ts";
 import { Source } from "../io/source.ts";
-import { Shares } from "../io/shares.ts";
+import { FairPool } from "../io/fair_pool.ts";
 import type { HopSettings } from "../types.ts";
 import { admitMember, type HopPeer } from "./handshake.ts";
 import type { HopMembers } from "./members.ts";
@@ -56,11 +56,11 @@ export class HopListener {
   readonly #connections = new Map<Connection, Member | undefined>();
 
   readonly #openings: UnauthenticatedConnections;
-  readonly #streams: Shares;
+  readonly #streams: FairPool;
 
   constructor(private readonly options: HopListenerOptions) {
     this.#openings = new UnauthenticatedConnections(options.maxOpenings);
-    this.#streams = new Shares(options.maxConnections, options.context.total);
+    this.#streams = new FairPool(options.maxConnections, options.context.total);
   }
 
   /**
@@ -201,7 +201,7 @@ export interface HopConnectionOptions {
   /** Budget for the growth of flow-control windows, shared by all sessions of the worker. */
   budget: WindowBudget;
   /** Pool of the streams of all sessions of the worker. */
-  streams: Shares;
+  streams: FairPool;
 }
 
 /**
@@ -319,17 +319,17 @@ export class HopConnection implements Connection, Watched {
 
   #take(stream: MuxStream): boolean {
     const { streams, client, context: { counters } } = this.options;
-    const occupant = new Occupying(counters);
+    const occupant = new PooledConnection(counters);
     // The slot is charged to the peer node for now, because the real client and the workload are known only
     // from the first request.
-    const place = occupant.place = streams.take({ client: client.hop!.node, workload: "" }, occupant);
-    if (place === undefined) {
+    const slot = occupant.slot = streams.take({ client: client.hop!.node, workload: "" }, occupant);
+    if (slot === undefined) {
       counters.hopsRefused++;
       return false;
     }
     if (!this.#isDraining) this.deadlineMs = Infinity;
     this.#serve(stream, occupant).finally(() => {
-      place.release();
+      slot.release();
       if (this.#isClosed) return;
       if (this.#isDraining) this.#endSoon();
       else if (this.isIdle) this.#touch();
@@ -337,13 +337,13 @@ export class HopConnection implements Connection, Watched {
     return true;
   }
 
-  async #serve(stream: MuxStream, occupant: Occupying): Promise<void> {
+  async #serve(stream: MuxStream, occupant: PooledConnection): Promise<void> {
     const { context, client } = this.options;
-    const { place } = occupant;
+    const { slot } = occupant;
     const source = new Source(stream, context.buffers);
     try {
       await this.#awaitRequest(stream, source, occupant);
-      const connection = new Http1Connection(stream, source, { context, client: { ...client, place } });
+      const connection = new Http1Connection(stream, source, { context, client: { ...client, slot } });
       occupant.connection = connection;
       this.#served.set(stream, connection);
       if (this.#isDue) connection.drain();
@@ -356,7 +356,7 @@ export class HopConnection implements Connection, Watched {
   }
 
   /** Waits for the first data of a stream. */
-  async #awaitRequest(stream: MuxStream, source: Source, occupant: Occupying): Promise<void> {
+  async #awaitRequest(stream: MuxStream, source: Source, occupant: PooledConnection): Promise<void> {
     const opening = occupant.connection = new Opening(stream, this.options.context);
     this.#served.set(stream, opening);
     if (this.#isDue) opening.drain();

@@ -186,7 +186,7 @@ export class Http1Connection implements Connection, Watched {
     const bodyBytes = request.chunked ? Infinity : Math.max(0, request.contentLength);
     const bytes = kept.buffer.length + Math.min(kept.headEnd + bodyBytes, source.buffer.length);
     this.#accept = acceptField(kept.buffer, kept.headEnd);
-    this.#client.place?.assign(client, error.retry.workload);
+    this.#client.slot?.assign(client, error.retry.workload);
     this.#phase = "exchange";
     this.deadlineMs = Infinity; // the wait has a separate timeout
     // A half-close looks like a disconnect, after which the client may resend the request. So only a safe

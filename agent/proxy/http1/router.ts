@@ -52,7 +52,7 @@ export class Http1Router {
   route(head: RequestHead, buffer: Uint8Array): ChosenRoute | undefined {
     this.#responseEdits = undefined;
     const route = this.#route(head, buffer);
-    if (route) this.client.place?.assign(this.#origin.clientAddress, workloadOf(route));
+    if (route) this.client.slot?.assign(this.#origin.clientAddress, workloadOf(route));
     return route;
   }
 
@@ -83,7 +83,7 @@ export class Http1Router {
       this.#forwarding = latin1Bytes(this.#ownLines + forwardingFields(this.#origin, host));
       this.#fields = NOT_CACHED;
     }
-    client.place?.assign(origin.clientAddress, workloadOf(admission.route));
+    client.slot?.assign(origin.clientAddress, workloadOf(admission.route));
     return { ...admission, route: this.#stick(admission.route, head, buffer) };
   }
 

@@ -8,7 +8,7 @@ import { tunnel } from "../io/tunnel.ts";
 import { PREFACE } from "./frames.ts";
 import { passSettings } from "./opening.ts";
 import { Http2Stream } from "./stream.ts";
-import { StreamPlaces } from "./stream_places.ts";
+import { StreamSlots } from "./stream_slots.ts";
 import { Http2WorkloadConn } from "./workload_conn.ts";
 import type { Connection } from "../io/accepting.ts";
 
@@ -50,7 +50,7 @@ export class Http2Connection implements Connection, Watched {
    * The connection's slots in the stream pool: one for each stream, and one for the file descriptors of
    * Deno's server.
    */
-  readonly #places: StreamPlaces;
+  readonly #slots: StreamSlots;
   readonly #closing = new AbortController();
   #server?: Http2Server;
   /** Connection to `#server`. */
@@ -69,7 +69,7 @@ export class Http2Connection implements Connection, Watched {
   ) {
     this.#context = options.context;
     this.#client = options.client;
-    this.#places = new StreamPlaces(options, () => this.cut());
+    this.#slots = new StreamSlots(options, () => this.cut());
     this.#refusal = options.refusal ?? new HttpError(421, "the workload needs a connection of its own");
     this.deadlineMs = this.#context.deadlines.nowMs + this.#context.limits.headTimeoutMs;
   }
@@ -150,7 +150,7 @@ export class Http2Connection implements Connection, Watched {
     if (this.#closing.signal.aborted) return false;
     this.#closing.abort(new Deno.errors.Interrupted("the connection has been closed"));
     this.#context.deadlines.remove(this);
-    this.#places.close();
+    this.#slots.close();
     for (const stream of this.#streams) stream.abort();
     if (this.#server) closeQuietly(this.#server.conn);
     return true;
@@ -213,7 +213,7 @@ export class Http2Connection implements Connection, Watched {
    */
   #count(): void {
     const unsent = Math.min(this.#inner?.openStreams ?? 0, this.#context.limits.maxStreams);
-    this.#places.resize(1 + Math.max(this.#streams.size, unsent));
+    this.#slots.resize(1 + Math.max(this.#streams.size, unsent));
   }
 
   /**

@@ -131,12 +131,12 @@ export class Http2Front implements Connection, Watched {
     const { conn, source, options: { context, client } } = this;
     const outage = context.routes.outage(client.hostPort, authority);
     if (outage?.isHttp2) {
-      client.place?.assign(client.address, outage.id);
+      client.slot?.assign(client.address, outage.id);
       throw unavailable(authority.hostname, outage, Date.now());
     }
     const currentRoute = () => context.routes.lookup(client.hostPort, authority);
     const first = currentRoute();
-    if (first) client.place?.assign(client.address, workloadOf(first));
+    if (first) client.slot?.assign(client.address, workloadOf(first));
     if (!first?.isHttp2) return undefined;
     const { connection, upstream, route } = await this.#dialer.dial(first, currentRoute);
     const router = new PassthroughRouter({ context, client, route, upstream });

@@ -136,7 +136,7 @@ function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedR
   } HTTP/1.1\r\nHost: ${host}\r\n`;
   const origin = requestOrigin(headers, host, { context, client });
   if (admission) origin.overrides = admission.requestEdits?.overrides;
-  client.place?.assign(origin.clientAddress, workloadOf(route));
+  client.slot?.assign(origin.clientAddress, workloadOf(route));
   return {
     route,
     client: origin.clientAddress,

@@ -11,7 +11,7 @@ import type { UpstreamConnection } from "../upstream/pool.ts";
 import { type Frame, HEADER_BYTES, Http2Error, PREFACE, readFrame } from "./frames.ts";
 import { PassthroughCore, type PassthroughStream, type RequestRouter } from "./passthrough_core.ts";
 import { loggedFields } from "./passthrough_router.ts";
-import { StreamPlaces } from "./stream_places.ts";
+import { StreamSlots } from "./stream_slots.ts";
 
 export interface Http2PassthroughOptions {
   context: Pick<
@@ -38,7 +38,7 @@ export interface Http2PassthroughOptions {
 export class Http2Passthrough implements Connection, Watched {
   deadlineMs = Infinity;
   readonly #core: PassthroughCore;
-  readonly #places: StreamPlaces;
+  readonly #slots: StreamSlots;
   /**
    * Last queued write to the client. Writes are queued, because forwarded frames and the proxy's own frames must not be
    * interleaved.
@@ -56,7 +56,7 @@ export class Http2Passthrough implements Connection, Watched {
     private readonly options: Http2PassthroughOptions,
   ) {
     const { context: { limits, now }, router } = options;
-    this.#places = new StreamPlaces(options, () => this.close());
+    this.#slots = new StreamSlots(options, () => this.close());
     this.#core = new PassthroughCore({ limits, router, now, onResponse: (stream) => this.#count(stream) });
   }
 
@@ -120,7 +120,7 @@ export class Http2Passthrough implements Connection, Watched {
     if (this.#isClosed) return false;
     this.#isClosed = true;
     this.options.context.deadlines.remove(this);
-    this.#places.close();
+    this.#slots.close();
     this.options.upstream.close();
     return true;
   }
@@ -187,7 +187,7 @@ export class Http2Passthrough implements Connection, Watched {
         at = next;
       }
       parts.push(buffer.subarray(unchangedFrom, at));
-      this.#places.resize(this.#core.openStreams);
+      this.#slots.resize(this.#core.openStreams);
       await this.#reply();
       const frames = joinBytes(parts.filter(({ length }) => length > 0));
       if (frames.length > 0) await write(frames);

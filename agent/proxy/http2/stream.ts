@@ -131,7 +131,7 @@ export class Http2Stream implements Watched {
       ? Math.min(Number(headers.get("content-length") ?? Infinity) || 0, WINDOW_BYTES)
       : 0;
     const bytes = url.length + [...headers].join().length + bodyBytes;
-    options.client.place?.assign(client, error.retry.workload);
+    options.client.slot?.assign(client, error.retry.workload);
     this.#wait = new Wait(this.#context.waiting, { client, bytes });
     return this.#wait.repeat(error, () => this.#forward());
   }

@@ -2,7 +2,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
 import type { WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
-import type { Occupant, Place } from "./shares.ts";
+import type { Occupant, PoolSlot } from "./fair_pool.ts";
 import type { Counters } from "../telemetry/counters.ts";
 import { closeQuietly, type NetConn } from "./conn.ts";
 
@@ -40,8 +40,8 @@ export function evict(connection: Connection): void {
  * A connection that occupies a slot in a connection pool. `connection` is replaced once the protocol is
  * known.
  */
-export class Occupying implements Occupant {
-  place?: Place;
+export class PooledConnection implements Occupant {
+  slot?: PoolSlot;
   connection?: Connection;
 
   constructor(private readonly counters: Pick<Counters, "evicted">) {}
@@ -51,7 +51,7 @@ export class Occupying implements Occupant {
    * idle, so that clients that send the request head slowly are evicted oldest first.
    */
   get isIdle(): boolean {
-    return this.place!.workload === "" || this.connection!.isIdle;
+    return this.slot!.workload === "" || this.connection!.isIdle;
   }
 
   evict(): void {

@@ -10,7 +10,7 @@ import { DEFAULT_LIMITS } from "../limits.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
 import { WaitingRequests } from "../routing/waiting.ts";
-import { Shares } from "./shares.ts";
+import { FairPool } from "./fair_pool.ts";
 import { Clients } from "../rules/clients.ts";
 import { PasswordChecks } from "../rules/password_checks.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
@@ -126,7 +126,7 @@ function relay(): Relay {
   const client = new FakeConn(), upstream = new FakeConn();
   class FakeUpstreams extends UpstreamPool {
     override connect(): Promise<UpstreamConnection> {
-      const target = { idle: [], places: new Shares(1), retired: false, workload: workloads.of("a") };
+      const target = { idle: [], slots: new FairPool(1), retired: false, workload: workloads.of("a") };
       const conn = fake<Deno.Conn>(upstream);
       return Promise.resolve(new UpstreamConnection(conn, target, this, buffers));
     }
@@ -146,8 +146,8 @@ function relay(): Relay {
     workloads,
     stale: new StaleRoutes({ now, report: () => {} }),
     waiting: new WaitingRequests(limits, counters),
-    total: new Shares(1),
-    streams: new Shares(1),
+    total: new FairPool(1),
+    streams: new FairPool(1),
     routes: new RouteTable([{
       id: "app",
       aliases: [],

@@ -4,7 +4,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/streams.ts";
 import { MuxStream } from "../hop/mux/stream.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { type Place, Shares } from "./shares.ts";
+import { FairPool, type PoolSlot } from "./fair_pool.ts";
 import type { Counters } from "../telemetry/counters.ts";
 import { addressOf, closeQuietly, isSecure, type NetConn, type WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
@@ -38,8 +38,8 @@ export interface CloserOptions {
  */
 export class Closer implements Watched {
   deadlineMs = Infinity;
-  readonly #ending = new Map<Watched, Place | undefined>();
-  readonly #places = new Shares(MAX_ENDING);
+  readonly #ending = new Map<Watched, PoolSlot | undefined>();
+  readonly #slots = new FairPool(MAX_ENDING);
   /**
    * Connections to close forcibly in the next scan of the file descriptors, by local and remote address. They stay open until then.
    */
@@ -75,7 +75,7 @@ export class Closer implements Watched {
     const client = addressOf(conn.remoteAddr);
     this.#ending.set(
       ending,
-      this.#places.take({ client, workload: "" }, { isIdle: true, evict: ending.onDeadline }),
+      this.#slots.take({ client, workload: "" }, { isIdle: true, evict: ending.onDeadline }),
     );
     deadlines.add(ending);
     finish(conn, last).finally(() => {

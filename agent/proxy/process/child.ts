@@ -18,7 +18,7 @@ const KIND_FILE = "kind";
 const STOP_MS = DEFAULT_LIMITS.shutdownGraceMs + 2_000;
 const POLL_MS = 10;
 /** Maximum number of characters that are reported from the end of a proxy process's error output. */
-const LAST_WORDS_CHARS = 2_000;
+const ERROR_OUTPUT_CHARS = 2_000;
 
 /**
  * Stops the proxy processes of a node whose agent is not running. They get `graceMs` to finish the requests
@@ -86,8 +86,8 @@ export class ProxyChild {
   }
 
   /** The last part of the process's error output. */
-  get lastWords(): string {
-    return read(`${this.folder}/${ERRORS_FILE}`).slice(-LAST_WORDS_CHARS).trim();
+  get errorOutput(): string {
+    return read(`${this.folder}/${ERRORS_FILE}`).slice(-ERROR_OUTPUT_CHARS).trim();
   }
 
   /**

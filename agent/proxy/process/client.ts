@@ -9,7 +9,7 @@ import { followCertificateFiles } from "../tls/certificate_files.ts";
 import type { Proxy, ProxyOptions, SleepingWorkloads, WorkloadActivity } from "../types.ts";
 import type { HostCalls } from "./host.ts";
 import { type KeeperOptions, ProxyKeeper } from "./keeper.ts";
-import type { LastingCall } from "./predecessors.ts";
+import type { CrossVersionCall } from "./predecessors.ts";
 import { emptyState, MAX_UNATTENDED_MS, type Setter, type Settings } from "./protocol.ts";
 import type { ProxyProcess } from "./proxy_process.ts";
 import { parseActivity, parseFailures, parseRequests, parseStats } from "./reports.ts";
@@ -330,7 +330,7 @@ export class ProxyClient implements Proxy {
   /**
    * Like `#ask`, but also calls the predecessor processes, whose remaining requests use the same workloads.
    */
-  #askAll<Name extends LastingCall>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>) {
+  #askAll<Name extends CrossVersionCall>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>) {
     return Promise.all([this.#ask(name, ...args), this.#keeper.predecessors.call(name, ...args)]);
   }
 

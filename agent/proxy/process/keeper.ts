@@ -93,7 +93,7 @@ export class ProxyKeeper {
     const { stateDir, log } = this.options;
     for (const child of await ProxyChild.all(stateDir)) {
       if (child.pid === undefined) {
-        log.info("the previous proxy process has exited", { output: child.lastWords });
+        log.info("the previous proxy process has exited", { output: child.errorOutput });
         await child.stop();
         continue;
       }
@@ -128,7 +128,7 @@ export class ProxyKeeper {
       return process;
     } catch (cause) {
       this.current = undefined;
-      const reason = [reasonOf(cause), child.lastWords].filter(Boolean).join(": ");
+      const reason = [reasonOf(cause), child.errorOutput].filter(Boolean).join(": ");
       await child.stop(0);
       throw new Error(`Cannot start the proxy: ${reason}${sandboxAdvice(reason)}`, { cause });
     }
@@ -154,7 +154,7 @@ export class ProxyKeeper {
       if (this.#closing.signal.aborted) return;
       this.current = undefined;
       if (performance.now() - startedMs > STABLE_MS) this.#restarts = 0;
-      this.options.log.error("the proxy has failed, starting another", { reason, output: child.lastWords });
+      this.options.log.error("the proxy has failed, starting another", { reason, output: child.errorOutput });
       this.#replace(child);
     });
     return process;

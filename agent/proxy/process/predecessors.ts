@@ -11,7 +11,7 @@ import { parsePorts } from "./reports.ts";
  * The calls that an agent makes to a proxy process of another build, besides `start` and `offerPorts`. For
  * compatibility, the arguments and results of these calls may only gain optional fields.
  */
-export type LastingCall =
+export type CrossVersionCall =
   | "ping"
   | "use"
   | "hold"
@@ -55,7 +55,7 @@ export class Predecessors {
    * Calls a method in all predecessors, and returns the results that are not undefined. The results are not
    * validated. Never throws.
    */
-  async call<Name extends LastingCall>(
+  async call<Name extends CrossVersionCall>(
     name: Name,
     ...args: ArgumentsOf<HostCalls[Name]>
   ): Promise<unknown[]> {

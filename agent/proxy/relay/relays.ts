@@ -7,7 +7,7 @@ import type { BufferPool } from "../io/buffers.ts";
 import { closeQuietly, type Conn } from "../io/conn.ts";
 import { isWithin } from "../io/deadlines.ts";
 import { type Balancer, type Load, readmit } from "../routing/balancer.ts";
-import { type Holder, type Occupant, Shares } from "../io/shares.ts";
+import { FairPool, type Occupant, type PoolUser } from "../io/fair_pool.ts";
 import { type Attempt, dialWorkload, type LocalWorkload } from "../sleep/local_workloads.ts";
 import type { RelayedPort, RelayTable, RelayTarget } from "../types.ts";
 import { type Datagrams, exchangeDatagrams, WorkloadDatagrams } from "./datagrams.ts";
@@ -44,15 +44,15 @@ export class Relays {
   /** Resolved by the next {@linkcode Relays.apply}. */
   #changed = Promise.withResolvers<void>();
   #isStopped = false;
-  readonly #pools: Record<Protocol, Shares>;
+  readonly #pools: Record<Protocol, FairPool>;
   readonly #pump: Pump;
 
   constructor(private readonly options: RelaysOptions) {
     const { buffers, limits, total } = options.context;
     this.#pump = new Pump(buffers);
     this.#pools = {
-      tcp: new Shares(limits.maxRelays, total),
-      udp: new Shares(limits.maxDatagramClients, total),
+      tcp: new FairPool(limits.maxRelays, total),
+      udp: new FairPool(limits.maxDatagramClients, total),
     };
   }
 
@@ -121,13 +121,13 @@ export class Relays {
    */
   async #run(
     client: Closable,
-    { protocol, holder }: { protocol: Protocol; holder: Holder },
+    { protocol, holder }: { protocol: Protocol; holder: PoolUser },
     work: (relay: Relay) => Promise<void>,
   ): Promise<boolean> {
     const { counters, notices } = this.options.context;
     const relay = new Relay(client, { address: holder.client, protocol }, this.options.context);
-    using place = this.#isStopped ? undefined : this.#pools[protocol].take(holder, relay);
-    if (place === undefined) {
+    using slot = this.#isStopped ? undefined : this.#pools[protocol].take(holder, relay);
+    if (slot === undefined) {
       counters.relaysRefused++;
       return false;
     }
@@ -271,7 +271,7 @@ function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
  * Returns the client and workload to which a new relay's pool slot is charged. All replicas of a service are
  * charged under the id of the first replica.
  */
-function holderOf({ address, find }: Ends): Holder {
+function holderOf({ address, find }: Ends): PoolUser {
   return { client: address, workload: find().targets[0]?.id ?? "" };
 }
 

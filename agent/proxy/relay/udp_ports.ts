@@ -1,13 +1,13 @@
 import { shareUdpPort } from "../../../runtime/deno/listeners.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { addressOf, closeQuietly } from "../io/conn.ts";
-import { type Place, Shares } from "../io/shares.ts";
+import { FairPool, type PoolSlot } from "../io/fair_pool.ts";
 import { DATAGRAM_BYTES, type Datagrams, DatagramSender } from "./datagrams.ts";
 
 /**
  * Maximum number of clients of a UDP socket. The limit is necessary because source addresses can be spoofed.
  * At the limit, a new client evicts the oldest client of the address that has the most clients (see
- * `Shares`).
+ * `FairPool`).
  */
 export const MAX_UDP_CLIENTS = 1_024;
 /**
@@ -36,7 +36,7 @@ export class UdpPort {
   readonly #sender: DatagramSender;
   /** Clients by address and port. */
   readonly #clients = new Map<string, UdpClient>();
-  readonly #places = new Shares(MAX_UDP_CLIENTS);
+  readonly #slots = new FairPool(MAX_UDP_CLIENTS);
   readonly #ended: Promise<void>;
 
   /**
@@ -84,10 +84,13 @@ export class UdpPort {
     if (known) return known;
     const client = new UdpClient(this.#sender, address, () => {
       if (this.#clients.get(key) === client) this.#clients.delete(key);
-      place?.release();
+      slot?.release();
     });
     const holder = { client: client.hostname, workload: "" };
-    const place: Place | undefined = this.#places.take(holder, { isIdle: true, evict: () => client.close() });
+    const slot: PoolSlot | undefined = this.#slots.take(holder, {
+      isIdle: true,
+      evict: () => client.close(),
+    });
     this.#clients.set(key, client);
     this.serve(client);
     return client;

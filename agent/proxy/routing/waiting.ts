@@ -1,10 +1,10 @@
 import { HttpError, type Retry } from "../http_error.ts";
-import { type Place, Shares } from "../io/shares.ts";
+import { FairPool, type PoolSlot } from "../io/fair_pool.ts";
 import type { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 
 /** A waiting request takes one pool slot per this many bytes that it may buffer, and at least one slot. */
-export const PLACE_BYTES = 16 * 1024;
+export const SLOT_BYTES = 16 * 1024;
 /** How often a queue of waiting requests releases requests for a retry, in milliseconds. */
 export const RETRY_MS = 100;
 /** Number of waiting requests that a queue releases at once. */
@@ -14,11 +14,11 @@ type Limits = Pick<ProxyLimits, "maxWaitingBytes" | "staleRouteWaitMs" | "switch
 
 /** The requests of one worker that could not be delivered and are waiting for a retry. */
 export class WaitingRequests {
-  readonly places: Shares;
+  readonly slots: FairPool;
   readonly #queues = new Map<string, Queue>();
 
   constructor(readonly limits: Limits, readonly counters: { waitingRequests: number }) {
-    this.places = new Shares(Math.ceil(limits.maxWaitingBytes / PLACE_BYTES));
+    this.slots = new FairPool(Math.ceil(limits.maxWaitingBytes / SLOT_BYTES));
   }
 
   /** Releases one waiting request from each queue, to try the new routes. */
@@ -49,7 +49,7 @@ export interface WaitOptions {
 /** The waiting state of one request, from the first failed attempt until the response begins. */
 export class Wait {
   readonly #startedMs = performance.now();
-  readonly #places: Place[] = [];
+  readonly #slots: PoolSlot[] = [];
   /** How long after `#startedMs` the request makes the last attempt, in milliseconds. */
   #patienceMs = 0;
   #failures = 0;
@@ -83,8 +83,8 @@ export class Wait {
   /** Releases the request's pool slots, and prevents further attempts. Idempotent. */
   end(): void {
     this.#isEnded = true;
-    if (this.#places.length > 0) this.all.counters.waitingRequests--;
-    for (const place of this.#places.splice(0)) place.release();
+    if (this.#slots.length > 0) this.all.counters.waitingRequests--;
+    for (const slot of this.#slots.splice(0)) slot.release();
     this.#queue?.leave(this);
     this.#queue = undefined;
     this.wake();
@@ -124,10 +124,10 @@ export class Wait {
 
   #takePlaces({ workload }: Retry): boolean {
     const { client, bytes } = this.options;
-    while (!this.#isEnded && this.#places.length < Math.max(1, bytes / PLACE_BYTES)) {
-      const place = this.all.places.take({ client, workload }, { evict: () => this.end() });
-      if (place === undefined) return false;
-      if (this.#places.push(place) === 1) this.all.counters.waitingRequests++;
+    while (!this.#isEnded && this.#slots.length < Math.max(1, bytes / SLOT_BYTES)) {
+      const slot = this.all.slots.take({ client, workload }, { evict: () => this.end() });
+      if (slot === undefined) return false;
+      if (this.#slots.push(slot) === 1) this.all.counters.waitingRequests++;
     }
     return !this.#isEnded;
   }

@@ -3,7 +3,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { HttpError, type Retry } from "../http_error.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
-import { BATCH, PLACE_BYTES, RETRY_MS, Wait, WaitingRequests } from "./waiting.ts";
+import { BATCH, RETRY_MS, SLOT_BYTES, Wait, WaitingRequests } from "./waiting.ts";
 
 /** Requests for a site that fails for `reason`, and without one answers after `responseMs`. */
 class Site {
@@ -39,8 +39,8 @@ class Site {
   }
 }
 
-function waitingRequests(places = 1_000): WaitingRequests {
-  return new WaitingRequests({ ...DEFAULT_LIMITS, maxWaitingBytes: places * PLACE_BYTES }, {
+function waitingRequests(slots = 1_000): WaitingRequests {
+  return new WaitingRequests({ ...DEFAULT_LIMITS, maxWaitingBytes: slots * SLOT_BYTES }, {
     waitingRequests: 0,
   });
 }
@@ -61,7 +61,7 @@ Deno.test("requests wait 30 s for a switch, and 2 s for the news of one", async 
     await time.tick(waitMs - 1_901);
     assert.equal(site.failed, 0);
     await time.tick(1);
-    assert.deepEqual([site.failed, site.all.places.size, site.all.counters.waitingRequests], [100, 0, 0]);
+    assert.deepEqual([site.failed, site.all.slots.size, site.all.counters.waitingRequests], [100, 0, 0]);
   }
 });
 
@@ -88,7 +88,7 @@ Deno.test("slow responses do not keep the other requests waiting", async () => {
 
 Deno.test("rule 8: waiting requests are limited in number and bytes, and keep nobody out", async () => {
   using time = new FakeTime();
-  for (const [bytes, kept] of [[100, 20], [4 * PLACE_BYTES, 5]]) {
+  for (const [bytes, kept] of [[100, 20], [4 * SLOT_BYTES, 5]]) {
     const all = waitingRequests(20),
       shop = new Site(all),
       blog = new Site(all, "blog"),
@@ -101,7 +101,7 @@ Deno.test("rule 8: waiting requests are limited in number and bytes, and keep no
     shop.ask(50, { bytes });
     shop.reason = blog.reason = visitor.reason = undefined;
     await time.tick(3 * RETRY_MS);
-    assert.deepEqual([blog.answered, visitor.answered, all.places.size, all.counters.waitingRequests], [
+    assert.deepEqual([blog.answered, visitor.answered, all.slots.size, all.counters.waitingRequests], [
       3,
       2,
       0,

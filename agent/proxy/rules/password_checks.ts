@@ -2,7 +2,7 @@ import { networkOf } from "../../../gossip/net/unauthenticated_connections.ts";
 import { nodeModule } from "../../../runtime/deno/modules.ts";
 import { latin1 } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
-import { type Holder, Shares } from "../io/shares.ts";
+import { FairPool, type PoolUser } from "../io/fair_pool.ts";
 
 /**
  * Maximum number of password checks that can wait in one worker. Clients share these slots fairly, and a
@@ -40,7 +40,7 @@ export class PasswordChecks {
    * once.
    */
   readonly #pending = new Map<string, Promise<boolean>>();
-  readonly #places = new Shares(MAX_WAITING_CHECKS);
+  readonly #slots = new FairPool(MAX_WAITING_CHECKS);
   /** The waiting checks by client, in round-robin order. */
   readonly #turns = new Map<string, Set<() => Promise<void>>>();
   #isRunning = false;
@@ -54,7 +54,7 @@ export class PasswordChecks {
    */
   async accepts(
     authorization: string,
-    { users, holder }: { users: readonly string[]; holder: Holder },
+    { users, holder }: { users: readonly string[]; holder: PoolUser },
   ): Promise<boolean> {
     const credentials = credentialsOf(authorization);
     if (credentials === undefined) return false;
@@ -77,19 +77,19 @@ export class PasswordChecks {
     return true;
   }
 
-  async #inTurn(holder: Holder, verify: () => ReturnType<Verify>): Promise<boolean> {
+  async #inTurn(holder: PoolUser, verify: () => ReturnType<Verify>): Promise<boolean> {
     const { promise, resolve, reject } = Promise.withResolvers<boolean | undefined>();
     const crowded = () => new HttpError(429, "too many password checks are waiting");
     const client = networkOf(holder.client).network;
     const check = () => verify().then(resolve, reject);
-    using place = this.#places.take(holder, {
+    using slot = this.#slots.take(holder, {
       evict: () => {
         const checks = this.#turns.get(client);
         if (checks?.delete(check) && checks.size === 0) this.#turns.delete(client);
         reject(crowded());
       },
     });
-    if (place === undefined) throw crowded();
+    if (slot === undefined) throw crowded();
     this.#turns.set(client, (this.#turns.get(client) ?? new Set()).add(check));
     if (!this.#isRunning) void this.#run();
     const isRight = await promise;

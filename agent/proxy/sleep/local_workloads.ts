@@ -3,9 +3,9 @@ import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { connectTcp } from "../../../runtime/lib/tcp.ts";
 import { type HopRefusal, Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { Shares } from "../io/shares.ts";
+import { FairPool } from "../io/fair_pool.ts";
 import type { LocalUpstream, WorkloadActivity } from "../types.ts";
-import { Rush } from "./rush.ts";
+import { ConnectionPacer } from "./connection_pacer.ts";
 
 /** Maximum retry delay while a starting workload refuses connections, in milliseconds. */
 const MAX_RETRY_MS = 250;
@@ -15,7 +15,7 @@ const RETRY_SHARE = 1 / 8;
  * How long the pacing of new connections ({@linkcode Rush}) continues after a workload's startup period, or
  * after a health check that passes later, in milliseconds.
  */
-const RUSH_MS = 10_000;
+const PACING_MS = 10_000;
 /**
  * How long a request waits here for a starting workload, in milliseconds. The request is then handed back to
  * the node that the client connected to, which enforces the overall wait limit.
@@ -42,7 +42,7 @@ export class LocalWorkload {
    * which have already accepted a connection.
    */
   starting?: { untilMs: number; ports: Set<number>; isWoken: boolean };
-  rush?: Rush;
+  rush?: ConnectionPacer;
   /** Start time that was last passed to {@linkcode LocalWorkloads.started}, milliseconds since the epoch. */
   startedAtMs?: number;
 
@@ -103,12 +103,12 @@ export class LocalWorkloads {
    * entry is kept until the routes contain the new address.
    */
   readonly #moved = new Map<string, string>();
-  readonly #waits: Shares;
+  readonly #waits: FairPool;
   /** Completion checks of the pending drains, called whenever a request or connection ends or becomes long-lived. */
   readonly #drains = new Set<() => void>();
 
   constructor(private readonly options: LocalWorkloadsOptions) {
-    this.#waits = new Shares(options.limits.maxHeldRequests);
+    this.#waits = new FairPool(options.limits.maxHeldRequests);
   }
 
   /** Returns the counters of the workload with this IP address. */
@@ -237,7 +237,7 @@ export class LocalWorkloads {
       ...starting.untilMs > next.untilMs ? starting : next,
       ports: new Set<number>(),
     };
-    workload.rush = new Rush(Math.max(untilMs, this.options.now()) + RUSH_MS);
+    workload.rush = new ConnectionPacer(Math.max(untilMs, this.options.now()) + PACING_MS);
   }
 
   /** Returns the timeout for connecting to a port, milliseconds. It is longer while the workload is asleep or may be starting. */
@@ -282,8 +282,8 @@ export class LocalWorkloads {
     const tooMany = () => refusal(`the workload is ${state}, and too many requests wait already`, "busy");
     const evicted = new AbortController();
     const holder = { client: attempt.client, workload: address };
-    using place = this.#waits.take(holder, { evict: () => evicted.abort(tooMany()) });
-    if (place === undefined) throw tooMany();
+    using slot = this.#waits.take(holder, { evict: () => evicted.abort(tooMany()) });
+    if (slot === undefined) throw tooMany();
     return await start(AbortSignal.any([attempt.signal, evicted.signal]));
   }
 

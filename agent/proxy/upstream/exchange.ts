@@ -187,7 +187,7 @@ export class Exchange {
   #takeIdle(): UpstreamConnection | undefined {
     const { context, client, upgrade, isSafe } = this.options;
     const connection = upgrade ? undefined : context.upstreams.takeIdle(this.upstream, { fresh: !isSafe });
-    connection?.place?.assign(client, workloadOf(this.route));
+    connection?.slot?.assign(client, workloadOf(this.route));
     return connection;
   }
 

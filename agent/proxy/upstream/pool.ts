@@ -8,7 +8,7 @@ import type { Conn, WriteHalf } from "../io/conn.ts";
 import type { Deadlines, Watched } from "../io/deadlines.ts";
 import { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
-import { type Holder, type Place, Shares } from "../io/shares.ts";
+import { FairPool, type PoolSlot, type PoolUser } from "../io/fair_pool.ts";
 import { type Attempt, LocalWorkload, type LocalWorkloads } from "../sleep/local_workloads.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
 import { closeQuietly } from "../io/conn.ts";
@@ -39,7 +39,7 @@ interface Target {
   /** Idle connections, reused in LIFO order so that surplus connections reach their idle timeout. */
   readonly idle: UpstreamConnection[];
   /** Pool slots of all connections to this address, including connections that are still being opened. */
-  readonly places: Shares;
+  readonly slots: FairPool;
   retired: boolean;
   /** Usage counters of the workload at this address; unused if the address is another node's proxy. */
   readonly workload: LocalWorkload;
@@ -59,7 +59,7 @@ export class UpstreamConnection implements Watched {
    * The connection's slot in the upstream's pool. The slot is charged to the client and workload of the
    * latest request.
    */
-  place?: Place;
+  slot?: PoolSlot;
   /** Whether the connection was evicted to free a pool slot for another client or workload. */
   isEvicted = false;
 
@@ -183,15 +183,15 @@ export class UpstreamPool {
    */
   async connect(
     upstream: Upstream,
-    { holder, signal, isHttp2 = false }: { holder: Holder; signal?: AbortSignal; isHttp2?: boolean },
+    { holder, signal, isHttp2 = false }: { holder: PoolUser; signal?: AbortSignal; isHttp2?: boolean },
   ): Promise<UpstreamConnection> {
     const target = this.#target(upstream);
     const { limits, workloads } = this.options;
     const timeout = new AbortController();
     const opening = new UpstreamOccupant(timeout);
-    if (target.places.size >= target.places.max) target.idle[0]?.close();
-    const place = target.places.take(holder, opening);
-    if (place === undefined) throw new UpstreamFull();
+    if (target.slots.size >= target.slots.max) target.idle[0]?.close();
+    const slot = target.slots.take(holder, opening);
+    if (slot === undefined) throw new UpstreamFull();
     target.workload.inUse++;
     const timeoutMs = upstream.kind === "tcp"
       ? workloads.timeoutMs(target.workload, upstream.port)
@@ -205,12 +205,12 @@ export class UpstreamPool {
         ? new Http2WorkloadConn(dialed, (isBusy) => this.setLasting(upstreamConn, !isBusy))
         : dialed;
       const upstreamConn = new UpstreamConnection(conn, target, this, this.options.buffers);
-      upstreamConn.place = place;
+      upstreamConn.slot = slot;
       opening.opened(upstreamConn);
       this.options.deadlines.add(upstreamConn);
       return upstreamConn;
     } catch (error) {
-      place.release();
+      slot.release();
       workloads.leave(target.workload);
       signal?.throwIfAborted();
       if (timeout.signal.reason instanceof UpstreamFull) throw timeout.signal.reason;
@@ -278,7 +278,7 @@ export class UpstreamPool {
 
   forget(conn: UpstreamConnection): void {
     this.options.deadlines.remove(conn);
-    conn.place?.release();
+    conn.slot?.release();
     const at = conn.target.idle.indexOf(conn);
     if (at >= 0) conn.target.idle.splice(at, 1);
     else this.#leave(conn);
@@ -330,10 +330,10 @@ export class UpstreamPool {
       target = undefined;
     }
     if (target === undefined) {
-      const places = new Shares(this.options.limits.maxUpstreamConnections);
+      const slots = new FairPool(this.options.limits.maxUpstreamConnections);
       this.#targets.set(
         key,
-        target = { idle: [], places, retired: false, workload: workload ?? new LocalWorkload(0) },
+        target = { idle: [], slots, retired: false, workload: workload ?? new LocalWorkload(0) },
       );
     }
     this.#byUpstream.set(upstream, target);

@@ -23,7 +23,7 @@ import { WaitingRequests } from "../routing/waiting.ts";
 import type { Link } from "../rpc/link.ts";
 import { Clients } from "../rules/clients.ts";
 import { PasswordChecks, type Verify } from "../rules/password_checks.ts";
-import { Shares } from "../io/shares.ts";
+import { FairPool } from "../io/fair_pool.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { AccessLog, type AccessLogOptions } from "../telemetry/access_log.ts";
 import { Counters } from "../telemetry/counters.ts";
@@ -144,7 +144,7 @@ export class ProxyWorker {
     });
     const verify: Verify = (password, hash) =>
       supervisor.call("verify", password, hash) as ReturnType<Verify>;
-    const total = new Shares(limits.maxTotal);
+    const total = new FairPool(limits.maxTotal);
     const context = this.#context = {
       limits,
       buffers,
@@ -159,7 +159,7 @@ export class ProxyWorker {
       stale: new StaleRoutes({ now, report: (route) => supervisor.notify("stale", route) }),
       waiting: new WaitingRequests(limits, counters),
       total,
-      streams: new Shares(limits.maxOpenStreams, total),
+      streams: new FairPool(limits.maxOpenStreams, total),
       routes: new RouteTable([], { balancer: this.#balancer }),
       sites: new Sites({ domains: [] }, settings.sites),
       now,

@@ -61,7 +61,7 @@ export interface AttestationsOptions {
    * Called after each response with a valid signature. `deed` is `contradiction` if the response contradicts the state that the
    * node has published.
    */
-  onDeed?(nodeId: string, deed: "attested" | "contradiction"): void;
+  onReputationEvent?(nodeId: string, deed: "attested" | "contradiction"): void;
 }
 
 type Response = MessageInitShape<typeof AttestResponseSchema>;
@@ -98,7 +98,9 @@ export class Attestations {
     const judged = "reason" in result ? result : this.#compare(result, { nodeId, type, workload });
     const verified = !("reason" in judged);
     // A response without a valid signature does not affect the node's reputation, because another node could have sent it.
-    if (!("reason" in result)) this.#options.onDeed?.(nodeId, verified ? "attested" : "contradiction");
+    if (!("reason" in result)) {
+      this.#options.onReputationEvent?.(nodeId, verified ? "attested" : "contradiction");
+    }
     observe?.({ kind: "asked", type, result: verified ? "verified" : "refused", latencyMs });
     const common = { nodeName: view.nodeName(nodeId), nodeId, type, latencyMs };
     if ("reason" in judged) return { ...common, verified, reason: judged.reason };

@@ -92,7 +92,7 @@ export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
         nowMs: Date.now,
         elapsedMs: () => performance.now(),
         observe,
-        onDeed: (id, deed) => beacon.note(id, deed),
+        onReputationEvent: (id, deed) => beacon.note(id, deed),
       });
       beacon.connect(membership, { nodes, sampleProof });
       return {

@@ -17,12 +17,12 @@ import type { BeaconObservation } from "./observation.ts";
 import { registrationText, Registry, type RegistryState } from "./registry.ts";
 import type { BeaconConfig, RegistryEndpoint } from "../../config.ts";
 import {
-  type Deed,
   haveMoved,
+  type PeerReport,
   Reputation,
+  type ReputationEvent,
   type ReputationScore,
   type SharedObservation,
-  type Testimony,
 } from "./reputation.ts";
 
 /** Default settings of a node's beacon. */
@@ -59,7 +59,7 @@ export interface BeaconSources {
    * Verifies the published proof of a random workload on another node. Returns the node's id and the result; undefined if no node
    * has published a proof.
    */
-  sampleProof?(): { nodeId: string; deed: Deed } | undefined;
+  sampleProof?(): { nodeId: string; deed: ReputationEvent } | undefined;
 }
 
 export interface NodeBeaconOptions {
@@ -144,7 +144,7 @@ export class NodeBeacon implements AsyncDisposable {
   }
 
   /** Records an event that improves or worsens the reputation of another node. */
-  note(nodeId: string, deed: Deed): void {
+  note(nodeId: string, deed: ReputationEvent): void {
     this.#reputation.note(nodeId, deed, performance.now());
   }
 
@@ -235,7 +235,7 @@ export class NodeBeacon implements AsyncDisposable {
     const nowMs = performance.now();
     const testimonies = (this.#sources?.nodes() ?? []).flatMap((
       { id, isSelf, isVerified, life, header },
-    ): Testimony[] =>
+    ): PeerReport[] =>
       isSelf || !isVerified || life !== "live" || header === undefined ? [] : [{
         by: id,
         observations: header.observations.map(({ nodeId, score, weight }) => ({

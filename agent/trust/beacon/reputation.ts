@@ -1,5 +1,5 @@
 /** Observed event that improves or worsens the reputation of another node. */
-export type Deed =
+export type ReputationEvent =
   | "probe-answered"
   | "probe-failed"
   /** The node started a workload as requested. */
@@ -21,7 +21,7 @@ export type Deed =
   | "contradiction";
 
 /** Weight of each event in a node's reputation: `good` improves it, `bad` worsens it. */
-export const DEEDS: Readonly<Record<Deed, { good: number } | { bad: number }>> = {
+export const EVENT_WEIGHTS: Readonly<Record<ReputationEvent, { good: number } | { bad: number }>> = {
   "probe-answered": { good: 0.05 },
   "probe-failed": { bad: 0.25 },
   "spawn-kept": { good: 1 },
@@ -39,16 +39,16 @@ export const START_WEIGHT = 10;
 /** Maximum total weight of a node's events. The cap ensures that new failures still count after a long good record. */
 export const MAX_EVIDENCE = 200;
 /** Maximum total weight of the observations that other nodes share about one node. */
-export const MAX_HEARSAY = 20;
+export const MAX_PEER_WEIGHT = 20;
 /** Maximum weight of one observer's observation of a node. */
-const HEARSAY_EACH = 4;
+const MAX_WEIGHT_PER_PEER = 4;
 /** Half-life of an event's weight, milliseconds. */
 export const HALF_LIFE_MS = 86_400_000;
 /**
  * Maximum number of nodes whose reputation events are stored. Beyond the limit, the least recently observed
  * node is evicted.
  */
-export const MAX_JUDGED = 16_384;
+export const MAX_RATED_NODES = 16_384;
 /** Maximum number of observations that a node shares. The worst scores take precedence, then the highest weights. */
 export const MAX_SHARED_OBSERVATIONS = 12;
 /** Minimum weight that an observation needs in order to be shared with other nodes. */
@@ -65,7 +65,7 @@ export interface SharedObservation {
 }
 
 /** The observations that another node has published in a verified state. */
-export interface Testimony {
+export interface PeerReport {
   /** Id of the observing node. */
   by: string;
   observations: readonly SharedObservation[];
@@ -92,7 +92,7 @@ interface Evidence {
  * Aggregate of the observations that other nodes share about one node: weighted median of the scores, total weight, and number of
  * observers.
  */
-interface Hearsay {
+interface PeerOpinion {
   score: number;
   weight: number;
   observers: number;
@@ -102,14 +102,14 @@ interface Hearsay {
  * Calculates the reputation of other nodes from two sources: the events that this node has observed, and the
  * weighted median of the observations that other nodes share. A pure state machine.
  *
- * An observer's weight depends on the observer's own reputation, and is at most {@linkcode HEARSAY_EACH}. All
- * observers together weigh at most {@linkcode MAX_HEARSAY}. Dishonest observers with less than half of the
+ * An observer's weight depends on the observer's own reputation, and is at most {@linkcode MAX_WEIGHT_PER_PEER}. All
+ * observers together weigh at most {@linkcode MAX_PEER_WEIGHT}. Dishonest observers with less than half of the
  * weight cannot move the median out of the range of the honest scores.
  */
 export class Reputation {
   readonly #selfId: string;
   readonly #seen = new Map<string, Evidence>();
-  #hearsay: ReadonlyMap<string, Hearsay> = new Map();
+  #hearsay: ReadonlyMap<string, PeerOpinion> = new Map();
 
   constructor(options: { selfId: string }) {
     this.#selfId = options.selfId;
@@ -121,10 +121,10 @@ export class Reputation {
   }
 
   /** Adds an event that this node has observed. */
-  note(nodeId: string, deed: Deed, nowMs: number): void {
+  note(nodeId: string, deed: ReputationEvent, nowMs: number): void {
     if (nodeId === this.#selfId) return;
     const { good, bad } = this.#evidence(nodeId, nowMs);
-    const counts = DEEDS[deed];
+    const counts = EVENT_WEIGHTS[deed];
     const next = {
       good: good + ("good" in counts ? counts.good : 0),
       bad: bad + ("bad" in counts ? counts.bad : 0),
@@ -132,14 +132,14 @@ export class Reputation {
     const scale = Math.min(1, MAX_EVIDENCE / (next.good + next.bad));
     this.#seen.delete(nodeId);
     this.#seen.set(nodeId, { good: next.good * scale, bad: next.bad * scale, atMs: nowMs });
-    if (this.#seen.size > MAX_JUDGED) this.#seen.delete(this.#seen.keys().next().value!);
+    if (this.#seen.size > MAX_RATED_NODES) this.#seen.delete(this.#seen.keys().next().value!);
   }
 
   /**
    * Replaces the observations that other nodes have shared. Ignores observations that a node shares about itself, and duplicate
    * observations of a node by the same observer.
    */
-  hear(testimonies: Iterable<Testimony>, nowMs: number): void {
+  hear(testimonies: Iterable<PeerReport>, nowMs: number): void {
     const said = new Map<string, { score: number; weight: number }[]>();
     for (const { by, observations } of testimonies) {
       if (by === this.#selfId) continue;
@@ -149,18 +149,18 @@ export class Reputation {
         if (known.has(nodeId) || !(score >= 0 && score <= 1_000) || !(weight > 0)) continue;
         known.add(nodeId);
         const seen = Math.min(weight, MAX_EVIDENCE);
-        const counts = trust * HEARSAY_EACH * seen / (seen + START_WEIGHT);
+        const counts = trust * MAX_WEIGHT_PER_PEER * seen / (seen + START_WEIGHT);
         const list = said.get(nodeId) ?? [];
         list.push({ score: score / 1_000, weight: counts });
         said.set(nodeId, list);
       }
     }
-    const hearsay = new Map<string, Hearsay>();
+    const hearsay = new Map<string, PeerOpinion>();
     for (const [nodeId, words] of said) {
       const weight = words.reduce((sum, word) => sum + word.weight, 0);
       hearsay.set(nodeId, {
         score: weightedMedian(words),
-        weight: Math.min(MAX_HEARSAY, weight),
+        weight: Math.min(MAX_PEER_WEIGHT, weight),
         observers: words.length,
       });
     }

@@ -3,12 +3,12 @@ import {
   HALF_LIFE_MS,
   haveMoved,
   MAX_EVIDENCE,
-  MAX_HEARSAY,
-  MAX_JUDGED,
+  MAX_PEER_WEIGHT,
+  MAX_RATED_NODES,
   MAX_SHARED_OBSERVATIONS,
+  type PeerReport,
   Reputation,
   START_WEIGHT,
-  type Testimony,
 } from "./reputation.ts";
 
 const reputation = () => new Reputation({ selfId: "me" });
@@ -17,7 +17,7 @@ function many(to: Reputation, nodeId: string, deed: Parameters<Reputation["note"
   for (let i = 0; i < times; i++) to.note(nodeId, deed, 0);
 }
 
-const says = (by: string, nodeId: string, score: number, weight = 100): Testimony => ({
+const says = (by: string, nodeId: string, score: number, weight = 100): PeerReport => ({
   by,
   observations: [{ nodeId, score, weight }],
 });
@@ -67,7 +67,7 @@ Deno.test("the weighted median of others' observations counts up to its limit", 
   // Own observations limit the influence of a dishonest majority.
   many(mine, "x", "spawn-kept", MAX_EVIDENCE);
   mine.hear(Array.from({ length: 500 }, (_, i) => says(`l${i}`, "x", 0)), 0);
-  const worst = (START_WEIGHT * 0.5 + MAX_EVIDENCE) / (START_WEIGHT + MAX_EVIDENCE + MAX_HEARSAY);
+  const worst = (START_WEIGHT * 0.5 + MAX_EVIDENCE) / (START_WEIGHT + MAX_EVIDENCE + MAX_PEER_WEIGHT);
   assert.equal(mine.judge("x", 0.5, 0).score, worst);
 });
 
@@ -115,7 +115,7 @@ Deno.test("small changes of observations are not announced", () => {
 
 Deno.test("the number of rated nodes is bounded", () => {
   const mine = reputation();
-  for (let i = 0; i <= MAX_JUDGED; i++) mine.note(`n${i}`, "probe-answered", i);
-  assert.equal(mine.size, MAX_JUDGED);
-  assert.equal(mine.judge("n0", 0.5, MAX_JUDGED).ownWeight, 0);
+  for (let i = 0; i <= MAX_RATED_NODES; i++) mine.note(`n${i}`, "probe-answered", i);
+  assert.equal(mine.size, MAX_RATED_NODES);
+  assert.equal(mine.judge("n0", 0.5, MAX_RATED_NODES).ownWeight, 0);
 });

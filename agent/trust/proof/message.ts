@@ -4,7 +4,7 @@ import {
   WorkloadProofSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type IdentityClaim, SIGNATURE_BYTES, verifyClaim } from "../beacon/identity.ts";
-import type { Deed } from "../beacon/reputation.ts";
+import type { ReputationEvent } from "../beacon/reputation.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { contradiction, contradictionBetween, NUMBER_FIELDS, parseBody, type ProofBody } from "./body.ts";
 import { hashOf, isSigned, type ProofEntry } from "./entry.ts";
@@ -108,7 +108,9 @@ export interface ProofSampleOptions {
  * result as an event for the node's reputation. Returns undefined if there is no proof, or if the node's key
  * is unknown.
  */
-export function sampleProof(options: ProofSampleOptions): { nodeId: string; deed: Deed } | undefined {
+export function sampleProof(
+  options: ProofSampleOptions,
+): { nodeId: string; deed: ReputationEvent } | undefined {
   const proven = options.list().filter(({ isSelf, isLive, workload }) =>
     !isSelf && isLive && workload.proof !== undefined
   );

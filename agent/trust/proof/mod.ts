@@ -41,7 +41,7 @@ const EXPORT_MS = 10_000;
  * The reputation event for each result of verifying a node's proof log. `UNKNOWN` means that the log is
  * unavailable, and causes no event.
  */
-const DEED_OF_LOG = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
+const EVENT_OF_VERDICT = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
 
 export interface ProofsOptions {
   config: AgentConfig;
@@ -107,7 +107,7 @@ export function openProofs(
         announced: (id) => announcedProof(findWorkload(view, id)?.workload.proof),
         observe,
         onVerdict(nodeId, result) {
-          const deed = DEED_OF_LOG[result];
+          const deed = EVENT_OF_VERDICT[result];
           if (deed !== undefined) beacon.note(nodeId, deed);
         },
       });

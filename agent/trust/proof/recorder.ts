@@ -64,7 +64,7 @@ interface Tracked {
 }
 
 /** Event to record in a proof, such as the start or exit of a workload. */
-interface Occasion {
+interface ProofEvent {
   id: string;
   kind: ProofKind;
   workload?: Workload;
@@ -253,7 +253,7 @@ export class ProofRecorder implements AsyncDisposable {
   // ---- Writing of proofs.
 
   /** Queues a proof, which is written once `after` resolves. Never rejects. */
-  async #note(occasion: Occasion, after?: Promise<void>): Promise<void> {
+  async #note(occasion: ProofEvent, after?: Promise<void>): Promise<void> {
     const { id, kind } = occasion;
     const tracked = this.#tracked.get(id) ?? {};
     this.#tracked.set(id, tracked);
@@ -272,7 +272,7 @@ export class ProofRecorder implements AsyncDisposable {
     }
   }
 
-  async #prove(tracked: Tracked, occasion: Occasion): Promise<void> {
+  async #prove(tracked: Tracked, occasion: ProofEvent): Promise<void> {
     const { id, workload, endedAtMs, exitCode } = occasion;
     const { engine, identity, logs, log, monotonicMs, nowMs, observe } = this.#options;
     const beganMs = monotonicMs();
@@ -356,14 +356,14 @@ export class ProofRecorder implements AsyncDisposable {
  * Reports whether a queued proof is still needed. A periodic proof is obsolete once the run has ended,
  * because a separate proof records the exit.
  */
-function isCurrent({ kind, workload, run }: Occasion): boolean {
+function isCurrent({ kind, workload, run }: ProofEvent): boolean {
   if (kind !== "interval" && kind !== "resume") return true;
   const isAlive = workload?.phase === "running" || workload?.container?.status === "suspended";
   return isAlive && workload.record.generation === run?.generation;
 }
 
 /** Returns the kind of proof to write for an event, or undefined if the log already records the event. */
-function kindOf({ kind, run }: Occasion, tail: ProofTail | undefined): ProofKind | undefined {
+function kindOf({ kind, run }: ProofEvent, tail: ProofTail | undefined): ProofKind | undefined {
   const isOver = tail !== undefined && hasEnded(tail);
   if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;
   const isNewRun = tail === undefined || isOver || tail.body.generation < (run?.generation ?? 0);

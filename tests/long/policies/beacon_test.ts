@@ -14,7 +14,7 @@ import {
 } from "../../../agent/cluster/state/core/broadcast/state_digest.ts";
 import { GOSSIP } from "../../../agent/cluster/state/core/tags.ts";
 import { verifyBeacon } from "../../../agent/trust/beacon/testing.ts";
-import { DEEDS } from "../../../agent/trust/beacon/reputation.ts";
+import { EVENT_WEIGHTS } from "../../../agent/trust/beacon/reputation.ts";
 import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { startNodes, type TestNode } from "../../cluster/nodes.ts";
 import { until } from "../../support/until.ts";
@@ -187,7 +187,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
       };
       const { ownScore, ownWeight } = beacons.find(({ nodeName }) => nodeName === "n2")!;
       // Some probes may have failed; their weight is much lower.
-      const { bad } = DEEDS["state-forged"] as { bad: number };
+      const { bad } = EVENT_WEIGHTS["state-forged"] as { bad: number };
       assert.ok((1 - ownScore) * ownWeight < bad / 2, `${ownScore} of ${ownWeight}`);
     },
   );

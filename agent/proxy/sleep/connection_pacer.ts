@@ -17,7 +17,7 @@ export const FIRST_HANDSHAKE_MS = 50;
  * more handshakes are in progress than the workload's listen backlog holds, Linux responds with SYN cookies,
  * and can reset a connection on which a POST was already sent.
  */
-export class Rush {
+export class ConnectionPacer {
   readonly #handshakes = new Map<number, Semaphore>();
 
   /** `untilMs` is the time at which the pacing stops, on a monotonic clock. */

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { sleep } from "../../../runtime/lib/async.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
-import { FIRST_HANDSHAKE_MS, MAX_HANDSHAKES, Rush } from "./rush.ts";
+import { ConnectionPacer, FIRST_HANDSHAKE_MS, MAX_HANDSHAKES } from "./connection_pacer.ts";
 
 Deno.test("a port with a full backlog gets few handshakes at once, and delays no other", async () => {
   using time = new FakeTime();
-  const rush = new Rush(Infinity), { signal } = new AbortController();
+  const rush = new ConnectionPacer(Infinity), { signal } = new AbortController();
   let isFull = true, handshakes = 0;
   const dial = (signal: AbortSignal) => (handshakes++, isFull ? sleep(60_000, signal) : Promise.resolve());
   const all = Promise.all(Array.from({ length: 100 }, () => rush.connect({ port: 80, signal }, dial)));

@@ -1,9 +1,9 @@
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import type { Occupant, Place } from "../io/shares.ts";
+import type { Occupant, PoolSlot } from "../io/fair_pool.ts";
 
 /** The slots that the streams of one HTTP/2 connection occupy in the worker's stream pool. */
-export class StreamPlaces implements Occupant {
-  readonly #places: Place[] = [];
+export class StreamSlots implements Occupant {
+  readonly #slots: PoolSlot[] = [];
   #isClosed = false;
 
   /**
@@ -19,7 +19,7 @@ export class StreamPlaces implements Occupant {
    * a workload.
    */
   get isIdle(): boolean {
-    return this.#places[0]?.workload === "";
+    return this.#slots[0]?.workload === "";
   }
 
   /**
@@ -28,16 +28,16 @@ export class StreamPlaces implements Occupant {
    */
   resize(count: number): void {
     const { context: { streams }, client } = this.options;
-    const holder = client.place ?? { client: client.address, workload: "" };
-    while (this.#places.length > count) this.#places.pop()!.release();
+    const holder = client.slot ?? { client: client.address, workload: "" };
+    while (this.#slots.length > count) this.#slots.pop()!.release();
     if (this.isIdle && holder.workload !== "") {
-      for (const place of this.#places) place.assign(holder.client, holder.workload);
+      for (const slot of this.#slots) slot.assign(holder.client, holder.workload);
     }
-    while (this.#places.length < count && !this.#isClosed) {
-      const place = streams.take(holder, this);
-      if (place === undefined) this.evict();
-      else if (this.#isClosed) place.release(); // acquiring the slot has evicted this very connection
-      else this.#places.push(place);
+    while (this.#slots.length < count && !this.#isClosed) {
+      const slot = streams.take(holder, this);
+      if (slot === undefined) this.evict();
+      else if (this.#isClosed) slot.release(); // acquiring the slot has evicted this very connection
+      else this.#slots.push(slot);
     }
   }
 

@@ -1,7 +1,7 @@
 import { networkOf } from "../../../gossip/net/unauthenticated_connections.ts";
 
 /** The client and the workload to which a pool slot is charged. */
-export interface Holder {
+export interface PoolUser {
   /** IP address of the client. All addresses of an IPv6 /64 count as one. */
   readonly client: string;
   /** The workload or service that the client is using. Empty while that is unknown. */
@@ -31,53 +31,53 @@ const CROWDED_FRACTION = 1 / 10;
  *
  * Usage per client and workload is tracked only from when the pool fills up until it is half empty.
  */
-export class Shares {
-  readonly #places = new Set<Place>();
-  #census?: Census;
+export class FairPool {
+  readonly #slots = new Set<PoolSlot>();
+  #census?: UsageIndex;
 
   /**
    * Each slot also takes a slot in `parent`, an overall pool that several pools share. The parent must not
    * have a parent itself.
    */
-  constructor(readonly max: number, private readonly parent?: Shares) {}
+  constructor(readonly max: number, private readonly parent?: FairPool) {}
 
   get size(): number {
-    return this.#places.size;
+    return this.#slots.size;
   }
 
   /**
    * Acquires a slot, and evicts another occupant if necessary. Returns undefined if the pool is full and the
    * client or workload already has a fair share.
    */
-  take(holder: Holder, occupant: Occupant): Place | undefined {
+  take(holder: PoolUser, occupant: Occupant): PoolSlot | undefined {
     if (!this.#makeSpace(holder) || (this.parent && !this.parent.#makeSpace(holder))) return undefined;
-    const place = new Place(holder, occupant, this.#ledger);
-    this.#ledger.add(place);
-    return place;
+    const slot = new PoolSlot(holder, occupant, this.#ledger);
+    this.#ledger.add(slot);
+    return slot;
   }
 
   readonly #ledger: Ledger = {
-    add: (place) => {
-      this.#places.add(place);
-      this.#census?.add(place);
-      if (this.parent) this.parent.#ledger.add(place);
+    add: (slot) => {
+      this.#slots.add(slot);
+      this.#census?.add(slot);
+      if (this.parent) this.parent.#ledger.add(slot);
     },
-    move: (place) => {
-      this.#census?.remove(place);
-      this.#census?.add(place);
-      if (this.parent) this.parent.#ledger.move(place);
+    move: (slot) => {
+      this.#census?.remove(slot);
+      this.#census?.add(slot);
+      if (this.parent) this.parent.#ledger.move(slot);
     },
-    remove: (place) => {
-      this.#places.delete(place);
+    remove: (slot) => {
+      this.#slots.delete(slot);
       if (this.size < this.max / 2) this.#census = undefined;
-      this.#census?.remove(place);
-      if (this.parent) this.parent.#ledger.remove(place);
+      this.#census?.remove(slot);
+      if (this.parent) this.parent.#ledger.remove(slot);
     },
   };
 
-  #makeSpace(newcomer: Holder): boolean {
+  #makeSpace(newcomer: PoolUser): boolean {
     if (this.size < this.max) return true;
-    const victim = (this.#census ??= new Census(this.#places)).victim(newcomer);
+    const victim = (this.#census ??= new UsageIndex(this.#slots)).victim(newcomer);
     victim?.release();
     victim?.occupant.evict();
     return victim !== undefined;
@@ -85,15 +85,15 @@ export class Shares {
 }
 
 /** Callbacks through which a slot reports changes to the pool. */
-type Ledger = Record<"add" | "move" | "remove", (place: Place) => void>;
+type Ledger = Record<"add" | "move" | "remove", (slot: PoolSlot) => void>;
 
 /** A slot in a {@linkcode Shares} pool. */
-export class Place implements Holder, Disposable {
+export class PoolSlot implements PoolUser, Disposable {
   client: string;
   workload: string;
   #ledger?: Ledger;
 
-  constructor({ client, workload }: Holder, readonly occupant: Occupant, ledger: Ledger) {
+  constructor({ client, workload }: PoolUser, readonly occupant: Occupant, ledger: Ledger) {
     this.client = client;
     this.workload = workload;
     this.#ledger = ledger;
@@ -120,7 +120,7 @@ export class Place implements Holder, Disposable {
   }
 }
 
-type Side = keyof Holder;
+type Side = keyof PoolUser;
 const SIDES = ["client", "workload"] as const;
 const OTHER = { client: "workload", workload: "client" } as const;
 
@@ -129,66 +129,66 @@ interface Holding {
   /**
    * The slots, oldest first. A client's slots map to the workload, and a workload's slots map to the client.
    */
-  places: Map<Place, string>;
+  slots: Map<PoolSlot, string>;
   /** Number of slots per workload (for a client) or per client (for a workload). */
   counts: Map<string, number>;
 }
 
 /** Index of a pool's slots by client and by workload. */
-class Census {
+class UsageIndex {
   readonly #holdings = { client: new Map<string, Holding>(), workload: new Map<string, Holding>() };
   /**
    * The client and workload to which each slot is charged, with the client's network in place of the address.
    */
-  readonly #keys = new Map<Place, Holder>();
+  readonly #keys = new Map<PoolSlot, PoolUser>();
 
-  constructor(places: Iterable<Place>) {
-    for (const place of places) this.add(place);
+  constructor(slots: Iterable<PoolSlot>) {
+    for (const slot of slots) this.add(slot);
   }
 
-  add(place: Place): void {
-    const keys = keysOf(place);
-    this.#keys.set(place, keys);
+  add(slot: PoolSlot): void {
+    const keys = keysOf(slot);
+    this.#keys.set(slot, keys);
     for (const side of SIDES) {
-      const holding = this.#holdings[side].get(keys[side]) ?? { places: new Map(), counts: new Map() };
+      const holding = this.#holdings[side].get(keys[side]) ?? { slots: new Map(), counts: new Map() };
       const other = keys[OTHER[side]];
-      holding.places.set(place, other);
+      holding.slots.set(slot, other);
       holding.counts.set(other, (holding.counts.get(other) ?? 0) + 1);
       this.#holdings[side].set(keys[side], holding);
     }
   }
 
-  remove(place: Place): void {
-    const keys = this.#keys.get(place)!;
-    this.#keys.delete(place);
+  remove(slot: PoolSlot): void {
+    const keys = this.#keys.get(slot)!;
+    this.#keys.delete(slot);
     for (const side of SIDES) {
-      const { places, counts } = this.#holdings[side].get(keys[side])!;
+      const { slots, counts } = this.#holdings[side].get(keys[side])!;
       const other = keys[OTHER[side]];
       const left = counts.get(other)! - 1;
-      places.delete(place);
+      slots.delete(slot);
       if (left > 0) counts.set(other, left);
       else counts.delete(other);
-      if (places.size === 0) this.#holdings[side].delete(keys[side]);
+      if (slots.size === 0) this.#holdings[side].delete(keys[side]);
     }
   }
 
   /** Returns the slot to evict for a newcomer, or undefined if an eviction would not make the pool fairer. */
-  victim(newcomer: Holder): Place | undefined {
+  victim(newcomer: PoolUser): PoolSlot | undefined {
     const largest = this.#largest();
     if (largest === undefined) return undefined;
-    const { side, holding: { places, counts } } = largest;
+    const { side, holding: { slots, counts } } = largest;
     let partner = "";
     let most = 0;
     for (const [other, count] of counts) if (count >= most) [partner, most] = [other, count];
-    const isCrowded = side === "workload" && most < places.size * CROWDED_FRACTION;
-    let newest: Place | undefined;
-    for (const [place, other] of places) {
-      if ((other === partner || isCrowded) && place.occupant.isIdle) return place;
-      if (other === partner) newest = place;
+    const isCrowded = side === "workload" && most < slots.size * CROWDED_FRACTION;
+    let newest: PoolSlot | undefined;
+    for (const [slot, other] of slots) {
+      if ((other === partner || isCrowded) && slot.occupant.isIdle) return slot;
+      if (other === partner) newest = slot;
     }
     const keys = keysOf(newcomer);
     const own = this.#holdings[side].get(keys[side]);
-    const isFairer = places.size > (own?.places.size ?? 0) + 1 ||
+    const isFairer = slots.size > (own?.slots.size ?? 0) + 1 ||
       most > (own?.counts.get(keys[OTHER[side]]) ?? 0) + 1;
     return isFairer ? newest : undefined;
   }
@@ -197,13 +197,13 @@ class Census {
     let largest: { side: Side; holding: Holding } | undefined;
     for (const side of SIDES) {
       for (const holding of this.#holdings[side].values()) {
-        if (holding.places.size > (largest?.holding.places.size ?? 0)) largest = { side, holding };
+        if (holding.slots.size > (largest?.holding.slots.size ?? 0)) largest = { side, holding };
       }
     }
     return largest;
   }
 }
 
-function keysOf({ client, workload }: Holder): Holder {
+function keysOf({ client, workload }: PoolUser): PoolUser {
   return { client: client.includes(":") ? networkOf(client).network : client, workload };
 }

@@ -1,20 +1,20 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../gossip/random.ts";
-import { type Place, Shares } from "./shares.ts";
+import { FairPool, type PoolSlot } from "./fair_pool.ts";
 
 /** Returns a pool, a function that takes `count` places and returns those that it got, and the evicted places. */
-function open(max: number, parent?: Shares) {
-  const pool = new Shares(max, parent);
-  const evicted: Place[] = [];
+function open(max: number, parent?: FairPool) {
+  const pool = new FairPool(max, parent);
+  const evicted: PoolSlot[] = [];
   const take = (count: number, holder: (i: number) => [client: string, workload: string], isIdle = false) =>
     Array.from({ length: count }, (_, i) => {
       const [client, workload] = holder(i);
-      const place: Place | undefined = pool.take({ client, workload }, {
+      const slot: PoolSlot | undefined = pool.take({ client, workload }, {
         isIdle,
-        evict: () => evicted.push(place!),
+        evict: () => evicted.push(slot!),
       });
-      return place;
-    }).filter((place) => place !== undefined);
+      return slot;
+    }).filter((slot) => slot !== undefined);
   return { pool, take, evicted };
 }
 
@@ -23,7 +23,7 @@ Deno.test("a lone client fills a pool, and then yields up to half of it to anoth
   const first = take(150, () => ["a", "shop"]);
   assert.deepEqual([first.length, evicted.length], [100, 0]);
   assert.equal(take(150, () => ["b", "shop"]).length, 50);
-  assert.ok(evicted.every((place, i) => place === first[99 - i]), "the newest go first");
+  assert.ok(evicted.every((slot, i) => slot === first[99 - i]), "the newest go first");
   assert.equal(take(1, () => ["a", "shop"]).length, 0);
 });
 
@@ -43,7 +43,7 @@ Deno.test("no spreading over workloads or addresses takes the places of others",
       visitors.push(...visit());
       take(500, flood, isIdle);
       assert.deepEqual([visitors.length, pool.size], [10, 100], String(flood));
-      assert.ok(!evicted.some((place) => visitors.includes(place)), String(flood));
+      assert.ok(!evicted.some((slot) => visitors.includes(slot)), String(flood));
     }
   }
 });
@@ -56,7 +56,7 @@ Deno.test("among many small clients the oldest idle place is evicted before a bu
 });
 
 Deno.test("pools with a common parent evict from each other", () => {
-  const total = new Shares(10);
+  const total = new FairPool(10);
   const [one, other] = [open(10, total), open(10, total)];
   one.take(10, () => ["a", "db"]);
   assert.equal(other.take(2, () => ["b", "shop"]).length, 2);
@@ -65,18 +65,18 @@ Deno.test("pools with a common parent evict from each other", () => {
 
 Deno.test("a pool counts correctly while places come, go and change their holders", () => {
   const random = seededRandom(30);
-  const total = new Shares(12);
+  const total = new FairPool(12);
   const pools = [open(8, total), open(8, total)];
-  const places: Place[] = [];
+  const slots: PoolSlot[] = [];
   const holder = (): [string, string] => [`c${random.int(4)}`, `w${random.int(3)}`];
   for (let step = 0; step < 20_000; step++) {
     const action = random.int(step % 400 < 200 ? 5 : 3);
-    if (action === 0) places[random.int(places.length)]?.assign(...holder());
-    else if (action === 1 || step % 400 >= 200) places.splice(random.int(places.length), 1)[0]?.release();
-    else places.push(...pools[random.int(2)].take(1, holder, random.int(4) === 0));
+    if (action === 0) slots[random.int(slots.length)]?.assign(...holder());
+    else if (action === 1 || step % 400 >= 200) slots.splice(random.int(slots.length), 1)[0]?.release();
+    else slots.push(...pools[random.int(2)].take(1, holder, random.int(4) === 0));
     assert.ok(total.size <= 12 && total.size === pools[0].pool.size + pools[1].pool.size);
   }
-  for (const place of places) place.release();
+  for (const slot of slots) slot.release();
   assert.equal(total.size, 0);
   for (const { evicted } of pools) {
     assert.ok(evicted.length > 100 && new Set(evicted).size === evicted.length);
