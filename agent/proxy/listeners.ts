@@ -161,9 +161,9 @@ export class Listeners {
 
   async #serve(conn: NetConn, hostPort: number): Promise<void> {
     const { context } = this.options;
-    const holder = { client: addressOf(conn.remoteAddr), workload: context.routes.ownerOf(hostPort) ?? "" };
+    const poolUser = { client: addressOf(conn.remoteAddr), workload: context.routes.ownerOf(hostPort) ?? "" };
     const occupant = new PooledConnection(context.counters);
-    const slot = occupant.slot = this.#slots.take(holder, occupant);
+    const slot = occupant.slot = this.#slots.take(poolUser, occupant);
     if (slot === undefined) {
       context.counters.refused++;
       context.closer.end(conn, TOO_MANY);

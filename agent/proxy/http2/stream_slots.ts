@@ -28,13 +28,13 @@ export class StreamSlots implements Occupant {
    */
   resize(count: number): void {
     const { context: { streams }, client } = this.options;
-    const holder = client.slot ?? { client: client.address, workload: "" };
+    const poolUser = client.slot ?? { client: client.address, workload: "" };
     while (this.#slots.length > count) this.#slots.pop()!.release();
-    if (this.isIdle && holder.workload !== "") {
-      for (const slot of this.#slots) slot.assign(holder.client, holder.workload);
+    if (this.isIdle && poolUser.workload !== "") {
+      for (const slot of this.#slots) slot.assign(poolUser.client, poolUser.workload);
     }
     while (this.#slots.length < count && !this.#isClosed) {
-      const slot = streams.take(holder, this);
+      const slot = streams.take(poolUser, this);
       if (slot === undefined) this.evict();
       else if (this.#isClosed) slot.release(); // acquiring the slot has evicted this very connection
       else this.#slots.push(slot);

@@ -54,10 +54,10 @@ Deno.test("workers retry host ports and hop ports that are briefly in use", asyn
 
 /** Keeps a port in use until `open` has failed once. */
 async function whileInUse<T>(port: number, open: () => Promise<T>): Promise<T> {
-  const holder = Deno.listen({ hostname: HOST, port });
+  const poolUser = Deno.listen({ hostname: HOST, port });
   const opened = open();
   // The first attempt takes only microtasks; the retry follows after a longer timer than this one.
   await new Promise((resolve) => setTimeout(resolve, 0));
-  holder.close();
+  poolUser.close();
   return await opened;
 }

@@ -49,9 +49,9 @@ export class FairPool {
    * Acquires a slot, and evicts another occupant if necessary. Returns undefined if the pool is full and the
    * client or workload already has a fair share.
    */
-  take(holder: PoolUser, occupant: Occupant): PoolSlot | undefined {
-    if (!this.#makeSpace(holder) || (this.parent && !this.parent.#makeSpace(holder))) return undefined;
-    const slot = new PoolSlot(holder, occupant, this.#ledger);
+  take(poolUser: PoolUser, occupant: Occupant): PoolSlot | undefined {
+    if (!this.#makeSpace(poolUser) || (this.parent && !this.parent.#makeSpace(poolUser))) return undefined;
+    const slot = new PoolSlot(poolUser, occupant, this.#ledger);
     this.#ledger.add(slot);
     return slot;
   }

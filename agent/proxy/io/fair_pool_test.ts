@@ -6,9 +6,9 @@ import { FairPool, type PoolSlot } from "./fair_pool.ts";
 function open(max: number, parent?: FairPool) {
   const pool = new FairPool(max, parent);
   const evicted: PoolSlot[] = [];
-  const take = (count: number, holder: (i: number) => [client: string, workload: string], isIdle = false) =>
+  const take = (count: number, poolUser: (i: number) => [client: string, workload: string], isIdle = false) =>
     Array.from({ length: count }, (_, i) => {
-      const [client, workload] = holder(i);
+      const [client, workload] = poolUser(i);
       const slot: PoolSlot | undefined = pool.take({ client, workload }, {
         isIdle,
         evict: () => evicted.push(slot!),
@@ -68,12 +68,12 @@ Deno.test("a pool counts correctly while places come, go and change their holder
   const total = new FairPool(12);
   const pools = [open(8, total), open(8, total)];
   const slots: PoolSlot[] = [];
-  const holder = (): [string, string] => [`c${random.int(4)}`, `w${random.int(3)}`];
+  const poolUser = (): [string, string] => [`c${random.int(4)}`, `w${random.int(3)}`];
   for (let step = 0; step < 20_000; step++) {
     const action = random.int(step % 400 < 200 ? 5 : 3);
-    if (action === 0) slots[random.int(slots.length)]?.assign(...holder());
+    if (action === 0) slots[random.int(slots.length)]?.assign(...poolUser());
     else if (action === 1 || step % 400 >= 200) slots.splice(random.int(slots.length), 1)[0]?.release();
-    else slots.push(...pools[random.int(2)].take(1, holder, random.int(4) === 0));
+    else slots.push(...pools[random.int(2)].take(1, poolUser, random.int(4) === 0));
     assert.ok(total.size <= 12 && total.size === pools[0].pool.size + pools[1].pool.size);
   }
   for (const slot of slots) slot.release();

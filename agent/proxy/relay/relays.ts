@@ -89,29 +89,37 @@ export class Relays {
    * table, or up to `switchWaitMs` if the service is known to be temporarily unavailable.
    */
   async serve(client: Deno.TcpConn, ends: Ends): Promise<void> {
-    const isAdmitted = await this.#run(client, { protocol: "tcp", holder: holderOf(ends) }, async (relay) => {
-      // Reads the setting only once, because the source address and the PROXY header must be consistent.
-      // Servers accept the header only from addresses that they trust.
-      const { hasProxyProtocol } = ends.find();
-      const source = hasProxyProtocol ? undefined : sourceFor(ends.address);
-      const workload = await this.#connectSoon(
-        relay,
-        ends.find,
-        (target, port, attempt) => this.#dial(target, port, { ...attempt, source }),
-      );
-      if (!workload) return;
-      if (hasProxyProtocol) await writeAll(workload, proxyHeader(client));
-      await this.#pump.run(client, workload, { onBytes: this.#count, onFailure: () => relay.abort() });
-    });
+    const isAdmitted = await this.#run(
+      client,
+      { protocol: "tcp", poolUser: poolUserOf(ends) },
+      async (relay) => {
+        // Reads the setting only once, because the source address and the PROXY header must be consistent.
+        // Servers accept the header only from addresses that they trust.
+        const { hasProxyProtocol } = ends.find();
+        const source = hasProxyProtocol ? undefined : sourceFor(ends.address);
+        const workload = await this.#connectSoon(
+          relay,
+          ends.find,
+          (target, port, attempt) => this.#dial(target, port, { ...attempt, source }),
+        );
+        if (!workload) return;
+        if (hasProxyProtocol) await writeAll(workload, proxyHeader(client));
+        await this.#pump.run(client, workload, { onBytes: this.#count, onFailure: () => relay.abort() });
+      },
+    );
     if (!isAdmitted) closeQuietly(client);
   }
 
   /** Relays the datagrams of a client to the first target that can be reached, like {@linkcode Relays.serve}. */
   async serveDatagrams(client: Datagrams, ends: Ends): Promise<void> {
-    const isAdmitted = await this.#run(client, { protocol: "udp", holder: holderOf(ends) }, async (relay) => {
-      const workload = await this.#connectSoon(relay, ends.find, (...to) => this.#dialDatagrams(...to));
-      if (workload) await this.#exchange(client, workload);
-    });
+    const isAdmitted = await this.#run(
+      client,
+      { protocol: "udp", poolUser: poolUserOf(ends) },
+      async (relay) => {
+        const workload = await this.#connectSoon(relay, ends.find, (...to) => this.#dialDatagrams(...to));
+        if (workload) await this.#exchange(client, workload);
+      },
+    );
     if (!isAdmitted) client.close();
   }
 
@@ -121,12 +129,12 @@ export class Relays {
    */
   async #run(
     client: Closable,
-    { protocol, holder }: { protocol: Protocol; holder: PoolUser },
+    { protocol, poolUser }: { protocol: Protocol; poolUser: PoolUser },
     work: (relay: Relay) => Promise<void>,
   ): Promise<boolean> {
     const { counters, notices } = this.options.context;
-    const relay = new Relay(client, { address: holder.client, protocol }, this.options.context);
-    using slot = this.#isStopped ? undefined : this.#pools[protocol].take(holder, relay);
+    const relay = new Relay(client, { address: poolUser.client, protocol }, this.options.context);
+    using slot = this.#isStopped ? undefined : this.#pools[protocol].take(poolUser, relay);
     if (slot === undefined) {
       counters.relaysRefused++;
       return false;
@@ -271,7 +279,7 @@ function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
  * Returns the client and workload to which a new relay's pool slot is charged. All replicas of a service are
  * charged under the id of the first replica.
  */
-function holderOf({ address, find }: Ends): PoolUser {
+function poolUserOf({ address, find }: Ends): PoolUser {
   return { client: address, workload: find().targets[0]?.id ?? "" };
 }
 

@@ -86,8 +86,8 @@ export class UdpPort {
       if (this.#clients.get(key) === client) this.#clients.delete(key);
       slot?.release();
     });
-    const holder = { client: client.hostname, workload: "" };
-    const slot: PoolSlot | undefined = this.#slots.take(holder, {
+    const poolUser = { client: client.hostname, workload: "" };
+    const slot: PoolSlot | undefined = this.#slots.take(poolUser, {
       isIdle: true,
       evict: () => client.close(),
     });

@@ -108,7 +108,7 @@ export class Wait {
       retry.reason === "refused" ? staleRouteWaitMs : switchWaitMs,
     );
     const leftMs = this.#startedMs + this.#patienceMs - performance.now();
-    if (leftMs <= 0 || !this.#takePlaces(retry)) return false;
+    if (leftMs <= 0 || !this.#takeSlots(retry)) return false;
     const { promise } = this.#turn = Promise.withResolvers<void>();
     const queue = this.#queue = this.all.queueOf(retry);
     queue.add(this);
@@ -122,7 +122,7 @@ export class Wait {
     return !this.#isEnded;
   }
 
-  #takePlaces({ workload }: Retry): boolean {
+  #takeSlots({ workload }: Retry): boolean {
     const { client, bytes } = this.options;
     while (!this.#isEnded && this.#slots.length < Math.max(1, bytes / SLOT_BYTES)) {
       const slot = this.all.slots.take({ client, workload }, { evict: () => this.end() });

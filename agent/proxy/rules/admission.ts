@@ -112,8 +112,8 @@ async function checkClient(
   const cors = rule.cors ? await corsHeaders(rule.cors, { origin, isPreflight }) : [];
   if (isPreflight) throw new HttpError(200, "").with(cors);
   for (const { rule: { users } } of guards) {
-    const holder = { client: clients[0].address, workload: target.id };
-    if (users.length === 0 || await passwords.accepts(header("authorization"), { users, holder })) continue;
+    const poolUser = { client: clients[0].address, workload: target.id };
+    if (users.length === 0 || await passwords.accepts(header("authorization"), { users, poolUser })) continue;
     throw new HttpError(401, "a user name and a password are needed").with(cors);
   }
   return responseEdits(rule.responseHeaders ?? [], { scheme, cors });

@@ -54,7 +54,7 @@ export class PasswordChecks {
    */
   async accepts(
     authorization: string,
-    { users, holder }: { users: readonly string[]; holder: PoolUser },
+    { users, poolUser }: { users: readonly string[]; poolUser: PoolUser },
   ): Promise<boolean> {
     const credentials = credentialsOf(authorization);
     if (credentials === undefined) return false;
@@ -68,7 +68,7 @@ export class PasswordChecks {
       .update(JSON.stringify([this.#salt, line, name, password])).digest("base64");
     if (this.#accepted.has(digest)) return true;
     if (!this.#pending.has(digest)) {
-      const check = this.#inTurn(holder, () => this.verify(password, hash));
+      const check = this.#inTurn(poolUser, () => this.verify(password, hash));
       this.#pending.set(digest, check.finally(() => this.#pending.delete(digest)));
     }
     if (!await this.#pending.get(digest) || user === undefined) return false;
@@ -77,12 +77,12 @@ export class PasswordChecks {
     return true;
   }
 
-  async #inTurn(holder: PoolUser, verify: () => ReturnType<Verify>): Promise<boolean> {
+  async #inTurn(poolUser: PoolUser, verify: () => ReturnType<Verify>): Promise<boolean> {
     const { promise, resolve, reject } = Promise.withResolvers<boolean | undefined>();
     const crowded = () => new HttpError(429, "too many password checks are waiting");
-    const client = networkOf(holder.client).network;
+    const client = networkOf(poolUser.client).network;
     const check = () => verify().then(resolve, reject);
-    using slot = this.#slots.take(holder, {
+    using slot = this.#slots.take(poolUser, {
       evict: () => {
         const checks = this.#turns.get(client);
         if (checks?.delete(check) && checks.size === 0) this.#turns.delete(client);

@@ -8,7 +8,7 @@ import { MAX_REMEMBERED, MAX_WAITING_CHECKS, PasswordChecks } from "./password_c
 import { checkUser, verifyPassword } from "./password_hash.ts";
 import { PasswordThread } from "./password_thread.ts";
 
-const from = (client: string, users = [ANN, BOB]) => ({ users, holder: { client, workload: "app" } });
+const from = (client: string, users = [ANN, BOB]) => ({ users, poolUser: { client, workload: "app" } });
 
 Deno.test("hashes of htpasswd and openssl are verified, and others are refused", async () => {
   const hashes = [

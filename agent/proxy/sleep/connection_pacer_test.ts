@@ -5,12 +5,12 @@ import { ConnectionPacer, FIRST_HANDSHAKE_MS, MAX_HANDSHAKES } from "./connectio
 
 Deno.test("a port with a full backlog gets few handshakes at once, and delays no other", async () => {
   using time = new FakeTime();
-  const rush = new ConnectionPacer(Infinity), { signal } = new AbortController();
+  const pacer = new ConnectionPacer(Infinity), { signal } = new AbortController();
   let isFull = true, handshakes = 0;
   const dial = (signal: AbortSignal) => (handshakes++, isFull ? sleep(60_000, signal) : Promise.resolve());
-  const all = Promise.all(Array.from({ length: 100 }, () => rush.connect({ port: 80, signal }, dial)));
+  const all = Promise.all(Array.from({ length: 100 }, () => pacer.connect({ port: 80, signal }, dial)));
   await assert.rejects(
-    rush.connect({ port: 81, signal }, () => Promise.reject(new Error("refused"))),
+    pacer.connect({ port: 81, signal }, () => Promise.reject(new Error("refused"))),
     /refused/,
   );
   assert.equal(handshakes, MAX_HANDSHAKES);

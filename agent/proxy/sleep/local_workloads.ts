@@ -42,7 +42,7 @@ export class LocalWorkload {
    * which have already accepted a connection.
    */
   starting?: { untilMs: number; ports: Set<number>; isWoken: boolean };
-  rush?: ConnectionPacer;
+  pacer?: ConnectionPacer;
   /** Start time that was last passed to {@linkcode LocalWorkloads.started}, milliseconds since the epoch. */
   startedAtMs?: number;
 
@@ -237,7 +237,7 @@ export class LocalWorkloads {
       ...starting.untilMs > next.untilMs ? starting : next,
       ports: new Set<number>(),
     };
-    workload.rush = new ConnectionPacer(Math.max(untilMs, this.options.now()) + PACING_MS);
+    workload.pacer = new ConnectionPacer(Math.max(untilMs, this.options.now()) + PACING_MS);
   }
 
   /** Returns the timeout for connecting to a port, milliseconds. It is longer while the workload is asleep or may be starting. */
@@ -281,8 +281,8 @@ export class LocalWorkloads {
   ): Promise<T> {
     const tooMany = () => refusal(`the workload is ${state}, and too many requests wait already`, "busy");
     const evicted = new AbortController();
-    const holder = { client: attempt.client, workload: address };
-    using slot = this.#waits.take(holder, { evict: () => evicted.abort(tooMany()) });
+    const poolUser = { client: attempt.client, workload: address };
+    using slot = this.#waits.take(poolUser, { evict: () => evicted.abort(tooMany()) });
     if (slot === undefined) throw tooMany();
     return await start(AbortSignal.any([attempt.signal, evicted.signal]));
   }
@@ -325,9 +325,9 @@ export class LocalWorkloads {
     { hostname, port, source, signal }: DialTarget,
   ): Promise<TcpStream | undefined> {
     const dial = (signal: AbortSignal) => dialWorkload({ hostname, port, source, signal });
-    if (workload.rush && workload.rush.untilMs < this.options.now()) workload.rush = undefined;
+    if (workload.pacer && workload.pacer.untilMs < this.options.now()) workload.pacer = undefined;
     try {
-      const conn = await (workload.rush?.connect({ port, signal }, dial) ?? dial(signal));
+      const conn = await (workload.pacer?.connect({ port, signal }, dial) ?? dial(signal));
       workload.starting?.ports.add(port);
       return conn;
     } catch (error) {

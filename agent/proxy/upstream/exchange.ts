@@ -195,10 +195,10 @@ export class Exchange {
     const { context, owner, client, route: { isTunnel: isHttp2 } } = this.options;
     owner.deadlineMs = Infinity; // connect() has a separate timeout
     const { signal } = this.#connecting = new AbortController();
-    const holder = { client, workload: workloadOf(this.route) };
+    const poolUser = { client, workload: workloadOf(this.route) };
     context.stale.awaiting.add(this);
     try {
-      return await context.upstreams.connect(this.upstream, { signal, isHttp2, holder });
+      return await context.upstreams.connect(this.upstream, { signal, isHttp2, poolUser });
     } finally {
       context.stale.awaiting.delete(this);
       this.#connecting = undefined;

@@ -183,14 +183,14 @@ export class UpstreamPool {
    */
   async connect(
     upstream: Upstream,
-    { holder, signal, isHttp2 = false }: { holder: PoolUser; signal?: AbortSignal; isHttp2?: boolean },
+    { poolUser, signal, isHttp2 = false }: { poolUser: PoolUser; signal?: AbortSignal; isHttp2?: boolean },
   ): Promise<UpstreamConnection> {
     const target = this.#target(upstream);
     const { limits, workloads } = this.options;
     const timeout = new AbortController();
     const opening = new UpstreamOccupant(timeout);
     if (target.slots.size >= target.slots.max) target.idle[0]?.close();
-    const slot = target.slots.take(holder, opening);
+    const slot = target.slots.take(poolUser, opening);
     if (slot === undefined) throw new UpstreamFull();
     target.workload.inUse++;
     const timeoutMs = upstream.kind === "tcp"
@@ -200,7 +200,7 @@ export class UpstreamPool {
     const stop = () => timeout.abort();
     signal?.addEventListener("abort", stop, { once: true });
     try {
-      const dialed = await this.#dial(upstream, { signal: timeout.signal, client: holder.client });
+      const dialed = await this.#dial(upstream, { signal: timeout.signal, client: poolUser.client });
       const conn = isHttp2 && upstream.kind === "tcp"
         ? new Http2WorkloadConn(dialed, (isBusy) => this.setLasting(upstreamConn, !isBusy))
         : dialed;

@@ -233,7 +233,7 @@ export class NodeBeacon implements AsyncDisposable {
    */
   #listen(): void {
     const nowMs = performance.now();
-    const testimonies = (this.#sources?.nodes() ?? []).flatMap((
+    const reports = (this.#sources?.nodes() ?? []).flatMap((
       { id, isSelf, isVerified, life, header },
     ): PeerReport[] =>
       isSelf || !isVerified || life !== "live" || header === undefined ? [] : [{
@@ -245,7 +245,7 @@ export class NodeBeacon implements AsyncDisposable {
         })),
       }]
     );
-    this.#reputation.hear(testimonies, nowMs);
+    this.#reputation.hear(reports, nowMs);
     if (nowMs - this.#sampledMs < SAMPLE_MS) return;
     this.#sampledMs = nowMs;
     const sample = this.#sources?.sampleProof?.();

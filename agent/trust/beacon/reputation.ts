@@ -109,7 +109,7 @@ interface PeerOpinion {
 export class Reputation {
   readonly #selfId: string;
   readonly #seen = new Map<string, Evidence>();
-  #hearsay: ReadonlyMap<string, PeerOpinion> = new Map();
+  #peerOpinions: ReadonlyMap<string, PeerOpinion> = new Map();
 
   constructor(options: { selfId: string }) {
     this.#selfId = options.selfId;
@@ -139,9 +139,9 @@ export class Reputation {
    * Replaces the observations that other nodes have shared. Ignores observations that a node shares about itself, and duplicate
    * observations of a node by the same observer.
    */
-  hear(testimonies: Iterable<PeerReport>, nowMs: number): void {
+  hear(reports: Iterable<PeerReport>, nowMs: number): void {
     const said = new Map<string, { score: number; weight: number }[]>();
-    for (const { by, observations } of testimonies) {
+    for (const { by, observations } of reports) {
       if (by === this.#selfId) continue;
       const trust = this.#trust(by, nowMs);
       const known = new Set([by]);
@@ -155,16 +155,16 @@ export class Reputation {
         said.set(nodeId, list);
       }
     }
-    const hearsay = new Map<string, PeerOpinion>();
+    const peerOpinions = new Map<string, PeerOpinion>();
     for (const [nodeId, words] of said) {
       const weight = words.reduce((sum, word) => sum + word.weight, 0);
-      hearsay.set(nodeId, {
+      peerOpinions.set(nodeId, {
         score: weightedMedian(words),
         weight: Math.min(MAX_PEER_WEIGHT, weight),
         observers: words.length,
       });
     }
-    this.#hearsay = hearsay;
+    this.#peerOpinions = peerOpinions;
   }
 
   /**
@@ -173,7 +173,7 @@ export class Reputation {
    */
   judge(nodeId: string, start: number, nowMs: number): ReputationScore {
     const { good, bad } = this.#evidence(nodeId, nowMs);
-    const heard = this.#hearsay.get(nodeId) ?? { score: 0, weight: 0, observers: 0 };
+    const heard = this.#peerOpinions.get(nodeId) ?? { score: 0, weight: 0, observers: 0 };
     const begin = start >= 0 && start <= 1 ? start : 0;
     const score = (START_WEIGHT * begin + good + heard.weight * heard.score) /
       (START_WEIGHT + good + bad + heard.weight);

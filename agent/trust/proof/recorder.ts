@@ -253,15 +253,15 @@ export class ProofRecorder implements AsyncDisposable {
   // ---- Writing of proofs.
 
   /** Queues a proof, which is written once `after` resolves. Never rejects. */
-  async #note(occasion: ProofEvent, after?: Promise<void>): Promise<void> {
-    const { id, kind } = occasion;
+  async #note(proofEvent: ProofEvent, after?: Promise<void>): Promise<void> {
+    const { id, kind } = proofEvent;
     const tracked = this.#tracked.get(id) ?? {};
     this.#tracked.set(id, tracked);
     try {
       await this.#queue.run(id, async () => {
         await after;
         using _place = await this.#places.acquire(this.#closing.signal);
-        if (isCurrent(occasion)) await this.#prove(tracked, occasion);
+        if (isCurrent(proofEvent)) await this.#prove(tracked, proofEvent);
       });
     } catch (error) {
       if (this.#closing.signal.aborted) return;
@@ -272,15 +272,15 @@ export class ProofRecorder implements AsyncDisposable {
     }
   }
 
-  async #prove(tracked: Tracked, occasion: ProofEvent): Promise<void> {
-    const { id, workload, endedAtMs, exitCode } = occasion;
+  async #prove(tracked: Tracked, proofEvent: ProofEvent): Promise<void> {
+    const { id, workload, endedAtMs, exitCode } = proofEvent;
     const { engine, identity, logs, log, monotonicMs, nowMs, observe } = this.#options;
     const beganMs = monotonicMs();
     tracked.log ??= await logs.open(id);
     const { tail } = tracked.log;
-    const kind = kindOf(occasion, tail);
+    const kind = kindOf(proofEvent, tail);
     if (kind === undefined) return;
-    const run = occasion.run ?? tracked.run ?? (tail && runOf(tail));
+    const run = proofEvent.run ?? tracked.run ?? (tail && runOf(tail));
     if (run === undefined) return; // the workload never ran
     tracked.run = run;
     const running = (kind === "interval" || kind === "start") &&
