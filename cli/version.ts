@@ -12,9 +12,12 @@ export interface VersionInfo {
   v8: string;
   /** Operating system and architecture, such as `linux/x86_64`. */
   platform: string;
-  /** Versions of the formats that it writes. `upgrade` of other builds reads them. */
+  /**
+   * Versions of the data and protocol formats that this build writes. The `upgrade` command of other builds
+   * reads them.
+   */
   formats: Formats;
-  /** The oldest versions of them that it reads. */
+  /** The oldest format versions that this build can read. */
   oldestFormats: Formats;
 }
 

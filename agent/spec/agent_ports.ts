@@ -3,11 +3,16 @@ import { EXPORT_PORTS } from "../../runtime/mirror/requirements.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import { canonicalAddress, type HostPorts, isAnyAddress } from "./ports.ts";
 
-/** Ports that belong to the agent, whether it listens on them at present or not: on `hostAddress`, and on all loopback addresses. */
+/**
+ * A range of ports reserved for the agent, whether or not it currently listens on them. The reservation
+ * applies to `hostAddress` and to all loopback addresses.
+ */
 export interface AgentPorts extends HostPorts {
-  /** What they are for, to complete "reserved for …". */
+  /** What the ports are used for, as a phrase that completes "reserved for …". */
   purpose: string;
-  /** Whether only other nodes connect to them. The firewall then closes them to workloads. */
+  /**
+   * Whether only other nodes connect to these ports. The firewall then blocks workloads from reaching them.
+   */
   isForNodes: boolean;
 }
 
@@ -17,8 +22,9 @@ export type PortSettings = Pick<AgentConfig, "grpcBindAddr" | "httpBindAddr"> & 
 };
 
 /**
- * Returns all ports of the agent. Admission, published ports, the HTTP proxy and the firewall of workloads use this list.
- * `hopPort` is the port for forwarded requests and the tunnel, once it is open: it differs from its default if that was in use.
+ * Returns all ports reserved for the agent. Admission, published ports, the HTTP proxy and the workload
+ * firewall use this list. `hopPort` is the port for forwarded requests and the tunnel, once that is open; it
+ * differs from the default if the default port was in use.
  */
 export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts[] {
   const { grpcBindAddr, httpBindAddr, cluster: { bind } } = settings;
@@ -38,8 +44,9 @@ export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts
 }
 
 /**
- * Returns the address on which mirrors listen, given those of gossip. Other nodes close only the announced one to their workloads, so
- * it is that one, unless the machine is behind NAT.
+ * Returns the address on which mirrors listen, given the bound and announced gossip addresses. It is the
+ * announced address, because other nodes block their workloads only from that one. Behind NAT, where the
+ * machine lacks that address, it is the bound address.
  */
 export function mirrorHost(
   { bound, announced }: { bound: string; announced: string },
@@ -59,7 +66,7 @@ export function portNumbers({ hostPort, count }: Pick<HostPorts, "hostPort" | "c
   return Array.from({ length: count }, (_, index) => hostPort + index);
 }
 
-/** Joins the neighbors among ascending ports. */
+/** Merges ascending port numbers into ranges of consecutive ports. */
 function rangesOf(ports: readonly number[]): Pick<HostPorts, "hostPort" | "count">[] {
   const runs = Map.groupBy(ports, (port, index) => port - index);
   return Array.from(runs.values(), (run) => ({ hostPort: run[0], count: run.length }));
@@ -67,7 +74,7 @@ function rangesOf(ports: readonly number[]): Pick<HostPorts, "hostPort" | "count
 
 function apiPort({ host, port }: HostPort): AgentPorts {
   const address = host === "localhost" ? "127.0.0.1" : canonicalAddress(host);
-  // Any other host name can stand for any address.
+  // A host name other than localhost could resolve to any address, so reserve the port on all of them.
   const hostAddress = isIP(address) && !isAnyAddress(address) ? address : undefined;
   return { protocol: "tcp", hostAddress, hostPort: port, count: 1, purpose: "its API", isForNodes: false };
 }

@@ -4,11 +4,11 @@ import type { ContainerMount } from "../../runtime/engine.ts";
 import { inRange, invalid } from "./invalid.ts";
 import { volumeNames } from "./mounts.ts";
 
-/** Minimum interval between the backups of a workload, seconds. */
+/** Minimum interval between the backups of a workload, in seconds. */
 export const MIN_BACKUP_SECONDS = 60;
 /**
- * Maximum interval between the backups of a workload, seconds. A request
- * beyond the limit gets `invalid_argument`.
+ * Maximum interval between the backups of a workload, in seconds. A request beyond the limit gets
+ * `invalid_argument`.
  */
 export const MAX_BACKUP_SECONDS = 2_592_000;
 /** Maximum number of nodes that store the backups of a volume. A request beyond the limit gets `invalid_argument`. */
@@ -16,8 +16,8 @@ export const MAX_BACKUP_STORES = 3;
 /** Maximum number of backups to retain per volume. A request beyond the limit gets `invalid_argument`. */
 export const MAX_KEPT_BACKUPS = 1_000;
 /**
- * Maximum number of volumes that a workload of `spawn` with backups can have. Each volume is backed up by its own process while
- * the workload is paused. A request beyond the limit gets `invalid_argument`.
+ * Maximum number of volumes of a standalone workload with backups. Each volume is backed up by its own
+ * process while the workload is paused. A request beyond the limit gets `invalid_argument`.
  */
 export const MAX_BACKUP_VOLUMES = 8;
 
@@ -69,7 +69,7 @@ export function parseBackup(
   };
 }
 
-/** Reports whether two backup policies are equal; undefined stands for none. */
+/** Whether two backup policies are equal. Undefined means no policy. */
 export function isSamePolicy(a: BackupPolicy | undefined, b: BackupPolicy | undefined): boolean {
   return a === undefined || b === undefined ? a === b : equals(BackupPolicySchema, a, b);
 }

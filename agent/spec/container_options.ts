@@ -25,7 +25,8 @@ import { MAX_MEMORY_MIB } from "./limits.ts";
 import { requestedMemoryMib } from "./resources.ts";
 import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
 
-// A request with a field beyond one of these limits gets `invalid_argument`.
+// Limits and validation of the container options in a spawn request. A request with a field beyond one of
+// these limits gets `invalid_argument`.
 
 /** Default process limit of a workload without `exceeds_defaults`. */
 export const DEFAULT_PIDS = 512;
@@ -38,23 +39,26 @@ export const MAX_PIDS = 4_194_304;
 export const MAX_CONNECTIONS = 32_768;
 /** Maximum open-file limit per process. */
 export const MAX_OPEN_FILES = 1_048_576;
-/** Minimum disk limit of a workload, bytes. The journal of its file system takes 4 MiB. */
+/** Minimum disk limit of a workload, in bytes. The journal of its file system takes 4 MiB. */
 export const MIN_DISK_BYTES = 16_777_216;
-/** Maximum disk limit of a workload, bytes (1 PiB). */
+/** Maximum disk limit of a workload, in bytes (1 PiB). */
 export const MAX_DISK_BYTES = 1_125_899_906_842_624;
-/** Minimum disk bandwidth limit of a workload, bytes per second. With less, containers take too long to start. */
+/**
+ * Minimum disk bandwidth limit of a workload, in bytes per second. With less, containers take too long to
+ * start.
+ */
 export const MIN_DISK_RATE = 65_536;
-/** Maximum disk bandwidth limit of a workload, bytes per second (1 TiB). */
+/** Maximum disk bandwidth limit of a workload, in bytes per second (1 TiB). */
 export const MAX_DISK_RATE = 1_099_511_627_776;
 /** Maximum number of environment variables of a workload or an exec. */
 export const MAX_ENV_ENTRIES = 1_024;
-/** Maximum size of an environment variable as `KEY=value`, bytes. */
+/** Maximum size of an environment variable as `KEY=value`, in bytes. */
 export const MAX_ENV_ENTRY_BYTES = 131_072;
-/** Maximum total size of the environment variables of a workload or an exec, bytes. */
+/** Maximum total size of the environment variables of a workload or an exec, in bytes. */
 export const MAX_ENV_BYTES = 262_144;
 /** Maximum number of arguments of a workload or an exec. */
 export const MAX_ARGS = 1_024;
-/** Maximum total size of the arguments of a workload or an exec, bytes. */
+/** Maximum total size of the arguments of a workload or an exec, in bytes. */
 export const MAX_ARGS_BYTES = 131_072;
 /** Maximum number of runtime options of a workload. */
 export const MAX_RUNTIME_OPTIONS = 32;
@@ -64,9 +68,12 @@ export const MAX_RUNTIME_OPTION_LENGTH = 1_024;
 export const MAX_CAPABILITIES = 64;
 /** Maximum number of devices in a request. */
 export const MAX_DEVICES = 64;
-/** Minimum value of `log_max_bytes`, bytes. The field corresponds to the maximum file size in conventional log rotation. */
+/**
+ * Minimum value of `log_max_bytes`, in bytes. The field corresponds to the maximum file size in conventional
+ * log rotation.
+ */
 export const MIN_LOG_PART_BYTES = 65_536;
-/** Maximum total size of a workload's log, bytes (1 GiB). */
+/** Maximum total size of a workload's log, in bytes (1 GiB). */
 export const MAX_LOG_LIMIT_BYTES = 1_073_741_824;
 /** Maximum number of sysctls (kernel parameters) of a workload. */
 export const MAX_SYSCTLS = 64;
@@ -74,7 +81,7 @@ export const MAX_SYSCTLS = 64;
 export const MAX_EXTRA_HOSTS = 64;
 /** Maximum number of name servers of a workload. Resolvers ignore further ones (resolv.conf(5), MAXNS). */
 export const MAX_DNS_SERVERS = 3;
-/** Maximum number of search domains of a workload, and of the groups that it adds. */
+/** Maximum number of DNS search domains, and of additional groups, of a workload. */
 export const MAX_NAMES = 32;
 
 const ENV_KEY = /^[^\s=\p{Cc}]{1,256}$/u;
@@ -95,8 +102,8 @@ const RUNTIME_NAME = /^[A-Za-z0-9][A-Za-z0-9._/-]{0,127}$/;
 const MEBIBYTE = 1_048_576;
 
 /**
- * Validates the options of a request that the engine carries out, and applies defaults. Throws `invalid`. The engine gets the result
- * as it is; {@linkcode ContainerSpec} describes each field.
+ * Validates the options of a request that the container engine implements, and applies defaults. Throws
+ * `invalid`. The result is passed to the engine unchanged; {@linkcode ContainerSpec} describes each field.
  */
 export function parseContainerOptions(request: VmSpawnRequest) {
   return {
@@ -153,7 +160,7 @@ export function parseContainerOptions(request: VmSpawnRequest) {
   } satisfies Partial<ContainerSpec>;
 }
 
-/** The options of a workload that the engine carries out. */
+/** The options of a workload that the container engine implements. */
 export type ContainerOptions = ReturnType<typeof parseContainerOptions>;
 
 /** Validates `KEY=value` entries. Errors contain the key and the position, never the value. */
@@ -248,7 +255,7 @@ function withImplied(request: VmSpawnRequest): VmSpawnRequest {
   return {
     ...request,
     seccomp: request.seccomp || "unconfined",
-    // A guest has no AppArmor; the profile confines its VMM.
+    // In a microVM, keep the default: the AppArmor profile confines the VMM, not the guest.
     apparmor: request.apparmor || (isVm(request) ? "" : "unconfined"),
     capAdd: ["ALL"],
     capDrop: [],
@@ -257,7 +264,10 @@ function withImplied(request: VmSpawnRequest): VmSpawnRequest {
   };
 }
 
-/** Validates the privileges of a workload. `hostPrivileges` tells which of them its node must allow. */
+/**
+ * Validates the security options of a workload. `hostPrivileges` determines which of them the node must
+ * allow.
+ */
 function parseSecurity(request: VmSpawnRequest): SecurityOptions {
   const { readOnly, newPrivileges, seccomp, apparmor, runtime } = request;
   if (seccomp !== "" && seccomp !== "unconfined") {
@@ -290,7 +300,8 @@ function parseSecurity(request: VmSpawnRequest): SecurityOptions {
   const need = userNamespaceNeed(options);
   if (need === undefined) return options;
   const danger = `the workload would run as the host's root and control the machine with ${need}`;
-  // containerd finds the shim by the last two parts of such a name, so any of them may be runc.
+  // containerd picks the shim by the last two parts of a dotted runtime name, so any such name may resolve to
+  // runc.
   if (runtime?.name.includes(".")) {
     throw invalid("runtime", runtime.name, `it may run without a user namespace, so ${danger}`);
   }

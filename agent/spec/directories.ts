@@ -9,39 +9,54 @@ import { belongsToNode } from "./system_paths.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 
-/** Reports whether a mount is a folder of the node that counts as data, and thus keeps its workload on that node. */
+/**
+ * Whether a mount is a pinned directory: a host directory that counts as data, and so keeps its workload on
+ * that node.
+ */
 export function isPinned({ type, source, readOnly, pinned }: Mount): boolean {
   return type === "bind" && (pinned ?? (!readOnly && !isSystemPath(posix.resolve("/", source))));
 }
 
-/** Returns the normalized paths of the folders that keep a workload on its node. */
+/** Returns the normalized paths of the host directories that pin a workload to its node. */
 export function pinnedDirectories({ mounts }: Mounting): string[] {
   return [...new Set(mounts.filter(isPinned).map(({ source }) => posix.resolve("/", source)))];
 }
 
-/** Returns the pinned folders to which a workload can write. Its successor must not start before it has stopped. */
+/**
+ * Returns the pinned directories that a workload can write to. A replacement for such a workload must not
+ * start until the old one has stopped.
+ */
 export function writtenDirectories({ mounts }: Mounting): string[] {
   return pinnedDirectories({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
 }
 
-/** Like {@linkcode writtenDirectories}, without sockets and the other paths of the system. */
+/** Like {@linkcode writtenDirectories}, but excludes sockets and other system paths. */
 export function dataPaths(request: Mounting): string[] {
   return writtenDirectories(request).filter((path) => !belongsToNode(path));
 }
 
-/** Returns the real paths that services write, except for those that they exclude, and those in the `settled` folders. */
+/**
+ * Returns the host paths that services write to, except for the services' excluded directories and paths
+ * inside the `settled` directories.
+ */
 export function unprotectedPaths(services: readonly Service[], settled: readonly string[]): string[] {
   const left = [...settled, ...services.flatMap(({ excludedFolders }) => excludedFolders)];
   return [...new Set(services.flatMap(({ template }) => dataPaths(template!)))]
     .filter((path) => !left.some((directory) => isWithin(path, directory)));
 }
 
-/** Returns the choices about a real path that offsite backups lack, for messages. */
+/**
+ * Returns the advice for a host path that is missing from offsite backups: how to include it, or to exclude
+ * it explicitly.
+ */
 export function howToSave(path: string): string {
   return `"hypercore up --backup every=1h" includes the project's files, and "hypercore up --exclude-folder ${path}" leaves that path out`;
 }
 
-/** Returns the paths that a workload needs on any node to which it goes, besides those that all nodes allow. */
+/**
+ * Returns the bind mount sources that a workload needs on whichever node runs it, except for the public paths
+ * that all nodes allow.
+ */
 export function unpinnedPaths({ mounts }: Mounting): string[] {
   return mounts.filter((mount) =>
     mount.type === "bind" && !isPinned(mount) && !isPublicPath(mount.source) && mount.home === ""
@@ -49,12 +64,12 @@ export function unpinnedPaths({ mounts }: Mounting): string[] {
     .map(({ source }) => source);
 }
 
-/** Reports whether a workload has data that outlives it: a volume, or a pinned folder to which it can write. */
+/** Whether a workload has data that outlives it: a volume, or a writable pinned directory. */
 export function hasData(request: Mounting): boolean {
   return requestedVolumes(request).length > 0 || writtenDirectories(request).length > 0;
 }
 
-/** Reports whether two normalized paths are the same folder, or one contains the other. */
+/** Whether two normalized paths are equal, or one contains the other. */
 export function overlaps(a: string, b: string): boolean {
   const [left, right] = [a, b].map((path) => path.endsWith("/") ? path : `${path}/`);
   return left.startsWith(right) || right.startsWith(left);
@@ -65,7 +80,10 @@ export function commonDirectory(paths: readonly string[], others: readonly strin
   return paths.find((path) => others.some((other) => overlaps(path, other)));
 }
 
-/** Returns the name or id of the node that a request names, directly, by a constraint, a real path or a tie. */
+/**
+ * Returns the name or id of the node to which a request is bound: by its `node` field, a placement
+ * constraint, a bind mount on its home node, or a home tie. Returns undefined if there is none.
+ */
 export function namedNode(
   { node, constraints, mounts, homeTie }: Pick<VmSpawnRequest, "node" | "constraints" | "mounts" | "homeTie">,
 ): string | undefined {
@@ -74,22 +92,33 @@ export function namedNode(
     pinnedHome({ mounts }) || homeTie?.node;
 }
 
-/** Reports whether the user has named a workload's node. Only this lets it leave its folders behind, and a tie to a home does not. */
+/**
+ * Whether the user has explicitly chosen a workload's node. Only such a choice lets the workload leave its
+ * pinned directories behind; an automatic tie to the home node does not count.
+ */
 export function hasChosenNode(request: VmSpawnRequest): boolean {
   return namedNode({ ...request, homeTie: undefined }) !== undefined;
 }
 
-/** Reports whether constraints choose a workload's nodes. The Compose key `platform` becomes one too, but asks for no other node. */
+/**
+ * Whether a workload has placement constraints. Ignores the architecture constraint from the Compose key
+ * `platform`, which does not ask for a different node.
+ */
 export function hasPlacement({ constraints }: Pick<VmSpawnRequest, "constraints">): boolean {
   return constraints.some((text) => !text.startsWith("node.arch="));
 }
 
-/** Returns the name of the node whose real paths keep a workload there; undefined if it has none. See `Mount.home`. */
+/**
+ * Returns the name of the home node to which a workload's bind mounts pin it, or undefined if there is none.
+ * See `Mount.home`.
+ */
 export function pinnedHome({ mounts }: Mounting): string | undefined {
   return mounts.find((mount) => mount.home !== "" && isPinned(mount))?.home;
 }
 
-/** Returns how a workload gets to another node despite its pinned folders, for error messages. */
+/**
+ * Returns the advice on how to move a workload with pinned directories to another node, for error messages.
+ */
 export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" | "mounts">): string {
   if (pinnedHome({ mounts }) !== undefined) {
     return 'to use another node, copy the project with its data there and run "hypercore checkout APP DIR" and "hypercore up" as root';
@@ -100,18 +129,24 @@ export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" |
   return `to use the directory of another node, copy the data there and ${choice}`;
 }
 
-/** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */
+/**
+ * Whether a workload can run on any node: it is not global, names no node, and has no pinned directories.
+ * Ignores volumes.
+ */
 export function isPortable(request: VmSpawnRequest): boolean {
   return !request.replica?.isGlobal && namedNode(request) === undefined &&
     pinnedDirectories(request).length === 0;
 }
 
-/** Returns the setting with which the user names the node of a service or workload. */
+/** Returns the setting with which the user chooses the node of a service or workload, for messages. */
 export function nodeSetting({ replica }: Pick<VmSpawnRequest, "replica">): string {
   return replica ? 'the placement constraint "node.hostname == NODE"' : "--node";
 }
 
-/** Returns a workload's path as in `ProbeRequest.paths`, because a node may allow it for one application only. */
+/**
+ * Returns a workload's host path in the form of `ProbeRequest.paths`. That form includes the application,
+ * because a node may allow a path for one application only.
+ */
 export function probedPath(request: Pick<VmSpawnRequest, "replica" | "job">, path: string): string {
   return entryFor(owningApplication(request), path);
 }

@@ -1,4 +1,7 @@
-/** The volumes of an application's covered folders. See docs/explanations/files.md. */
+/**
+ * Maps bind mounts to the volumes behind an application's managed directories. See
+ * docs/explanations/files.md.
+ */
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
@@ -11,26 +14,34 @@ import type { FolderVolume, Service } from "../../proto/gen/hypercore/v1/app_pb.
 import { isOfManagedDirectory } from "../../runtime/volumes/generated_names.ts";
 import { isSystemPath, isWithin } from "../../runtime/volumes/names.ts";
 
-/** Maximum number of an application's folders that are covered or excluded. With more, the deployment is refused. */
+/**
+ * Maximum number of managed or excluded directories of an application. A deployment with more is rejected.
+ */
 export const MAX_DIRECTORIES = 1_024;
 
-/** An application's covered folders. None lies within another. */
+/** An application's managed directories. They are never nested. */
 type ManagedDirectoryList = readonly Pick<FolderVolume, "path" | "volume">[];
 
-/** Returns the innermost of these folders that contains a normalized path; undefined if none does. */
+/** Returns the innermost of the directories that contains a normalized path, or undefined if none does. */
 export function nearest<T extends { path: string }>(path: string, directories: readonly T[]): T | undefined {
   return directories.filter((each) => isWithin(path, each.path)).sort((a, b) =>
     b.path.length - a.path.length
   )[0];
 }
 
-/** Applies {@linkcode withManagedMounts} to a service. A global one has other folders on each node. */
+/**
+ * Applies {@linkcode withManagedMounts} to a service. Global services are left unchanged, because they use
+ * different directories on each node.
+ */
 export function withDirectoryVolumes(service: Service, directories: ManagedDirectoryList): Service {
   const template = withManagedMounts(service.template!, service.isGlobal ? [] : directories);
   return template === service.template ? service : { ...service, template };
 }
 
-/** Returns a request that sees the same files through the volumes of these folders, on any node. A second call changes nothing. */
+/**
+ * Replaces a request's bind mounts of managed directories with mounts of their volumes, so that the workload
+ * sees the same files on any node. Idempotent.
+ */
 export function withManagedMounts(
   request: VmSpawnRequest,
   directories: ManagedDirectoryList,
@@ -45,21 +56,23 @@ export function withManagedMounts(
     if (outer !== undefined) {
       return volumeMount({ ...mount, source: outer.volume, subpath: posix.relative(outer.path, path) });
     }
-    // Covered folders within a real path are mounted over it, unless the service mounts something else there.
+    // Managed directories inside a bind mount get their own volume mounts on top of it, unless the service
+    // mounts something else there.
     const inner = directories.filter((each) => isWithin(each.path, path)).map((each) => {
       const target = posix.join(mount.target, posix.relative(path, each.path));
       return volumeMount({ ...mount, source: each.volume, target });
     });
     return [mount, ...inner.filter(({ target }) => nearest(target, targets)?.mount === mount)];
   });
-  // The volume goes along to other nodes, so these need no copy there.
+  // The volume moves with the workload, so these mounts need no fallback copy on other nodes.
   const managed = binds.filter((each) => !mounts.includes(each)).map(({ target }) => target);
   return { ...request, mounts, files: request.files.filter(({ target }) => !managed.includes(target)) };
 }
 
 /**
- * Returns a request whose paths in covered folders look like real paths, only to compare it with others. So covering does not change which
- * replicas may run at once: one that only reads there, or writes elsewhere there, is in nobody's way.
+ * Returns a request in which mounts of managed directories look like bind mounts. Use it only for comparing
+ * requests. This way, a managed directory does not change which replicas may run at the same time: replicas
+ * that only read, or that write to different subdirectories, do not conflict.
  */
 export function asBindMounts(request: VmSpawnRequest): VmSpawnRequest {
   const mounts = request.mounts.map((mount) =>

@@ -9,75 +9,102 @@ import { namedNode, pinnedDirectories } from "./directories.ts";
 import { requestedVolumes } from "./mounts.ts";
 import { usesHttp } from "./routing.ts";
 
-/** Time for which a mirrored workload may run without its agent while a majority is up, milliseconds. */
+/**
+ * How long a mirrored workload may keep running without its agent while a majority is up, in milliseconds.
+ */
 export const AGENT_GRACE_MS = 120_000;
 
-/** Whether another node starts a workload by itself after its node has failed: when, or why not. */
+/**
+ * Whether another node automatically starts a workload after the workload's node fails. Includes the delay if
+ * so, and the reason if not.
+ */
 export type FailoverDecision =
   | {
     failsOver: true;
-    /** Time for which its node is awaited, milliseconds. It begins anew whenever no majority is up. */
+    /**
+     * How long to wait for the failed node before failing over, in milliseconds. The wait restarts whenever
+     * the cluster has no majority.
+     */
     afterMs: number;
-    /** The node that a placement constraint names. Only a machine that replaces it under this name can take the workload. */
+    /**
+     * The node that a placement constraint requires. Only a replacement machine with this name can take over
+     * the workload.
+     */
     onlyOn?: string;
   }
   | { failsOver: false } & FailoverBlocker;
 
-/** Why a workload does not fail over. The first that applies is given. */
+/** Why a workload does not fail over. If several reasons apply, the first one listed is reported. */
 export type FailoverBlocker =
-  /** It, or a workload of its group, has data in a folder of the node, which no mirror or backup contains. */
+  /**
+   * The workload, or another in its volume group, has data in a host directory that no mirror or backup
+   * contains.
+   */
   | { reason: "pinned-folder"; folder: string }
-  /** It has completed, has failed for good, or is being removed. */
+  /** The workload has completed, has failed permanently, or is being removed. */
   | { reason: "ended" }
   | { reason: "stopped" }
   | { reason: "global-service" }
-  /** It, or a workload of its group, depends on the machine that is its home. */
+  /** The workload, or another in its volume group, depends on its home node's machine. */
   | { reason: "home-tie" }
   | { reason: "named-node"; node: string }
   | { reason: "restart-no" }
-  /** Its volumes are not mirrored. Only `node lost` can restore their backups. */
+  /** The workload's volumes are not mirrored. Only `node lost` can restore their backups. */
   | { reason: "no-mirror" }
-  /** It belongs to no application, and the agents lack `--respawn-on-node-failure`. */
+  /** The workload belongs to no application, and the agents run without `--respawn-on-node-failure`. */
   | { reason: "respawn-off" }
-  /** Its agent was stopped on purpose, and it has no mirror that would keep it from running twice or losing writes. */
+  /**
+   * The node's agent was stopped on purpose, and the workload has no mirror that would keep it from running
+   * twice or losing writes.
+   */
   | { reason: "agent-stopped" };
 
 /** What is known of an unreachable node. */
 export interface Absence {
-  /** `stopped` if it has left gracefully, also at a shutdown of its machine; `failed` if it has crashed, stalls or is cut off. */
+  /**
+   * State of the node's agent: `stopped` if it left gracefully, including at a machine shutdown, and `failed`
+   * if it crashed, stalled or is cut off.
+   */
   agent: "stopped" | "failed";
   /** Whether the node still writes to the workload's mirrors; see {@linkcode judgeWrites}. */
   writes: "arriving" | "ceased" | "unknown";
-  /** Whether the tunnel to its machine does not work. */
+  /** Whether the tunnel to the unreachable node's machine is down. */
   isCutOff?: boolean;
-  /** Whether its proxy, which is also its name server, has ended too. */
+  /** Whether the unreachable node's proxy, which is also its name server, has stopped too. */
   isProxyGone?: boolean;
 }
 
 const DEAD: Absence = { agent: "failed", writes: "ceased" };
 
-/** What counts besides a workload's request. */
+/** The inputs of a failover decision, other than the workload's request. */
 export interface FailoverFacts {
-  /** Whether it has volumes, and all are mirrored. */
+  /** Whether the workload has volumes, and all of them are mirrored. */
   isMirrored: boolean;
-  /** By default, whether the request names any. A template lacks those that its image declares. */
+  /**
+   * Whether the workload has volumes. Defaults to whether the request names any, but a service's template
+   * does not list the volumes that its image declares.
+   */
   hasVolumes?: boolean;
-  /** Its published status; by default it runs. */
+  /** The workload's published status. Defaults to "running". */
   status?: string;
-  /** Requests of the workloads with which it shares volumes. */
+  /** Requests of the other workloads that share volumes with this one. */
   group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "routing" | "sleepAfterMs">[];
-  /** Set if it depends on other services; `moved` if a replica of these has got a new address since its agent was last heard. */
+  /**
+   * Set if the workload depends on other services. It is `moved` if a replica of a dependency has changed its
+   * address since the workload's agent was last heard from.
+   */
   dependencies?: "unmoved" | "moved";
-  /** By default, its machine is dead. */
+  /** What is known about the workload's unreachable node. By default, the machine is assumed dead. */
   absence?: Absence;
   /** Whether workloads outside applications are rescheduled; true by default. */
   respawns?: boolean;
 }
 
 /**
- * Decides whether and when a workload fails over. The rescheduler, the controller of applications, leases, shutdowns, spare images and `check`
- * all ask here. Whether the failover then succeeds depends on the cluster: it takes a majority, a node with room, and for volumes
- * a mirror in sync. See docs/explanations/failover.md.
+ * Decides whether and when a workload fails over. The rescheduler, the application controller, leases,
+ * shutdowns, spare images and `check` all use this function. Whether the failover then succeeds depends on
+ * the cluster: it needs a majority, a node with enough capacity and, for volumes, a mirror that is in sync.
+ * See docs/explanations/failover.md.
  */
 export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): FailoverDecision {
   const { isMirrored, status = "running", group = [], respawns = true, absence = DEAD } = facts;
@@ -98,13 +125,14 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   return { failsOver: true, afterMs, ...onlyOn !== undefined && { onlyOn } };
 }
 
-/** Reports whether a mirrored workload is better off if it waits for its agent than if it fails over now. */
+/** Whether a mirrored workload should wait for its agent to come back instead of failing over now. */
 function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
   const { status = "running", group = [], dependencies, absence = DEAD } = facts;
   const { agent, writes, isCutOff, isProxyGone } = absence;
   const all = [request, ...group];
   if (agent === "stopped") return writes !== "ceased";
-  // The agent starts and wakes workloads, and leads their connections to new addresses.
+  // Whether the workload needs its agent now. Only the agent starts and wakes workloads, and routes their
+  // connections to new addresses.
   const needsAgent = status !== "running" || dependencies === "moved" ||
     all.some(({ sleepAfterMs }) => sleepAfterMs > 0);
   const needsProxy = dependencies !== undefined || all.some(usesHttp);
@@ -112,9 +140,12 @@ function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
 }
 
 /**
- * Judges by the time since the latest write to a mirror (`idleMs`) whether its holder still works. `awayMs` is the time since that node's
- * agent became unreachable. A machine that has written since then may just be overloaded, and can be twice as late. One whose
- * `agent` was stopped was alive then, so only the silence since then counts.
+ * Decides whether a volume's primary is still writing to its mirror. `idleMs` is the time since the mirror's
+ * latest write, and `awayMs` the time since the primary's agent became unreachable.
+ *
+ * A machine that has written since its agent became unreachable may just be overloaded, so it is allowed
+ * twice the usual gap. If the `agent` was stopped, the machine was alive at that time, so only the silence
+ * since then counts.
  */
 export function judgeWrites(
   { idleMs, awayMs, agent }: { idleMs: number | "unknown"; awayMs: number; agent?: Absence["agent"] },
@@ -129,8 +160,9 @@ export function judgeWrites(
 }
 
 /**
- * Reports whether a workload with volumes may run only with a lease on them. What ties it to its node does not count: `node lost` takes
- * the volumes all the same, and the end of the lease is also what frees a mirrored volume that waits without an agent.
+ * Whether a workload may run only while it holds a lease on its volumes. Constraints that tie it to its node
+ * are ignored: `node lost` reassigns the volumes anyway, and an expiring lease is also what frees a mirrored
+ * volume whose agent is gone.
  */
 export function needsLease(
   { restart }: VmSpawnRequest,

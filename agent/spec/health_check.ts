@@ -29,7 +29,9 @@ export interface HealthTiming {
 /** Health check of a spawn request. Absent values default to those of the image. */
 export interface HealthSpec extends Partial<HealthTiming> {
   test?: HealthTest | { kind: "none" };
-  /** Whether the agent ends the process of an unhealthy workload, so that its restart policy applies. */
+  /**
+   * Whether the agent terminates the process of an unhealthy workload, so that its restart policy applies.
+   */
   restarts: boolean;
 }
 

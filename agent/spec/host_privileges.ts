@@ -11,8 +11,8 @@ import {
 import { hasRole, type Principal } from "../rpc/principal.ts";
 
 /**
- * Returns what a node must allow to run a request. Only administrators may ask for any of it. Takes requests that are not validated
- * yet. See docs/explanations/security.md.
+ * Returns the host privileges that a node must allow in order to run a request. Only administrators may
+ * request any of them. The request need not be validated yet. See docs/explanations/security.md.
  */
 export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
   const {
@@ -40,7 +40,10 @@ export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
   return HOST_PRIVILEGES.filter((name) => needs[name]);
 }
 
-/** Reports whether a workload runs without a user namespace. Host privileges have no effect in one. */
+/**
+ * Whether a workload runs without a user namespace. Host privileges imply this, because they would have no
+ * effect inside one.
+ */
 export function hasHostUsers(request: VmSpawnRequest): boolean {
   return request.userns === "host" || hostPrivileges(request).length > 0;
 }
@@ -52,7 +55,7 @@ export function idleCapabilities(request: VmSpawnRequest): string[] {
     : request.capAdd.filter(needsHostUsers);
 }
 
-/** Throws `denied` if a client that is no administrator chooses what runs with host privileges. */
+/** Throws `denied` if a client that is not an administrator requests host privileges. */
 export function checkHostRole(request: VmSpawnRequest, client: Principal | undefined): void {
   const [privilege] = hostPrivileges(request);
   if (privilege === undefined || client === undefined || hasRole(client, "admin")) return;
@@ -67,7 +70,10 @@ export function lacksPinnedImage(request: VmSpawnRequest): boolean {
   return request.imageDigest === "" && !request.imageRef.includes("@") && hostPrivileges(request).length > 0;
 }
 
-/** Throws `precondition` if a stored request would give host privileges to whichever image has a certain name at present. */
+/**
+ * Throws `precondition` if a stored request has host privileges but no image digest. The privileges would
+ * otherwise go to whichever image currently has that name.
+ */
 export function checkPinnedImage(request: VmSpawnRequest): void {
   if (!lacksPinnedImage(request)) return;
   throw new RuntimeError(

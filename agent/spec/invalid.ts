@@ -21,7 +21,7 @@ export function inRange(value: number, range: Range): number {
   );
 }
 
-/** Like {@linkcode inRange}, for a field in which 0 means that it is not set. Returns undefined then. */
+/** Like {@linkcode inRange}, for a field in which 0 means unset. Returns undefined for 0. */
 export function ifSet(value: number | bigint, range: Range): number | undefined {
   return Number(value) === 0 ? undefined : inRange(Number(value), range);
 }

@@ -7,21 +7,26 @@
 export const DEFAULT_CORES = 1;
 /** Maximum number of vCPUs of a workload. */
 export const MAX_CORES = 4_096;
-/** Default memory limit of a workload, MiB. */
+/** Default memory limit of a workload, in MiB. */
 export const DEFAULT_MEMORY_MIB = 512;
-/** Memory that must be free for the start of a service that states no reservation, MiB. */
+/** Memory that must be free to start a service without a memory reservation, in MiB. */
 export const DEFAULT_RESERVATION_MIB = 8;
-/** Memory that a service without a limit or reservation counts for in quotas and in the ranking of nodes, MiB. */
+/**
+ * Memory assumed for a service without a limit or reservation when checking quotas and ranking nodes, in MiB.
+ */
 export const ASSUMED_MEMORY_MIB = 64;
-/** Minimum memory limit of a workload, MiB. Containers cannot start with less. */
+/** Minimum memory limit of a workload, in MiB. Containers cannot start with less. */
 export const MIN_MEMORY_MIB = 4;
-/** Maximum memory limit of a workload, MiB (16 TiB). */
+/** Maximum memory limit of a workload, in MiB (16 TiB). */
 export const MAX_MEMORY_MIB = 16_777_216;
-/** Maximum number of HTTP proxy ports of a workload. The same limit applies to its published ports, of which a range is one. */
+/**
+ * Maximum number of HTTP proxy ports of a workload. The same limit applies to its published ports, where a
+ * range counts as one.
+ */
 export const MAX_PORTS = 64;
 /**
- * Maximum length of a published range for which the proxy listens too. Longer ones are only forwarded by the kernel. They are
- * refused if they need the relay.
+ * Maximum length of a published port range on which the proxy also listens. Longer ranges are forwarded only
+ * by the kernel, and are rejected if they need the proxy's relay.
  */
 export const MAX_RELAYED_RANGE = 128;
 /** Maximum length of an image reference. */
@@ -36,11 +41,17 @@ export const MAX_LABEL_VALUE_LENGTH = 256;
 export const MAX_DOMAINS = 10;
 /** Maximum number of routes of a service. */
 export const MAX_ROUTES = 64;
-/** Maximum number of users of a route, of its allowed networks and origins, of its excluded paths, and of its prefixes to strip. */
+/**
+ * Maximum length of each of a route's lists: users, allowed networks, allowed origins, excluded paths, and
+ * prefixes to strip.
+ */
 export const MAX_ROUTE_ENTRIES = 64;
 /** Maximum number of header fields that a route changes in requests, and in responses. */
 export const MAX_ROUTE_HEADERS = 32;
-/** Maximum size of their names and values together, of a route's settings of CORS, and of its cookie. */
+/**
+ * Maximum total size of a route's header names and values, in bytes. The same limit applies to its CORS
+ * settings and its cookie.
+ */
 export const MAX_ROUTE_HEADER_BYTES = 8_192;
 /** Maximum number of patterns for the origins that a route allows. */
 export const MAX_ORIGIN_PATTERNS = 8;
@@ -48,10 +59,10 @@ export const MAX_ORIGIN_PATTERNS = 8;
 export const MAX_ROUTE_REDIRECTS = 8;
 /** Maximum length of a route's path, and of the pattern and the location of a redirect. */
 export const MAX_ROUTE_TEXT_LENGTH = 256;
-/** Minimum value of a workload's response and idle timeouts in the proxy, milliseconds. */
+/** Minimum value of a workload's response and idle timeouts in the proxy, in milliseconds. */
 export const MIN_PROXY_TIMEOUT_MS = 1_000;
 
-/** Maximum value of a workload's response and idle timeouts in the proxy, milliseconds. */
+/** Maximum value of a workload's response and idle timeouts in the proxy, in milliseconds. */
 export const MAX_PROXY_TIMEOUT_MS = 86_400_000;
 /** Minimum idle time before a workload sleeps, in milliseconds. */
 export const MIN_SLEEP_AFTER_MS = 1_000;
@@ -59,7 +70,7 @@ export const MIN_SLEEP_AFTER_MS = 1_000;
 export const MAX_SLEEP_AFTER_MS = 604_800_000;
 /** Maximum time to live, and maximum extension, in seconds (a year). */
 export const MAX_TTL_SECONDS = 365 * 86_400;
-/** Maximum size of the policy in a spawn request, bytes. */
+/** Maximum size of the policy in a spawn request, in bytes. */
 export const MAX_SPAWN_POLICY_BYTES = 65_536;
 /** Maximum number of replicas of a service. */
 export const MAX_REPLICAS = 1_000;
@@ -72,20 +83,23 @@ export const MAX_FILES = 64;
 /** Maximum of N in the restart policy `on-failure:N`. */
 export const MAX_RESTART_LIMIT = 1_000_000;
 /**
- * Maximum boot timeout of virtual machines, milliseconds. Shorter than the timeout of a rescheduling. With a longer one, the
- * agent does not start.
+ * Maximum boot timeout of microVMs, in milliseconds. It is shorter than the timeout for rescheduling a
+ * workload. The agent refuses to start with a longer boot timeout.
  */
 export const MAX_BOOT_MS = 600_000;
-/** Maximum grace period of a stop, milliseconds. */
+/** Maximum grace period of a stop, in milliseconds. */
 export const MAX_GRACE_MS = 600_000;
 /**
- * Timeout for draining in-flight requests before a workload's process receives the stop signal, in milliseconds. New requests may be
- * waiting meanwhile, and need the other half of their time for the stop and the next start.
+ * Timeout for draining in-flight requests before a workload's process receives the stop signal, in
+ * milliseconds. It is half the time for which new requests may wait, which leaves the other half for the stop
+ * and the next start.
  */
 export const MAX_DRAIN_MS = 15_000;
-/** Default grace period of a stop, milliseconds. */
+/** Default grace period of a stop, in milliseconds. */
 export const DEFAULT_GRACE_MS = 5_000;
-/** Maximum time for which a backup can pause a workload, milliseconds. A backup that needs longer fails. */
+/**
+ * Maximum time for which a backup can pause a workload, in milliseconds. A backup that needs longer fails.
+ */
 export const MAX_PAUSE_MS = 30_000;
 /** Maximum number of workloads per node. Beyond the limit, a spawn is refused. */
 export const MAX_WORKLOADS = 4_096;
@@ -93,17 +107,20 @@ export const MAX_WORKLOADS = 4_096;
 export const MAX_HOST_PORTS = 1_024;
 /** Maximum number of pending operations per workload, such as stops and restarts. Further ones get `resource_exhausted`. */
 export const MAX_QUEUED_PER_WORKLOAD = 64;
-/** Maximum number of concurrent spawns and restarts per node. As many virtual machines may start besides. Further ones wait. */
+/**
+ * Maximum number of concurrent container spawns and restarts per node. MicroVMs have a separate limit of the
+ * same size. Further starts wait.
+ */
 export const MAX_CONCURRENT_STARTS = 16;
-/** Default interval and timeout of health checks, milliseconds, as in Docker. */
+/** Default interval and timeout of health checks, in milliseconds, as in Docker. */
 export const DEFAULT_HEALTH_MS = 30_000;
-/** Default interval of health checks until the first success, milliseconds, as in Docker. */
+/** Default interval of health checks until the first success, in milliseconds, as in Docker. */
 export const DEFAULT_HEALTH_START_MS = 5_000;
 /** Default number of consecutive failures after which a workload is unhealthy, as in Docker. */
 export const DEFAULT_HEALTH_RETRIES = 3;
-/** Minimum value of each duration of a health check, milliseconds. */
+/** Minimum value of each duration of a health check, in milliseconds. */
 export const MIN_HEALTH_MS = 1_000;
-/** Maximum value of each duration of a health check, milliseconds. */
+/** Maximum value of each duration of a health check, in milliseconds. */
 export const MAX_HEALTH_MS = 86_400_000;
 /** Maximum failure threshold of a health check. */
 export const MAX_HEALTH_RETRIES = 1_000;
@@ -114,8 +131,8 @@ export const MAX_HEALTH_PATH_LENGTH = 1_024;
 /** Maximum number of concurrent health checks per node. Further ones wait. */
 export const MAX_CONCURRENT_CHECKS = 64;
 /**
- * Maximum number of shells for health checks that start at the same time, apart from those of workloads that are starting.
- * Further ones wait.
+ * Maximum number of health check shells that start concurrently. Further ones wait. Workloads that are still
+ * starting are exempt.
  */
 export const MAX_CONCURRENT_SHELL_STARTS = 4;
 
@@ -124,19 +141,19 @@ export const TEMPORARY_MS = 60_000;
 /** Uptime after which a new replica or a moved workload counts as ready if it has no health check, in milliseconds. */
 export const MIN_UPTIME_MS = 10_000;
 
-/** How much is used of something that can run out. `hypercore check` warns from {@linkcode WARNING_SHARE} on. */
+/** The usage of a limited resource. `hypercore check` warns once it reaches {@linkcode WARNING_SHARE}. */
 export interface LimitUse {
   /** What is counted, such as `vCPUs` or `MiB of memory`. */
   name: string;
   used: number;
   max: number;
-  /** What an operator does to get more, with the flag if there is one. */
+  /** How an operator can get more of the resource, including the flag if there is one. */
   remedy: string;
-  /** Whether all nodes share the limit. Otherwise it is that of the node which reports it. */
+  /** Whether the limit applies to the whole cluster, rather than to the reporting node. */
   isOfCluster?: boolean;
 }
 
-/** Share of a limit from which its use is reported. */
+/** Fraction of a limit at which `hypercore check` starts to warn. */
 export const WARNING_SHARE = 0.8;
 
 /** Reports whether at least {@linkcode WARNING_SHARE} of a limit is used. */
@@ -144,7 +161,7 @@ export function isNearlyUsedUp({ used, max }: LimitUse): boolean {
   return used > 0 && used / max >= WARNING_SHARE;
 }
 
-/** What an operator does if a resource of a node runs out. */
+/** The remedy to suggest for each node resource that can run out. */
 export const REMEDIES = {
   milliCpus: "lower --cpu or a microVM's cpus, or raise the agent's --vcpu-limit",
   memoryBytes:

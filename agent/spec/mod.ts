@@ -1,7 +1,8 @@
 /**
- * The workload spec: what a spawn request may ask for, with its limits and defaults. `parseSpawn` validates a request; the CLI uses it too.
- * Options that the engine carries out are in `container_options.ts`, those for the agent here and in the files of their subjects.
- * Nothing in this folder performs I/O or knows the state of a node.
+ * The workload spec: what a spawn request may ask for, with its limits and defaults. `parseSpawn` validates a
+ * request; the CLI uses it too. Options that the container engine implements are in `container_options.ts`.
+ * Options for the agent are here, or in the file for their subject. Nothing in this directory performs I/O or
+ * knows the state of a node.
  */
 
 import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -69,12 +70,18 @@ export interface WorkloadSpec extends ContainerOptions {
   image: string;
   /** Digest of the image at the time of the spawn; absent before the first run. */
   imageDigest?: string;
-  /** CPU limit, thousandths of a vCPU. */
+  /** CPU limit, in thousandths of a vCPU. */
   milliCpus: number;
-  /** CPU that the node allocates: `milliCpus`, or 0 if that is only the default or a ceiling. */
+  /**
+   * CPU that the node reserves for the workload, in thousandths of a vCPU. Equals `milliCpus`, or 0 if that
+   * limit is only the default or a ceiling.
+   */
   reservedMilliCpus: number;
   memoryBytes: number;
-  /** Memory that the node allocates, if `memoryBytes` is only a ceiling. */
+  /**
+   * Memory that the node reserves for the workload, in bytes. Set only if `memoryBytes` is a ceiling rather
+   * than a reservation.
+   */
   reservedBytes?: number;
   /** Whether the workload may use more memory than `memoryBytes`: see `memoryLimit`. */
   usesFreeMemory: boolean;
@@ -82,7 +89,7 @@ export interface WorkloadSpec extends ContainerOptions {
   ports: readonly PortMapping[];
   /** TCP and UDP ports that are published on every node, for any application protocol. */
   published: readonly PublishedMapping[];
-  /** Time between the stop signal and SIGKILL, milliseconds. */
+  /** Time between the stop signal and SIGKILL, in milliseconds. */
   stopGraceMs: number;
   /** Name of the workload, a DNS label; absent for none. */
   name?: string;
@@ -96,29 +103,32 @@ export interface WorkloadSpec extends ContainerOptions {
   networks: readonly string[];
   /** Whether the workload can connect only to the members of its networks. */
   isInternal?: boolean;
-  /** Whether it can connect only to public addresses outside its cluster. */
+  /** Whether the workload can connect only to public addresses outside the cluster. */
   isInternetOnly?: boolean;
   /** Custom domains in lower case, in addition to the host name below the cluster's base URL. */
   domains: readonly string[];
-  /** Routes of a service, which has no other host names then; absent if it has none. */
+  /** The HTTP routes of a service, which then has no other host names. Absent if it has no routes. */
   rules?: readonly PathRule[];
   /** Timeout for the workload's response headers, in milliseconds; absent for the proxy's default. */
   responseTimeoutMs?: number;
-  /** Idle timeout of a request or response, milliseconds; absent for the proxy's default. */
+  /** Idle timeout of a request or response, in milliseconds; absent for the proxy's default. */
   idleTimeoutMs?: number;
-  /** Idle time after which the workload sleeps, milliseconds; absent if it never sleeps. */
+  /** Idle time after which the workload sleeps, in milliseconds; absent if it never sleeps. */
   sleepAfterMs?: number;
   /** Mounts besides the volumes that the image declares. */
   mounts: readonly ContainerMount[];
-  /** Paths of the pinned folders to which it can write; absent if there are none. */
+  /** Paths of the pinned host directories that the workload can write to. Absent if there are none. */
   writtenDirectories?: readonly string[];
   /** Secrets and file contents that are read at each start. */
   secrets: SecretSources;
   /** Periodic backups of the workload's volumes; absent for none. */
   backup?: BackupPlan;
-  /** Number of copies that it asks its volumes to have; absent for none. */
+  /** Number of copies requested for the workload's volumes. Absent if none is requested. */
   volumeCopies?: number;
-  /** Number of copies below which its volumes confirm no write; absent if it asks for none. */
+  /**
+   * Minimum number of in-sync copies for the workload's volumes to confirm a write. Absent if none is
+   * requested.
+   */
   volumeMinCopies?: number;
   /** Set if the workload belongs to a service of an application. */
   replica?: ReplicaSpec;
@@ -141,7 +151,7 @@ export interface ReplicaSpec {
   slotId: string;
   /** Whether all requests of a client go to the same replica (sticky sessions). */
   isSticky: boolean;
-  /** Other services that may use its volumes and folders at the same time. */
+  /** Other services that may use the replica's volumes and host directories at the same time. */
   sharers: readonly string[];
 }
 
@@ -149,9 +159,9 @@ export interface ReplicaSpec {
 export interface JobSpec {
   /** Whether the first client that attaches receives the output directly instead of through the log. */
   isAttached: boolean;
-  /** Whether the agent removes the job automatically a minute after its end. */
+  /** Whether the agent removes the job automatically a minute after it exits. */
   isTemporary: boolean;
-  /** Application with whose replicas it may share volumes. */
+  /** The application whose replicas may share volumes with the job. */
   application?: string;
 }
 
@@ -161,7 +171,7 @@ export interface ParseContext {
   reservedPorts: ReadonlySet<number>;
   /** Name of this node; requests for other nodes are rejected. */
   nodeName: string;
-  /** Whether the request can be that of a service, although it names no replica. */
+  /** Whether to validate the request as a service's template, even though it has no `replica` field. */
   isService?: boolean;
 }
 
@@ -241,7 +251,10 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
   return spec;
 }
 
-/** Like {@linkcode parseSpawn}, for a workload that exists: it is accepted even if the node was renamed or now reserves its port. */
+/**
+ * Like {@linkcode parseSpawn}, for an existing workload. Accepts the request even if the node has since been
+ * renamed or now reserves one of its ports.
+ */
 export function parseStored(request: VmSpawnRequest): WorkloadSpec {
   return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
@@ -308,8 +321,9 @@ export function parseImage(text: string): string {
 }
 
 /**
- * Throws `invalid` if a client has chosen the version of an image by `image_digest` alone: policies judge `image_ref`, and would take it
- * for the version of its tag. Built images have no other versions than those that clients send.
+ * Throws `invalid` if a client selects an image version by `image_digest` alone. Policies check only
+ * `image_ref`, and would mistake the image for its tag's version. Built images are exempt, because all their
+ * versions come from clients.
  */
 export function checkClientDigest({ imageRef, imageDigest }: VmSpawnRequest): void {
   if (imageDigest === "" || imageRef.includes("@") || imageRef.startsWith(`${BUILT_REGISTRY}/`)) return;
@@ -455,7 +469,8 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
   if (files.length > limits.MAX_FILES) {
     throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
   }
-  // A file of an application can be the first content of a file in a volume. A secret cannot, because it must not reach a disk.
+  // An application's file may share its target with a volume mount, as the initial content of a file in that
+  // volume. A secret may not, because it must never be written to disk.
   const seeded = files.filter(({ record, isDirectory }) => CONTENT.test(record) && !isDirectory).map((
     { target },
   ) => target);

@@ -1,12 +1,14 @@
-/** Shows managed directories by their paths, because their owner has never chosen the names of their volumes. */
+/**
+ * Shows managed directories by their paths in messages, because users never chose the names of the volumes
+ * behind them.
+ */
 
 /** The paths of managed directories, by the names of their volumes. */
 export type DirectoryPaths = Readonly<Record<string, string>>;
 
 /**
- * A word that may be a volume's name. It is no part of a path, and does not include the period at the end of a sentence.
- * The argument of `volume remove` stays,
- * because with a path that command may only release the path.
+ * Matches a word that may be a volume name. Excludes parts of paths, and a period that ends a sentence. Also
+ * excludes the argument of `volume remove`, because given a path, that command may only release the path.
  */
 const WORD = /(?<![\w./-]|volume remove )[\w.-]*\w(?::(?=\/))?/g;
 

@@ -1,15 +1,24 @@
-/** Small read-only paths of a project, which are real paths at its home and copies on other nodes. See `Mount.home`. */
+/**
+ * Handles small read-only project paths, which are bind mounts on the home node and copies on other nodes.
+ * See `Mount.home`.
+ */
 
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isPinned } from "../directories.ts";
 import { invalid } from "../invalid.ts";
 
-/** Returns the name of the node on which a workload reads real paths instead of their copies; undefined if it has no such paths. */
+/**
+ * Returns the name of the home node, on which a workload gets bind mounts instead of copies of its small
+ * read-only paths. Returns undefined if it has no such paths.
+ */
 export function preferredHome({ mounts }: Pick<VmSpawnRequest, "mounts">): string | undefined {
   return mounts.find(hasCopy)?.home;
 }
 
-/** Returns a request with either the real path or the copy for each such mount, as a node runs it. Throws `invalid` if one has no copy. */
+/**
+ * Returns a request as the node `nodeName` runs it: each mount that has a fallback copy becomes either the
+ * bind mount or the copy. Throws `invalid` if the copy is missing.
+ */
 export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnRequest {
   const twofold = request.mounts.filter(hasCopy);
   if (twofold.length === 0) return request;
@@ -30,7 +39,7 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
   };
 }
 
-/** Returns a request that has the copies on every node. */
+/** Returns a request that uses the fallback copies instead of their bind mounts, on every node. */
 export function awayFromHome(request: VmSpawnRequest): VmSpawnRequest {
   return { ...request, mounts: request.mounts.filter((mount) => !hasCopy(mount)) };
 }

@@ -2,7 +2,10 @@ import type { HomeTie } from "../../../proto/gen/cluster/services/api/cluster_pb
 import type { AppHome, HomeFolder, HomeFolderState } from "../../../proto/gen/hypercore/v1/home_pb.ts";
 import { shellWord } from "../../../runtime/lib/text.ts";
 
-/** Returns what `apps` and `check` say about a covered folder: where its files are, and its original. */
+/**
+ * Returns the text that `apps` and `check` print about a managed directory: whether it has the live files,
+ * and where its old directory is.
+ */
 export function homeDirectoryText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
   const { path, original, lateChanges } = folder!;
   const state = absence === "" ? "has the live files" : `is unavailable: ${absence}`;
@@ -41,16 +44,19 @@ function amountText({ files, directories }: { files: number; directories: number
   ].join(" and ");
 }
 
-/** Returns the sentence that names the original when its place ends, after which nothing remembers it; none if it is deleted. */
+/**
+ * Returns a sentence that says where the old directory is, or none if that was deleted. It is printed when a
+ * managed directory is released, because nothing records the old directory afterwards.
+ */
 export function oldDirectoryText({ path, original }: { path: string; original?: string }): string[] {
   return original ? [`the old directory of ${path} from before the conversion stays at ${original}`] : [];
 }
 
-/** Says why a workload cannot leave its home. */
+/** Returns the message that says why a workload cannot leave its home node. */
 export function tieText({ node, reason }: HomeTie): string {
   return `it stays on ${node}, because ${reason}`;
 }
 
-/** The ways out of a tie to a home, for messages. */
+/** The remedy for a workload that is tied to its home node, for messages. */
 export const HOW_TO_UNTIE =
   "remove that from the Compose file, or choose the nodes that provide the same with deploy.placement.constraints";

@@ -1,4 +1,8 @@
-/** The sources of a service's mounts, as the guard of converted mounts compares them. See docs/explanations/files.md. */
+/**
+ * Detects changes to the sources of a service's mounts. A guard (`GuardedMount`) records the source that
+ * currently holds a mount's data, so that a deployment cannot switch away from that data unnoticed. See
+ * docs/explanations/files.md.
+ */
 
 import { posix } from "node:path";
 import { create } from "@bufbuild/protobuf";
@@ -23,11 +27,11 @@ export interface MountKey {
   target: string;
 }
 
-/** A mount that would get another source than its guard has. */
+/** A mount whose requested source (`given`) differs from the recorded source of its data (`guard`). */
 export interface SourceChange extends MountKey {
   guard: GuardedMount;
   given: Mount;
-  /** What the user has chosen, now or earlier; undefined if nothing. */
+  /** The user's `--mount-data` choice from this or an earlier deployment. Undefined if there is none. */
   choice: "keep" | "switch" | undefined;
 }
 
@@ -36,7 +40,9 @@ export function mountName({ service, target }: MountKey): string {
   return `${service}:${target}`;
 }
 
-/** Returns the entry for a mount; undefined if there is none. */
+/**
+ * Returns the last entry with the same service and mount target as `place`, or undefined if there is none.
+ */
 export function entryFor<T extends MountKey>(place: MountKey, entries: readonly T[]): T | undefined {
   return entries.findLast((each) => mountName(each) === mountName(place));
 }
@@ -51,17 +57,20 @@ export function mountsOf({ template }: Service): Mount[] {
   ];
 }
 
-/** Returns a text that is equal for mounts of the same data: `TYPE:SOURCE`, with the subpath. */
+/** Returns a key that is equal for mounts of the same data: `TYPE:SOURCE`, including the subpath. */
 export function sourceKey({ type, source, subpath }: Mount): string {
   return `${type}:${type === "bind" ? posix.resolve("/", source) : posix.join(source, subpath)}`;
 }
 
-/** Reports whether a volume stands for a folder or file. Those of anonymous mounts have two dots in their names. */
+/**
+ * Whether a volume was created for a directory or file of the application, judging by its name. Anonymous
+ * volumes have the same prefix, but contain two consecutive dots.
+ */
 export function isDirectoryVolume(volume: string, application: string): boolean {
   return volume.startsWith(`${application}.`) && !volume.includes("..");
 }
 
-/** Reports whether a volume stands for a path of a project, and is no covered folder. */
+/** Whether a volume was seeded from a project path, as opposed to backing a managed directory. */
 export function isSeededVolume(
   volume: string,
   { application, volumes }: Pick<AppFolders, "volumes"> & { application: string },
@@ -70,8 +79,8 @@ export function isSeededVolume(
 }
 
 /**
- * Returns the targets at which a service's Compose file lists an anonymous volume inside a bind mount, such as `/app/node_modules` in
- * `.:/app`. The bind mount may have become a copy, or a volume that stands for its directory.
+ * Returns the targets of a service's anonymous volumes that lie inside a bind mount, such as
+ * `/app/node_modules` in `.:/app`. Also works after the bind mount has been replaced with a copy or a volume.
  */
 export function nestedAnonymousTargets(service: Service, application: string): string[] {
   const mounts = mountsOf(service);
@@ -86,21 +95,24 @@ export function nestedAnonymousTargets(service: Service, application: string): s
   ).map(({ target }) => target);
 }
 
-/** Returns a `LocalMount.path` relative to another one; undefined unless it is at or in that. */
+/** Returns one `LocalMount.path` relative to `outer`, or undefined if it is neither `outer` nor inside it. */
 export function pathBelow(path: string, outer: string): string | undefined {
   if (!`${path}/`.startsWith(`${outer}/`)) return undefined;
   const rest = path.slice(outer.length + 1);
   return rest.split("/")[0] === ".." ? undefined : rest;
 }
 
-/** Returns the folders of the project whose current data is in filled volumes, the innermost first. */
+/** Returns the project directories whose current data is in seeded volumes, innermost first. */
 function seededDirectories({ origins, mounts }: AppFolders): VolumeOrigin[] {
   return origins.filter(({ kind, volume }) =>
     kind === "project" && mounts.some(({ mount }) => mount!.source === volume && mount!.subpath === "")
   ).sort((a, b) => b.path.length - a.path.length);
 }
 
-/** Returns the stored guards, and one for each other mount in the {@linkcode seededDirectories}, such as that of a renamed service. */
+/**
+ * Returns the recorded mount sources (guards), plus an implied one for each other mount inside the {@linkcode
+ * seededDirectories}, such as a mount of a renamed service.
+ */
 export function guardsOf(directories: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
   const seeded = seededDirectories(directories);
   const implied = localMounts.flatMap(({ service, target, path }) => {
@@ -119,7 +131,7 @@ export function guardsOf(directories: AppFolders, localMounts: readonly LocalMou
   return [...directories.mounts, ...implied];
 }
 
-/** Returns the first guard of a mount; undefined if there is none. */
+/** Returns the first recorded source (guard) of a mount, or undefined if there is none. */
 export function guardFor(
   { service, target }: MountKey,
   guards: readonly GuardedMount[],
@@ -127,13 +139,13 @@ export function guardFor(
   return guards.find((each) => each.service === service && each.mount!.target === target);
 }
 
-/** Returns the flags that make one choice for these mounts. */
+/** Returns the `--mount-data` flags that apply the same choice to all these mounts. */
 export function flagsFor(mounts: readonly MountKey[], choice: "keep" | "switch"): string {
   const quoted = (text: string) => /^[\w./:=@+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
   return mounts.map((mount) => `--mount-data ${quoted(`${mountName(mount)}=${choice}`)}`).join(" ");
 }
 
-/** Returns an error message if a choice names no mount of these services. */
+/** Returns an error message if a `--mount-data` choice names a mount that none of these services has. */
 export function choiceProblem(
   choices: readonly MountKey[],
   services: readonly Service[],
@@ -149,7 +161,7 @@ export function choiceProblem(
     }"; name a service and a path in its container`;
 }
 
-/** Returns the guarded mounts of a service whose sources differ from the present ones. */
+/** Returns a service's mounts whose requested sources differ from the recorded ones in `guards`. */
 export function sourceChanges(
   service: Service,
   { guards, choices }: { guards: readonly GuardedMount[]; choices: readonly MountChoice[] },
@@ -164,7 +176,7 @@ export function sourceChanges(
   });
 }
 
-/** Returns a service whose mounts have their present sources instead of these changes. */
+/** Returns the service with these source changes reverted, so that the mounts keep their current data. */
 export function withKeptSources(service: Service, changes: readonly SourceChange[]): Service {
   if (changes.length === 0) return service;
   const template = service.template!;
@@ -172,7 +184,7 @@ export function withKeptSources(service: Service, changes: readonly SourceChange
   const mounts = mountsOf(service).flatMap((mount) => {
     const kept = changeAt(mount.target)?.guard.mount;
     if (kept === undefined) return mount.type === "content" ? [] : mount;
-    // Without a mount, the replica gets the volume that its image declares.
+    // Drop the mount, so that the replica keeps getting the volume that its image declares.
     if (isOfSlot(kept.source)) return [];
     return { ...kept, readOnly: mount.readOnly, noCopy: kept.noCopy || kept.subpath !== "" };
   });

@@ -1,4 +1,7 @@
-/** Who may deploy an application that has real paths of its project: only root at its home. See docs/trust.md. */
+/**
+ * Enforces that only root on the home node may deploy an application that bind-mounts its project's paths.
+ * See docs/trust.md.
+ */
 
 import { posix } from "node:path";
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -10,24 +13,29 @@ import { overlaps } from "../directories.ts";
 import { mountName, mountsOf } from "./mount_sources.ts";
 import { belongsToNode } from "../system_paths.ts";
 
-/** A deployment or a job, as far as it decides whether that comes from the home. */
+/**
+ * The parts of a deployment or job that decide whether it comes from the project directory on the home node.
+ */
 export interface HomeRequest {
   application: string;
-  /** See `Application.home`; with the id of the called node. */
+  /** Where the request comes from: `Application.home`, plus the id of the node that received the request. */
   from: Pick<ProjectHome, "nodeId" | "folder" | "fileId"> | undefined;
   services: readonly Service[];
-  /** Names of the present services that would stay as they are. */
+  /** Names of the existing services that the request would leave unchanged. */
   kept: readonly string[];
   isJob: boolean;
-  /** The flags `--mount-data`. */
+  /** The values of `--mount-data`. */
   choices: readonly { service: string; target: string; keeps: boolean }[];
   /** Whether the application exists. */
   isDeployed: boolean;
-  /** Reports whether the called node has something at a path. */
+  /** Whether a path exists on the node that received the request. */
   exists(path: string): boolean;
 }
 
-/** Returns why a token may not deploy an application with this home, with the remedy. */
+/**
+ * Returns the error message, with a remedy, for an API token that tries to deploy an application with a home
+ * node.
+ */
 export function tokenProblem(home: ProjectHome, { isDeployed }: { isDeployed: boolean }): string {
   return goHome(home) + (isDeployed ? ', or change an image with "hypercore update"' : "");
 }
@@ -36,7 +44,10 @@ function goHome({ folder, node }: ProjectHome): string {
   return `its project directory is ${folder} on ${node}; run this there as root`;
 }
 
-/** Returns why the application's home forbids a request of root, with the way out; undefined if it does not. */
+/**
+ * Returns an error message, with a remedy, if root's request conflicts with the application's home node or
+ * project directory. Otherwise returns undefined.
+ */
 export function homeProblem(directories: AppFolders, request: HomeRequest): string | undefined {
   const { home } = directories;
   const { application, from, services, kept, isDeployed } = request;
@@ -55,7 +66,7 @@ export function homeProblem(directories: AppFolders, request: HomeRequest): stri
   if (request.isJob) return `${reason}, or first run "hypercore up" here`;
   const left = projectMounts(directories).find(({ service }) => kept.includes(service));
   if (left !== undefined) return `${reason}, or also deploy or remove its service "${left.service}"`;
-  // The folder was renamed, or one around it.
+  // The same file id means that the project directory, or one of its parents, was renamed.
   if (isSameNode && home.fileId !== "" && from.fileId === home.fileId) return undefined;
   const changed = changedMounts(directories, { services, isDeployed });
   if (changed.length === 0) {
@@ -71,7 +82,10 @@ export function homeProblem(directories: AppFolders, request: HomeRequest): stri
   return `${reason}, or leave the files there behind with ${flags}`;
 }
 
-/** Returns an application's record with another home. The paths within the project go along, and the others stay as they are. */
+/**
+ * Returns an application's directory record with a new home node and project directory. Paths inside the
+ * project are rebased, and other paths stay unchanged.
+ */
 export function withHome(
   directories: AppFolders,
   to: Pick<ProjectHome, "node" | "nodeId" | "folder">,
@@ -86,9 +100,9 @@ export function withHome(
     const path = hostPathOf(mount, directories);
     if (path === undefined || belongsToNode(path)) return each;
     if (mount.type !== "bind") return { ...each, leftAt: `${to.node}:${moved(path)}` };
-    // Without a home, it is a path of whichever node runs the service.
+    // A mount without a home node refers to whichever node runs the service.
     if (mount.home === "") return each;
-    // After `recover`, another machine can have the name of the home.
+    // After `recover`, a different machine can have the same name as the former home node.
     const node = mount.home === to.node && home !== undefined && home.nodeId !== to.nodeId
       ? `the former ${to.node}`
       : mount.home;
@@ -103,31 +117,43 @@ export function withHome(
   };
 }
 
-/** Returns the path of the home that a mount shows; undefined unless it is a bind mount or in one of the covered folders. */
+/**
+ * Returns the host path that a mount exposes. Returns undefined unless it is a bind mount or lies in a
+ * managed directory.
+ */
 export function hostPathOf(mount: Mount, { volumes }: Pick<AppFolders, "volumes">): string | undefined {
   if (mount.type === "bind") return posix.resolve("/", mount.source);
   const managed = volumes.find(({ volume }) => mount.type === "volume" && volume === mount.source);
   return managed && posix.resolve(managed.path, `./${mount.subpath}`);
 }
 
-/** Reports whether root has given an application paths of a node, so that tokens get only the mounts of root's latest deployment. */
+/**
+ * Whether root has given an application host paths. API tokens may then use only the mounts of root's latest
+ * deployment.
+ */
 export function limitsTokens({ hadRealPaths, hasReservedPaths, rootMounts }: AppFolders): boolean {
   return hadRealPaths || hasReservedPaths || rootMounts.length > 0;
 }
 
-/** Returns those of root's mounts that are paths of the project. */
+/** Returns the mounts from root's latest deployment that expose paths of the project. */
 export function projectMounts(directories: AppFolders): ServiceMount[] {
   return directories.rootMounts.filter(({ mount }) => isOfProject(mount!, directories));
 }
 
-/** Reports whether a mount is a path in the project's folder, or can write to that from above. */
+/**
+ * Whether a mount exposes the project directory: it is inside that directory, or is a writable mount of a
+ * parent.
+ */
 export function isOfProject(mount: Mount, directories: Pick<AppFolders, "home" | "volumes">): boolean {
   const path = hostPathOf(mount, directories);
   if (path === undefined || directories.home === undefined) return false;
   return mount.readOnly ? isWithin(path, directories.home.folder) : overlaps(path, directories.home.folder);
 }
 
-/** Reports whether whoever can write at a path chooses what root runs: by a file that `up` reads, or by the hooks and settings of Git. */
+/**
+ * Whether write access to a path would control what root runs, through a file that `up` reads or through
+ * Git's hooks and configuration.
+ */
 export function controlsProject(
   path: string,
   { folder, readPaths }: Pick<ProjectHome, "folder" | "readPaths">,
@@ -136,7 +162,10 @@ export function controlsProject(
     readPaths.some((read) => isWithin(posix.resolve(folder, read), path));
 }
 
-/** Returns the names of the mounts for which root must choose to leave the home: those with data or, without any, all that are in use. */
+/**
+ * Returns the names of the mounts that need an explicit `--mount-data` choice before the project directory
+ * can change. These are the writable mounts or, if a deployed application has none, all its project mounts.
+ */
 function changedMounts(
   directories: AppFolders,
   { services, isDeployed }: { services: readonly Service[]; isDeployed: boolean },

@@ -1,12 +1,18 @@
 import type { Mount } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReplacedMount } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 
-/** Reports whether a mount's source is a path at which other files can appear: one of a node, or one inside a volume. */
+/**
+ * Whether a mount's source can be replaced while the workload runs. That applies to host paths and to
+ * subpaths of volumes.
+ */
 export function canBeReplaced({ type, subpath }: Mount): boolean {
   return type === "bind" || subpath !== "";
 }
 
-/** Says what has happened to the source of a mount, for `check` and `up`. The sentence has no subject, such as "still has …". */
+/**
+ * Describes what happened to the source of a mount, for `check` and `up`. Returns a predicate without a
+ * subject, such as "still has …".
+ */
 export function replacedText({ source, target, cause, location }: ReplacedMount): string {
   const mount = `still has the old ${source} at ${target}`;
   switch (cause) {

@@ -2,7 +2,10 @@ import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/
 import type { SourceChange } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { sourceKey } from "./mount_sources.ts";
 
-/** Applies the changes of its service to a request. Returns the same object if it has none of their mounts. */
+/**
+ * Applies a service's mount source changes to one of its requests. Returns the same object if no mount is
+ * affected.
+ */
 export function withSources(request: VmSpawnRequest, changes: readonly SourceChange[]): VmSpawnRequest {
   const due = changes.filter((change) => request.mounts.some((mount) => isChangedBy(mount, change)));
   if (due.length === 0) return request;
@@ -13,14 +16,17 @@ export function withSources(request: VmSpawnRequest, changes: readonly SourceCha
   };
 }
 
-/** Applies the changes of its service to a mount. */
+/** Applies a service's mount source changes to one of its mounts. */
 export function withSource(mount: Mount, changes: readonly SourceChange[]): Mount {
   const path = changes.find((change) => isChangedBy(mount, change))?.path;
   if (path === undefined) return mount;
   return mount.type === "bind" ? { ...mount, source: path } : { ...mount, subpath: path };
 }
 
-/** An earlier revision may mount the path with more access than root has now agreed to. */
+/**
+ * Whether a change applies to a mount. The access mode must match too, because an earlier revision may mount
+ * the path with more access than root has now agreed to.
+ */
 function isChangedBy(mount: Mount, { mount: old }: SourceChange): boolean {
   return mount.target === old!.target && mount.readOnly === old!.readOnly &&
     sourceKey(mount) === sourceKey(old!);
