@@ -16,10 +16,10 @@ import type { Operation } from "../volumes/operations.ts";
 /** Maximum number of files per response message of `listFiles`. */
 const LISTED_AT_ONCE = 1_000;
 
-/** What a node needs to fetch the repositories of others. */
+/** What a node needs in order to fetch backup repositories from other nodes. */
 export interface FetchContext {
   network: Pick<PeerNetwork, "client">;
-  /** Begins the operation that shows the progress. */
+  /** Registers a volume operation that reports the progress of copying a repository. */
   beginCopy: (repository: string) => Operation;
 }
 
@@ -92,7 +92,10 @@ export function repositoryService(
   };
 }
 
-/** Makes this node's repository equal to that on the node `from`. Throws `not-found` if that node does not have it. */
+/**
+ * Makes this node's copy of a repository identical to the one on the node `from`. Throws `not-found` if that
+ * node does not have the repository.
+ */
 export async function fetchRepository(
   store: RepositoryStore,
   { network, beginCopy, repository, from, signal }: FetchContext & {
@@ -113,7 +116,8 @@ export async function fetchRepository(
   const files = remoteFiles(network, from, repository);
   await mirrorRepository(store, { catalog, files, onProgress: operation.report }, signal).catch(
     async (error) => {
-      // A file does not match its name.
+      // `invalid` means that a file's content does not match its hash, so ask the source node to verify its
+      // repository.
       if (error instanceof RuntimeError && error.code === "invalid") {
         await network.client(RepositoryService, from).changeCatalog({ repository, isSuspect: true }, {
           signal,

@@ -44,20 +44,20 @@ const DISK_FULL = "the disk of the node is nearly full";
 const CATALOG = "catalog.json";
 /** Directory of incomplete files in a repository. */
 const DRAFTS = "drafts";
-/** Directory of the second copies of the catalog, the configuration and the keys. */
+/** Directory with the spare copies of the catalog, the configuration and the keys. */
 const SPARES = "spares";
 
 /** Change to a repository's catalog: a new or changed backup, ids of removed snapshots, and the time of a pruning. */
 export interface CatalogChange {
   added?: Backup;
-  /** Stored under the key `added.context`. */
+  /** Metadata of the added backup, which is stored under the key `added.context`. */
   context?: BackupContext;
   removed?: readonly string[];
   prunedAtMs?: number;
-  /** Ids of the snapshots whose backups count as lost from now on, and of those that do not. */
+  /** Ids of the snapshots to mark as lost. `healed` lists the snapshots to mark as intact again. */
   lost?: readonly string[];
   healed?: readonly string[];
-  /** Makes all files due to be read back. */
+  /** If true, all files of the repository become due for verification. */
   isSuspect?: boolean;
 }
 
@@ -127,7 +127,8 @@ export class RepositoryStore {
       );
       left.sort((a, b) => Number(a.atMs - b.atMs));
       const reading = catalog.reading ?? firstReading();
-      // An I/O error must have its day to pass.
+      // Do not verify everything at once while files are unreadable. An I/O error gets one day to clear
+      // before it counts as damage.
       const isAllDue = isSuspect && reading.unreadable.length === 0;
       const contexts = Object.entries({
         ...catalog.contexts,
@@ -147,7 +148,7 @@ export class RepositoryStore {
     });
   }
 
-  /** Replaces a catalog by that of another node. */
+  /** Replaces a repository's catalog with one from another node. Keeps the local verification state. */
   async replace(catalog: BackupCatalog): Promise<void> {
     await this.#lock.run(catalog.repository, async () => {
       const { reading = firstReading() } = await this.catalog(catalog.repository);
@@ -155,7 +156,10 @@ export class RepositoryStore {
     });
   }
 
-  /** Mends the files that have spares, and verifies the others that are due. Returns the catalog, which has the result. */
+  /**
+   * Repairs the files that have spare copies, and verifies the other files that are due. Returns the catalog,
+   * which contains the result.
+   */
   async readBack(
     repository: string,
     options: Omit<ReadBackOptions, "last" | "rewrite">,
@@ -183,7 +187,7 @@ export class RepositoryStore {
   async remove(repository: string): Promise<void> {
     await this.#lock.run(repository, async () => {
       const path = this.#path(repository);
-      // First the catalog, so that an interrupted removal leaves no backup that looks complete.
+      // Delete the catalog first, so that an interrupted removal leaves no backup that looks complete.
       await removeAll(`${path}/${SPARES}`);
       await removeAll(`${path}/${CATALOG}`);
       await syncDirectory(path).catch(ignoreMissing);
@@ -302,7 +306,8 @@ export async function mirrorRepository(
   const { repository } = catalog;
   const own = store.files(repository);
   const isPruned = catalog.prunedAtMs !== (await store.catalog(repository)).prunedAtMs;
-  // Only pruning deletes data on purpose. Otherwise the other node may have lost the file, and will need it back.
+  // Keep data that the other node lacks, unless it has pruned. Without a prune, that node may have lost the
+  // file and will need it back.
   const isNeeded = ({ type, name }: FileName) =>
     type === "data"
       ? !isPruned
@@ -313,7 +318,8 @@ export async function mirrorRepository(
     const wanted = new Map<string, number>();
     for await (const { name, size } of files.list(type, signal)) wanted.set(name, size);
     for await (const { name, size } of own.list(type)) {
-      // Names are digests of the content, except that of `config`, whose size is always the same.
+      // Equal name and size mean equal content, because names are content hashes. The exception is `config`,
+      // whose name and size never change.
       if (type !== "config" && wanted.get(name) === size) wanted.delete(name);
       else if (!wanted.has(name) && !isNeeded({ type, name })) extra.push({ type, name });
     }

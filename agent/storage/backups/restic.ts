@@ -33,16 +33,25 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
   exhausted: 507,
 };
 
-/** Settings of Go's runtime, with which restic leaves CPU time and memory to the workloads. */
+/**
+ * Environment variables for the Go runtime that limit restic's CPU and memory use, to leave resources for the
+ * workloads.
+ */
 export const FRUGAL_ENV = { GOMAXPROCS: `${Math.min(2, navigator.hardwareConcurrency)}`, GOGC: "20" };
-/** `restic init` times several key derivations of 32 MiB each. With this, Go frees one before the next. Large backups need more. */
+/**
+ * `restic init` benchmarks several key derivations of 32 MiB each. This memory limit makes Go free each one
+ * before the next. It is too low for large backups.
+ */
 const INIT_ENV = { GOMEMLIMIT: "40MiB" };
-/** Reason of a failure if another program than the agent has killed restic. */
+/** The failure reason to report if something other than the agent has killed restic. */
 export const KILLED = "restic was killed, probably because this node's memory was full";
 
 /** The node on which restic runs. */
 export interface ResticNode {
-  /** Namespace of the containers whose memory limit restic shares; absent outside of an agent. */
+  /**
+   * The containerd namespace whose containers' memory limit restic shares. Absent if restic does not run
+   * under an agent.
+   */
   containerdNamespace?: string;
 }
 
@@ -50,7 +59,7 @@ export interface ResticRun extends ResticGatewayOptions, Pick<CommandRequest, "o
   /** Name of the repository. Each repository has its own cache directory. */
   repository: string;
   password: string;
-  /** Only for `backup` and `restore`, whose output is then not returned. */
+  /** Receives the progress of `backup` and `restore`. If set, the command's output is not returned. */
   onProgress?: OnProgress;
   /** Working directory of the process. */
   cwd?: string;
@@ -74,17 +83,20 @@ export interface ReadableSnapshot {
   id: string;
   /** Name of the volume. */
   volume: string;
-  /** Time of the data, milliseconds since the epoch. */
+  /** Time of the backed-up data, in milliseconds since the epoch. */
   atMs: number;
-  /** Name of the node that stores it; absent for an offsite backup. */
+  /** Name of the node that stores the backup. Absent for an offsite backup. */
   node?: string;
-  /** Runs a restic command that only reads its repository. Throws if that fails. */
+  /** Runs a read-only restic command on the backup's repository. Throws if the command fails. */
   read(args: readonly string[], options: Required<Pick<ResticRun, "onStdout" | "signal">>): Promise<unknown>;
 }
 
-/** A failure of restic, with the code `failed`. If an error of the repository's node has ended it, that is the `cause`. */
+/**
+ * A failure of restic, with the code `failed`. If restic was stopped because of an error from the
+ * repository's node, that error is the `cause`.
+ */
 export class ResticError extends RuntimeError {
-  /** Error output of restic; empty with a `cause`. */
+  /** restic's standard error output. Empty if the error has a `cause`. */
   readonly stderr: string;
 
   constructor(
@@ -118,16 +130,19 @@ export class Restic {
     this.#features ??= await requireRestic(this.#run);
   }
 
-  /** Returns the disk space that the restore of a snapshot needs, bytes. */
+  /** Returns the disk space needed to restore a snapshot, in bytes. */
   sizeOf(snapshot: string, options: ResticRun): Promise<number> {
     return restoredSize(snapshot, (args, onStdout) => this.run(args, { ...options, onStdout }));
   }
 
-  /** Restores the directory `data` of a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
+  /**
+   * Restores the directory `data` of a snapshot into `target`. The target must be empty, because restic does
+   * not break up the hard links of existing files.
+   */
   async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
     const data = await makeDataDirectory(target);
     const access = { writable: [data] };
-    // Without a lock, because a stale lock of a failed node would block the restore.
+    // Use `--no-lock`, because a stale lock from a failed node would block the restore.
     await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], {
       ...options,
       access,
@@ -179,7 +194,7 @@ export class Restic {
   /** Removes the cached snapshots of a repository, so that restic reads them from the repository again. */
   async forgetSnapshots(repository: string): Promise<void> {
     const cache = this.#cacheOf(repository);
-    // There are several directories if the repository was created again, after the loss of its node.
+    // There are several cache directories if the repository was recreated after the loss of its node.
     for (const { name, isDirectory } of await entriesOf(cache)) {
       if (isDirectory) await removeAll(`${cache}/${name}/snapshots`);
     }
@@ -204,12 +219,15 @@ export class Restic {
   }
 }
 
-/** Returns a command that runs restic with only its cache and the files of `access`. */
+/**
+ * Returns a command that runs restic in a sandbox, with access only to its cache and the given readable and
+ * writable paths.
+ */
 export async function confinedRestic(
   command: Command,
   { cache, readable, writable = [], cwd }: Access & { cache: string },
 ): Promise<Command> {
-  // On a full disk, restic gets a cache in the sandbox's memory.
+  // If the disk is too full to create the cache directory, restic uses a cache in the sandbox's memory.
   const caches = await Deno.mkdir(cache, { recursive: true, mode: 0o700 }).then(() => [cache], (error) => {
     if (!isDiskFull(error)) throw error;
     return [];
@@ -218,8 +236,9 @@ export async function confinedRestic(
 }
 
 /**
- * Creates the directory for the files of a volume that is restored into `dir`, and returns its path. If restic can write only there, no
- * snapshot can replace it by a symbolic link, or add to the volume's description.
+ * Creates the `data` directory for a volume that is restored into `dir`, and returns its path. restic may
+ * write only there, so that a snapshot cannot replace the directory with a symbolic link, or change the
+ * volume's metadata files.
  */
 export async function makeDataDirectory(dir: string): Promise<string> {
   await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });

@@ -1,4 +1,7 @@
-/** Reads the progress of restic from its status lines. `--json` would also change its error messages, and `copy` ignores it. */
+/**
+ * Parses restic's progress from its status lines. `--json` is not used, because it also changes restic's
+ * error messages, and `copy` ignores it.
+ */
 
 import type { CommandRequest } from "../../../runtime/lib/command.ts";
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
@@ -9,13 +12,19 @@ export const STATUS_ENV = { RESTIC_PROGRESS_FPS: "1" };
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 /** Matches a line such as `[0:01] 75.23%  2 files 31.598 MiB, total 3 files 42.000 MiB, 0 errors`. */
 const STATUS = /^\[[\d:]+\] .*?files\S* (\d{1,4}(?:\.\d+)? \w+), total \d+ files\S* (\d{1,4}(?:\.\d+)? \w+)/;
-/** Number of characters that are examined of a line. Longer ones are paths. */
+/** Maximum number of characters that are examined in an output line. Longer lines are file paths. */
 const MAX_LINE_LENGTH = 256;
 
-/** The options of `runCommand` that follow a restic process. It needs {@linkcode STATUS_ENV}. */
+/**
+ * The options of `runCommand` that track the progress of a restic process. The process must run with
+ * {@linkcode STATUS_ENV}.
+ */
 export type ResticWatch = Pick<CommandRequest, "onStdout" | "onWritten">;
 
-/** Follows `restic backup`. Unchanged files count as done, and the total grows until restic has seen all files. */
+/**
+ * Tracks the progress of `restic backup`. Unchanged files count as done, and the total grows until restic has
+ * seen all files.
+ */
 export function watchBackup(onProgress: OnProgress): ResticWatch {
   return watchLines((line) => {
     const [, done, total] = STATUS.exec(line) ?? [];
@@ -23,7 +32,10 @@ export function watchBackup(onProgress: OnProgress): ResticWatch {
   });
 }
 
-/** Follows `restic restore`. Before 0.16 it prints no status, so the bytes that it writes count. */
+/**
+ * Tracks the progress of `restic restore`. Versions before 0.16 print no status, so the bytes that the
+ * process has written are used instead.
+ */
 export function watchRestore(onProgress: OnProgress): ResticWatch {
   let hasStatus = false;
   return {
@@ -37,10 +49,16 @@ export function watchRestore(onProgress: OnProgress): ResticWatch {
   };
 }
 
-/** How many of the packs of a snapshot `restic copy` has read. `snapshot` is the start of its id. `total` is 0 until restic knows it. */
+/**
+ * Receives how many packs of a snapshot `restic copy` has read. `snapshot` is a prefix of the snapshot's id.
+ * `total` is 0 until restic knows it.
+ */
 export type OnPacks = (packs: { snapshot: string; done: number; total: number }) => void;
 
-/** Follows `restic copy`, which counts no bytes, and prints nothing with `--quiet`. */
+/**
+ * Tracks the progress of `restic copy`, which reports packs instead of bytes, and prints nothing with
+ * `--quiet`.
+ */
 export function watchCopy(onPacks: OnPacks): ResticWatch {
   let snapshot = "";
   return watchLines((line) => {

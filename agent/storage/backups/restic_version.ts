@@ -3,12 +3,12 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 
 /** The oldest usable release is 0.14. Earlier ones cannot read the compressed repositories that later ones write. */
 const OLDEST_MINOR = 14;
-/** First release with `restore --sparse`. */
+/** Minor version of the first restic release with `restore --sparse`. */
 const SPARSE_MINOR = 15;
-/** Timeout of `restic version`, milliseconds. */
+/** Timeout of `restic version`, in milliseconds. */
 const VERSION_TIMEOUT_MS = 60_000;
 
-/** The way out of an old restic. */
+/** Advice for error messages about a restic version that is too old. */
 export const UPGRADE_RESTIC =
   `put restic 0.${OLDEST_MINOR} or later into /usr/local/bin, or upgrade the machine`;
 
@@ -22,13 +22,16 @@ export class OldResticError extends RuntimeError {
   }
 }
 
-/** What differs between the usable releases of restic. */
+/** The features that differ between the supported releases of restic. */
 export interface ResticFeatures {
   /** Whether `restore` accepts `--sparse`. */
   hasSparseOption: boolean;
 }
 
-/** Returns what this node's restic can do. Throws `precondition` if restic is not installed, and {@linkcode OldResticError}. */
+/**
+ * Returns the features of this node's restic. Throws `precondition` if restic is not installed, and
+ * {@linkcode OldResticError} if it is too old.
+ */
 export async function requireRestic(run: RunCommand = runCommand): Promise<ResticFeatures> {
   const { stdout } = await run({ program: "restic", args: ["version"], timeoutMs: VERSION_TIMEOUT_MS })
     .catch((cause) => {

@@ -27,18 +27,24 @@ export interface RestoreOptions {
    * the newest backup.
    */
   atMs?: number;
-  /** Whether the backup must be of exactly `atMs`. An older one may be of a discarded timeline, or inconsistent with the other volumes. */
+  /**
+   * Whether the backup must be from exactly `atMs`. An older backup may belong to a discarded timeline, or be
+   * inconsistent with the other volumes.
+   */
   isExact?: boolean;
   /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
   newName?: string;
   signal: AbortSignal;
 }
 
-/** What restores need from the offsite backups. All methods throw the errors of the target, and `not-found` if none is set. */
+/**
+ * The access to offsite backups that restores need. All methods throw the errors of the offsite target, and
+ * `not-found` if no target is set.
+ */
 export interface OffsiteBackups {
-  /** Returns the backups, oldest first. */
+  /** Returns the offsite backups, oldest first. */
   listBackups(signal: AbortSignal): Promise<OffsiteBackup[]>;
-  /** Returns the contexts that a backup has recorded, by volume id. */
+  /** Returns the metadata (node and images) that an offsite backup has recorded, by volume id. */
   readContexts(backupId: string, signal: AbortSignal): Promise<Map<string, BackupContext>>;
   openBackup: Restorer["open"];
 }
@@ -46,11 +52,11 @@ export interface OffsiteBackups {
 /** A volume that was created from a backup. */
 export interface RestoredVolume {
   name: string;
-  /** Time of the backup, milliseconds since the epoch. */
+  /** Time of the backup, in milliseconds since the epoch. */
   atMs: number;
 }
 
-/** Creates volumes of this node from backups. It never changes an existing volume. */
+/** Creates volumes on this node from backups. It never changes an existing volume. */
 export class Restorer {
   readonly #options: RestorerOptions;
 
@@ -59,15 +65,16 @@ export class Restorer {
   }
 
   /**
-   * Restores a volume, given by name or id. A removed volume that gets its name back continues with its id and its backups; any other
-   * name makes a new volume. Throws `not-found` if there is no matching backup, and `precondition` if the name is taken.
+   * Restores a volume, given by name or id. A removed volume that is restored under its old name keeps its id
+   * and its backups. Any other name creates a new volume. Throws `not-found` if there is no matching backup,
+   * and `precondition` if the name is taken.
    */
   async restore(nameOrId: string, { newName, ...options }: RestoreOptions): Promise<RestoredVolume> {
     const { registers, registers: { records }, backupRecords, volumes } = this.#options;
     const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
     const { content, atMs, newestMs } = await this.open(volume, options);
     const known = records.get(volume.id);
-    // Another node may have given the volume up a moment ago.
+    // Read the register from its voters, because another node may have discarded the volume a moment ago.
     const register = known && (await registers.read(known)).value;
     const isTaken = register === undefined || records.holders(volume.name).length > 0;
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
@@ -77,7 +84,10 @@ export class Restorer {
     return { name, atMs };
   }
 
-  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none, and `precondition` if it is lost. */
+  /**
+   * Finds the backup of a volume. Returns the backup's time, and a function that writes its data. Throws
+   * `not-found` if there is no backup, and `precondition` if it is damaged.
+   */
   async open(
     volume: BackedUpVolume,
     { atMs, isExact, signal }: Omit<RestoreOptions, "newName">,
@@ -110,7 +120,7 @@ export class Restorer {
         await repositoryNodes.change(place.nodeId, { repository: key.repository, isSuspect: true }, {
           signal,
         })
-          .catch(() => {}); // the node has failed, which `error` reports
+          .catch(() => {}); // the node has failed, which `error` already reports
       }
       throw error;
     };
@@ -131,7 +141,10 @@ export class Restorer {
     return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
   }
 
-  /** Finds the backup of a volume, given by name or id, to read single files, also if it has lost others. Throws like {@linkcode findBackedUp}. */
+  /**
+   * Finds the backup of a volume, given by name or id, in order to read single files. Also works for a backup
+   * in which other files are damaged. Throws the errors of {@linkcode findBackedUp}.
+   */
   async openSnapshot(
     nameOrId: string,
     choice: Pick<RestoreOptions, "atMs" | "signal">,

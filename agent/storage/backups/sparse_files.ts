@@ -1,6 +1,7 @@
 /**
- * Restores sparse files without the space for their holes. A snapshot does not record holes: restic cuts each long run of zeros into
- * blobs of its smallest size, which all have the same id. So this works for the backups of every release.
+ * Restores sparse files without allocating space for their holes. A snapshot does not record holes. But
+ * restic cuts each long run of zeros into blobs of its minimum size, which all have the same id. So this
+ * works for backups made by any release.
  *
  * @module
  */
@@ -9,9 +10,9 @@ import type { Command } from "../../../runtime/volumes/sandbox.ts";
 import { snapshotArgument } from "./repository.ts";
 import script from "./skip_zeros.pl" with { type: "text" };
 
-/** Size of restic's smallest blob (`chunker.MinSize`), bytes. */
+/** Size of restic's smallest blob (`chunker.MinSize`), in bytes. */
 const ZERO_BLOB_BYTES = 512 << 10;
-/** Total length of a snapshot's files below which their zeros are not worth counting, bytes. */
+/** If a snapshot's files total less than this many bytes, their zeros are not worth counting. */
 const MIN_COUNTED_BYTES = 16 << 20;
 /** Numbers of the system calls seccomp, prctl, fallocate and pwrite64. */
 const SYSTEM_CALLS = Deno.build.arch === "aarch64" ? [277, 167, 47, 68] : [317, 157, 285, 18];
@@ -23,8 +24,8 @@ export type ReadRepository = (
 ) => Promise<unknown>;
 
 /**
- * Returns the disk space that the restore of a snapshot needs, bytes: the length of its files without their blobs of zeros. Up to a
- * blob's size at each end of a hole counts as data.
+ * Returns the disk space needed to restore a snapshot, in bytes: the length of its files minus their blobs of
+ * zeros. Up to one blob at each end of a hole counts as data.
  */
 export async function restoredSize(snapshot: string, read: ReadRepository): Promise<number> {
   const id = snapshotArgument(snapshot);
@@ -47,7 +48,8 @@ export async function restoredSize(snapshot: string, read: ReadRepository): Prom
   );
   if (zeroBytesByPath.size === 0) return lengthBytes;
 
-  // `stats` counts a file with several names once, and `find` once for each name.
+  // Divide by the number of hard links, because `stats` counts a hard-linked file once but `find` lists it
+  // once per name.
   let zeroBytes = 0;
   await read(
     [...find, "*"],
@@ -60,8 +62,9 @@ export async function restoredSize(snapshot: string, read: ReadRepository): Prom
 }
 
 /**
- * Returns the command for `restic restore` into an empty directory that writes no blobs of zeros. `confine` gets the further options of
- * restic, and returns its command. restic 0.14 has no `--sparse`, and allocates each file whole, so a filter skips those system calls.
+ * Returns a `restic restore` command, for an empty directory, that does not write blobs of zeros. `confine`
+ * takes additional restic options and returns the sandboxed command. restic 0.14 has no `--sparse` and
+ * preallocates each file, so there a seccomp filter skips those system calls.
  */
 export async function sparseRestore(
   confine: (options: readonly string[]) => Promise<Command>,
@@ -73,7 +76,10 @@ export async function sparseRestore(
   return { program: "perl", args: ["-e", script, "--", ...numbers, program, ...args] };
 }
 
-/** Reads the output of `restic find --json`, which is one line of any length. Each match is a flat object that begins with `firstKey`. */
+/**
+ * Parses the output of `restic find --json` incrementally, because it is a single line of any length. Each
+ * match is a flat object that begins with `firstKey`.
+ */
 function onMatches(
   firstKey: string,
   onMatch: (match: { path: string; links?: number }) => void,

@@ -26,9 +26,11 @@ import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 /** Maximum number of candidate nodes for the backups of a volume. */
 const CONSIDERED = 16;
 
-/** Time for which a node without free disk space gets no backups if others are available, milliseconds. */
+/**
+ * How long a node whose disk was full is avoided for backups if other nodes are available, in milliseconds.
+ */
 const FULL_MS = 3_600_000;
-/** Why a node that is alone cannot back up its volumes, and the way out. */
+/** Explains why a single node cannot back up its volumes, and what to do instead. */
 const NO_OTHER_NODE =
   `no other node can be reached; a single machine needs "hypercore backup offsite set TARGET"`;
 
@@ -55,7 +57,10 @@ export interface OpenRepository extends RepositoryKey {
   files: RepositoryFiles;
   /** Nodes that will store the backup. Restic writes to the first node, and the others mirror its repository. */
   places: BackupPlace[];
-  /** Ids of other nodes with backups. They are removed there once `places` have all that are still to be retained. */
+  /**
+   * Ids of other nodes that have backups of the volume. Their backups are deleted once the nodes in `places`
+   * have all backups that must be retained.
+   */
   surplus: string[];
   catalog: BackupCatalog;
 }
@@ -63,9 +68,12 @@ export interface OpenRepository extends RepositoryKey {
 /** Manages the repositories in which other nodes store the backups of this node's volumes. */
 export class VolumeRepositories {
   readonly #options: VolumeRepositoriesOptions;
-  /** Times at which nodes with backups became unreachable, by node id, milliseconds since the epoch. */
+  /** When each node with backups became unreachable, in milliseconds since the epoch, by node id. */
   readonly #unreachable = new Map<string, number>();
-  /** Times at which nodes refused a backup because their disk was nearly full, by node id, milliseconds since the epoch. */
+  /**
+   * When each node last rejected a backup because its disk was nearly full, in milliseconds since the epoch,
+   * by node id.
+   */
   readonly #full = new Map<string, number>();
 
   constructor(options: VolumeRepositoriesOptions) {
@@ -104,7 +112,7 @@ export class VolumeRepositories {
       await backupRecords.createKey(volumeId);
     }
     const key = backupRecords.key(volumeId)!;
-    // A revoked node never returns, so it must not be awaited like an unreachable one.
+    // Forget revoked nodes now. They never come back, so they get no grace period as unreachable nodes do.
     for (const place of backupRecords.places(volumeId)) {
       if (enrolled.isDenied(place.nodeId)) await backupRecords.removePlace(place);
     }
@@ -163,7 +171,10 @@ export class VolumeRepositories {
     return { ...key, volume, files, places, surplus: [...chosen.surplus, ...own], catalog };
   }
 
-  /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its restore point. {@linkcode complete} must follow. */
+  /**
+   * Adds a new backup to the catalog. `volumes` lists the ids of all volumes in the backup's restore point.
+   * Call {@linkcode complete} afterwards.
+   */
   async add(
     open: OpenRepository,
     { snapshot, mount, atMs, volumes, context, signal }: VolumeBackup & {
@@ -189,8 +200,8 @@ export class VolumeRepositories {
   }
 
   /**
-   * Completes a new backup: mirrors the repository to the other nodes, and removes the snapshots `removed` and surplus
-   * backups.
+   * Completes a new backup: mirrors the repository to the other nodes, and deletes the snapshots in `removed`
+   * and the backups on surplus nodes.
    */
   async complete(
     open: OpenRepository,
@@ -205,7 +216,8 @@ export class VolumeRepositories {
       return catalogs.find((each) => each.repository === repository);
     };
     for (const place of others) {
-      // Checked again, because a node that has just returned may not have sent its catalog when the nodes were chosen.
+      // Check again, because a node that has just come back may not have sent its catalog when the nodes were
+      // chosen.
       const own = await catalogOn(place.nodeId);
       if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
         throw new RuntimeError(
@@ -223,18 +235,21 @@ export class VolumeRepositories {
     }
   }
 
-  /** Deletes the data of failed backups, at most once per {@linkcode PRUNE_MS}. {@linkcode complete} includes this. */
+  /**
+   * Deletes the data of failed backups, at most once per {@linkcode PRUNE_MS}. {@linkcode complete} also does
+   * this.
+   */
   async prune(open: OpenRepository, signal: AbortSignal): Promise<void> {
     const { repository, places: [{ nodeId }] } = open;
-    // Not `open.catalog`, which is empty if the node has not sent it.
+    // Fetch the catalog again, because `open.catalog` is empty if the node had not sent it.
     const catalog = await this.#options.repositoryNodes.change(nodeId, { repository }, { signal });
     await this.#prune(open, catalog, signal);
   }
 
   /**
-   * Moves the backups of a volume, given by its id, from the node `from` to another one. This node, which has the volume, takes them only
-   * if the others have different backups, with a newer one among them. No backup of the volume may run meanwhile. Throws `unavailable`,
-   * and deletes nothing, if no node takes them.
+   * Moves the backups of the volume with this id from the node `from` to another node. This node, the
+   * volume's primary, takes them only if the other nodes have different backups, including a newer one. No
+   * backup of the volume may run meanwhile. If no node takes them, throws `unavailable` and deletes nothing.
    */
   async moveOff(volume: string, { from, signal }: { from: string; signal: AbortSignal }): Promise<void> {
     const { core, nodeId: selfId, repositoryNodes, backupRecords } = this.#options;
@@ -248,7 +263,7 @@ export class VolumeRepositories {
     const moved = await backupsOn(from);
     if (moved.length === 0) return await this.remove(place, repository);
     const isPlace = (id: string) => backupRecords.places(volume).some(({ nodeId }) => nodeId === id);
-    // New nodes first, so that as many as before have the backups.
+    // Try nodes without backups first, so that the number of nodes with backups stays the same.
     const others = core.lockManagers(`backup/${repository}`, CONSIDERED).filter((id) =>
       id !== selfId && id !== from
     )
@@ -305,7 +320,7 @@ export class VolumeRepositories {
     }
     for (const place of places) {
       if (nodes.get(place.nodeId) === "live") await this.remove(place, key.repository);
-      else await backupRecords.removePlace(place); // it has left the cluster
+      else await backupRecords.removePlace(place); // the node has left the cluster
     }
     await backupRecords.removeKey(volume);
   }
@@ -321,16 +336,17 @@ export class VolumeRepositories {
   ): Promise<void> {
     const { repositoryNodes, restic, nowMs, log } = this.#options;
     const { repository, files } = open;
-    // A time in the future comes from a clock that was ahead.
+    // Use the absolute difference, because a time in the future means that a clock was ahead.
     if (Math.abs(nowMs() - Number(prunedAtMs)) < PRUNE_MS) return;
-    // restic refuses to prune while a snapshot lacks data, and the rest of a lost backup is kept until it expires.
+    // Do not prune while there are damaged backups. restic refuses to, and the intact parts of a damaged
+    // backup are kept until it expires.
     if (lost.length > 0) return;
     try {
       if (prunedAtMs !== 0n) {
         const snapshots = await Array.fromAsync(files.list("snapshots", signal));
-        // A mirror may return a snapshot that is missing, so its data must stay.
+        // Do not prune while a snapshot file is missing. A mirror may bring it back, so its data must stay.
         if (!backups.every(({ snapshot }) => snapshots.some(({ name }) => name === snapshot))) return;
-        // Snapshots of interrupted backups.
+        // Delete the snapshots of interrupted backups, which are not in the catalog.
         for (const file of snapshots) {
           if (!backups.some(({ snapshot }) => snapshot === file.name)) await files.remove(file, signal);
         }
@@ -377,7 +393,7 @@ export interface KnownPlace {
   nodeName: string;
   /** Time at which the node became unreachable, in milliseconds since the epoch; absent if it is reachable. */
   unreachableSinceMs?: number;
-  /** Time of the newest backup on the node, milliseconds since the epoch; zero if it has none. */
+  /** Time of the newest backup on the node, in milliseconds since the epoch. Zero if it has none. */
   newestMs: number;
 }
 
@@ -390,10 +406,12 @@ export interface ChosenPlaces {
 }
 
 /**
- * Chooses the nodes that store the next backup. Prefers nodes with earlier backups, because the new backup is incremental there. An
- * unreachable node is replaced only after {@linkcode REPLACE_PLACE_MS}, and a node without free disk space (`full`) immediately, if
- * another one is available. `others` are further candidates in order of preference. `isMirror` reports whether a node can become a
- * mirror of the first one; by default, every node can. Returns a reason if no node can be chosen.
+ * Chooses the nodes that store the next backup, or returns the reason if none can. Prefers nodes with earlier
+ * backups, because the new backup is incremental there. An unreachable node is replaced only after {@linkcode
+ * REPLACE_PLACE_MS}. A node without free disk space (`full`) is replaced immediately if another is available.
+ *
+ * `others` lists further candidates in order of preference. `isMirror` returns whether a node can mirror the
+ * first node's repository. By default, every node can.
  */
 export function choosePlaces(
   { places, others, full = new Set(), isMirror = () => true, stores, nowMs }: {
@@ -418,7 +436,8 @@ export function choosePlaces(
   const [first] = [...free, ...candidates];
   const isUsable = (id: string) => id === first || isMirror(id, first);
   const kept = free.filter(isUsable).slice(0, stores);
-  // A full node is replaced now, so no unreachable one is awaited in its place.
+  // A full node must be replaced now, so unreachable nodes count only towards the copies that no reachable
+  // node has.
   const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
   const missing = Math.max(0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];
@@ -429,7 +448,7 @@ export function choosePlaces(
   };
 }
 
-/** Returns the key of a context in a catalog. Equal contexts get the same key. */
+/** Returns the key under which backup metadata is stored in a catalog. Equal metadata gets the same key. */
 function contextKey(context: BackupContext): string {
   return createHash("sha256").update(toBinary(BackupContextSchema, context)).digest("hex").slice(0, 16);
 }

@@ -24,9 +24,10 @@ export interface AwaitImagesOptions {
 }
 
 /**
- * Brings the images of workloads to the nodes that need them for a failover, as `SpareImages` does in the background: to each live node
- * with a copy of their volumes or, for an image with spare copies, to at least one other node. Returns a sentence for each image
- * that a node cannot get. Throws only if `signal` aborts.
+ * Pulls the images of workloads to the nodes that need them for a failover, as `SpareImages` does in the
+ * background. These are all live nodes with a copy of the workload's volumes or, for an image that needs
+ * spare copies, at least one other node. Returns a warning for each image that a node cannot get. Throws only
+ * if `signal` aborts.
  */
 export async function awaitImages(
   instances: readonly ListedInstance[],
@@ -47,7 +48,8 @@ export async function awaitImages(
       ) => !isSingleImage(each)).flatMap(
         copiesOf,
       );
-      // The published state may not tell yet that the volumes are mirrored.
+      // Use the registers, because the workload's published state may not show yet that its volumes are
+      // mirrored.
       const isMirrored = copies.length > 0;
       if (!failoverOf(workload, { isMirrored }).failsOver) return [];
       const isProtected = request.replica !== undefined &&
@@ -71,7 +73,10 @@ export async function awaitImages(
   return [...new Set(problems.flat())].filter((problem) => problem !== undefined);
 }
 
-/** Has a node download an image. Returns the reason if it cannot, unless the node has failed meanwhile. */
+/**
+ * Tells a node to download an image. Returns the reason if it cannot, unless the node has failed in the
+ * meantime.
+ */
 async function download(
   image: { imageRef: string; imageDigest: string },
   options: AwaitImagesOptions & { node: { id: string; name: string }; signal: AbortSignal },
@@ -82,7 +87,8 @@ async function download(
     else await network.peer(node.id).fetchImage(image, { signal, timeoutMs: NO_TIMEOUT });
   } catch (error) {
     signal.throwIfAborted();
-    // Such a node only keeps the data, and `check` says if no other one could take over.
+    // Do not warn about a node with a different CPU architecture. It only stores the data, and `check`
+    // reports if no other node could take over.
     if (hasTag(error, "other-platform")) return undefined;
     if (core.unreachable([node.id]).length > 0) return undefined;
     return `node "${node.name}" lacks image "${image.imageRef}", and keeps trying to pull it: ${

@@ -15,7 +15,10 @@ export const MAX_SENT_BLOBS = 64;
  * gets `invalid_argument`.
  */
 export const MAX_ASKED_BLOBS = 129;
-/** Maximum size of a blob that is sent within the response, bytes. Larger blobs are sent on a separate stream. */
+/**
+ * Maximum size of a blob that is sent within the response, in bytes. Larger blobs are sent on a separate
+ * stream.
+ */
 const MAX_INLINE_BYTES = 64 << 10;
 
 export interface BlobServiceOptions {
@@ -83,7 +86,10 @@ export function requireDigest(digest: string): void {
  * Maximum number of distribution trees in {@linkcode Fetchers}, one per image. Beyond it, the least recently used tree is evicted.
  */
 export const MAX_FETCHED_IMAGES = 1_024;
-/** Maximum number of nodes in the distribution tree of an image. Further ones are no source for others. */
+/**
+ * Maximum number of nodes in the distribution tree of an image. Further nodes are not used as sources for
+ * others.
+ */
 export const MAX_FETCHERS = 4_096;
 /** Fan-out of the distribution tree: number of nodes that download an image from the same node. */
 const FAN_OUT = 4;

@@ -26,20 +26,35 @@ import { ownerOfImage } from "./built_images.ts";
 import type { ImageRecords } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
-/** Fraction of the disk that is freed beyond what is needed. Otherwise, the next image would fill the disk again. */
+/**
+ * Fraction of the disk that is freed in addition to what is needed. Otherwise, the next image would fill the
+ * disk again.
+ */
 const MARGIN = 0.05;
-/** Fraction of a nearly full disk after whose loss garbage is sought again. */
+/**
+ * On a nearly full disk, unused images are searched for again each time a further fraction of this size has
+ * been used.
+ */
 const STEP = 0.01;
-/** Time for which a built image keeps its name without a revision, as between `build` or `down` and `up`; milliseconds. */
+/**
+ * How long a built image keeps its name while no revision uses it, for example between `build` or `down` and
+ * the next `up`, in milliseconds.
+ */
 export const NAME_GRACE_MS = 24 * 3_600_000;
 
 /** Images that the cluster needs besides those of this node's workloads, as returned by {@linkcode imageKey}. */
 export interface RequiredImages {
   /** Images of workloads and schedules, and of the current and previous versions of applications. */
   current: ReadonlySet<string>;
-  /** Images of ended workloads, and of all revisions of applications. Needed only if they cannot be pulled again. */
+  /**
+   * Images of finished workloads, and of all revisions of applications. They are kept only if they cannot be
+   * pulled again.
+   */
   history: ReadonlySet<string>;
-  /** Applications with revisions that cannot be read now. These may name any of their built images. */
+  /**
+   * Applications with revisions that cannot be read at the moment. Those revisions may refer to any of the
+   * application's built images.
+   */
   unreadable: ReadonlySet<string>;
 }
 
@@ -60,23 +75,24 @@ export interface ImageGarbageOptions {
   log: Log;
 }
 
-/** Returns how much of a resource should be free, of this total. */
+/** Returns how much of a disk resource (bytes or inodes) should be free, given its total. */
 type Wanted = (resource: keyof DiskAmount, total: number) => number;
 
 /**
- * Deletes unused images of this node. Who knows its need in advance calls {@linkcode reclaim}. For all other writers,
- * {@linkcode reclaimIfLow} keeps room ahead of the reserve. No method throws: failures are logged.
+ * Deletes this node's unused images. Writers that know in advance how much space they need call {@linkcode
+ * reclaim}. For all other writers, {@linkcode reclaimIfLow} frees space before the disk reserve is reached.
+ * No method throws; failures are logged.
  */
 export class ImageGarbage {
   readonly #options: ImageGarbageOptions;
   readonly #turn = new Semaphore(1);
   readonly #startedMs: number;
-  /** When each name of a built image was last seen in use, milliseconds since the epoch. */
+  /** When each name of a built image was last seen in use, in milliseconds since the epoch. */
   #namedAtMs = new Map<string, number>();
-  /** The most that was free since {@linkcode reclaimIfLow} last sought garbage. */
+  /** The highest free space seen since {@linkcode reclaimIfLow} last searched for unused images. */
   #mostFree: DiskAmount = { bytes: Infinity, inodes: Infinity };
   #isSeeking = false;
-  /** Whether the search in progress has found garbage. */
+  /** Whether the current search has found unused images to delete. */
   #isDeleting = false;
 
   constructor(options: ImageGarbageOptions) {
@@ -84,7 +100,10 @@ export class ImageGarbage {
     this.#startedMs = options.nowMs();
   }
 
-  /** Deletes the built images that nothing names any more, and other unused ones if the disk is nearly full. Call it regularly. */
+  /**
+   * Deletes built images that nothing refers to any more, and other unused images if the disk is nearly full.
+   * Call this regularly.
+   */
   collect(): Promise<void> {
     const { images, nowMs, signal, log } = this.#options;
     const findGarbage = async () => {
@@ -111,13 +130,17 @@ export class ImageGarbage {
         reserveOf(resource, { total, share }) + (resource === "bytes" ? bytes : 0);
       const levels = await engine.diskLevels();
       const level = levelOfImages(levels);
-      // Images make no room on another file system. The layers and the volumes can share one beside that of the data directory.
+      // Deleting images frees no space on a different file system. Note that image layers and volumes can
+      // share a file system other than the data directory's.
       if ((levels[disk] ?? levels.data).total.bytes !== level.total.bytes || !lacks(level, wanted)) return;
       using patience = new AbortScope([signal], { timeoutMs: RECLAIM_MS });
       await untilAborted(this.#attempt(() => this.#free(wanted)), patience.signal);
     });
 
-  /** Begins to delete unused images if the disk is nearly full, and has become fuller. Returns whether any are being deleted. Cheap. */
+  /**
+   * Starts deleting unused images in the background if the disk is nearly full and has become fuller. Returns
+   * whether any are being deleted. Cheap to call.
+   */
   reclaimIfLow(levels: DiskLevels): boolean {
     const level = levelOfImages(levels);
     for (const each of RESOURCES) this.#mostFree[each] = Math.max(this.#mostFree[each], level.free[each]);
@@ -131,7 +154,10 @@ export class ImageGarbage {
     return this.#isDeleting;
   }
 
-  /** What unused images leave free. Whatever the limit, they go before the reserve is reached. */
+  /**
+   * The amount that should stay free before unused images are deleted. Regardless of `imageDiskLimit`, they
+   * are deleted before the disk reserve is reached.
+   */
   readonly #headroom: Wanted = (resource, total) => {
     const { imageDiskLimit, diskReserve: share } = this.#options;
     return Math.max(
@@ -148,7 +174,7 @@ export class ImageGarbage {
     });
   }
 
-  /** Deletes unused images if less is free than is wanted. */
+  /** Deletes unused images if less than `wanted` is free. */
   #free(wanted: Wanted): Promise<void> {
     const { nodeName, images, engine, events, nowMs, signal, log } = this.#options;
     const read = async () => levelOfImages(await engine.diskLevels());
@@ -191,12 +217,16 @@ export class ImageGarbage {
       if (kept.has(name) || kept.has(digest)) return true;
       if (isBuilt(name)) return history.has(digest) || unreadable.has(ownerOfImage(parseReference(name))!);
       if (!history.has(name) && !history.has(digest)) return false;
-      // A loaded image that was pulled from a member is in no registry either, and that member may be gone.
+      // Keep a loaded image even if this node pulled it from another member. It is in no registry, and that
+      // member may be gone.
       return !isPulled || repositories.some((repository) => isInRepository(name, repository));
     };
   }
 
-  /** Removes the names of this node's builds that nothing uses. Nobody does that by hand, and a name keeps its image. */
+  /**
+   * Removes the names of this node's built images that nothing uses. A name keeps its image from being
+   * deleted, and nobody removes these names by hand.
+   */
   async #removeNames(): Promise<void> {
     const { nodeName, imageRecords, required, nowMs } = this.#options;
     const { current, history, unreadable } = await required();

@@ -5,11 +5,14 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import type { Images } from "./images.ts";
 
-/** Time for which a lookup holds up admissions, and its timeout; milliseconds. */
+/**
+ * `LOOKUP_WAIT_MS` is how long the admission of a workload waits for the lookup of an image's platforms.
+ * `LOOKUP_MS` is the lookup's timeout. Both are in milliseconds.
+ */
 export const [LOOKUP_WAIT_MS, LOOKUP_MS] = [3_000, 60_000];
-/** Time for which a result that can change is reused, milliseconds. */
+/** How long a lookup result that can change is cached, in milliseconds. */
 export const RESULT_MS = 10_000;
-/** Maximum number of images whose results are kept. Beyond it, the oldest is dropped. */
+/** Maximum number of images whose lookup results are cached. Beyond this, the oldest result is dropped. */
 const MAX_RESULTS = 1_000;
 
 export interface ImagePlatformsOptions {
@@ -20,13 +23,13 @@ export interface ImagePlatformsOptions {
 
 interface Result {
   refusal?: string;
-  /** Monotonic time at which it is outdated, milliseconds. */
+  /** Monotonic time at which the cached result expires, in milliseconds. */
   untilMs: number;
   /** Resolves at the end of the latest lookup, or {@linkcode LOOKUP_WAIT_MS} after its start. */
   ready?: Promise<void>;
 }
 
-/** Knows which images this node's CPU can run, without downloading their layers. */
+/** Determines which images this node's CPU can run, without downloading their layers. */
 export class ImagePlatforms {
   readonly #options: ImagePlatformsOptions;
   readonly #results = new Map<string, Result>();
@@ -36,8 +39,9 @@ export class ImagePlatforms {
   }
 
   /**
-   * Throws `precondition` if this node can get no variant of an image for its CPU. Passes while a slow registry leaves that open, and
-   * if all nodes have one architecture, because no other one would do better.
+   * Throws `precondition` if no variant of an image is available for this node's CPU. Passes if a slow
+   * registry has not answered yet. Also passes if all nodes have the same architecture, because no other node
+   * would do better.
    */
   async check(image: { imageRef: string; imageDigest: string }): Promise<void> {
     const architectures = this.#options.core.nodes().flatMap(({ member }) => member?.tags[TAG.arch] ?? []);
@@ -61,7 +65,8 @@ export class ImagePlatforms {
       await images.checkPlatform?.(image.imageRef, { digest, signal: scope.signal });
       result.refusal = undefined;
     } catch (error) {
-      // A loaded index can list a variant that nobody has. But an image without a digest may be yet to be built.
+      // Any failure counts as a rejection if the digest is known, because a loaded index can list a variant
+      // that no node has. An image without a digest may just not be built yet.
       result.refusal = digest !== undefined || hasTag(error, "other-platform") ? reasonOf(error) : undefined;
       isFinal &&= hasTag(error, "other-platform");
     }
@@ -71,5 +76,5 @@ export class ImagePlatforms {
 
 async function briefly(lookup: Promise<void>): Promise<void> {
   using scope = new AbortScope([], { timeoutMs: LOOKUP_WAIT_MS });
-  await untilAborted(lookup, scope.signal).catch(() => {}); // the lookup goes on
+  await untilAborted(lookup, scope.signal).catch(() => {}); // the lookup continues in the background
 }

@@ -8,13 +8,16 @@ import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 
 const IMAGE_PREFIX = "image/";
-/** Maximum number of records for images that were loaded from archives. Beyond it, the oldest records are evicted. */
+/**
+ * Maximum number of records for images that were loaded from archives. Beyond this, the oldest records are
+ * deleted.
+ */
 export const MAX_LOADED_IMAGES = 1_000;
 
 /** Record of an image that was loaded from an archive: its name, its digest, and the node on which it was loaded. */
 export type LoadedImage = Omit<ImageRecord, "$typeName">;
 
-/** A {@linkcode LoadedImage} with the state of its name. */
+/** A loaded image, and whether its name is quarantined. */
 export interface NamedImage extends LoadedImage {
   /** Whether a revoked node wrote the record. The name then cannot be used, but the image is kept for workloads that refer to its digest. */
   isSuspended: boolean;
@@ -31,13 +34,16 @@ export class ImageRecords {
     this.#records = records;
   }
 
-  /** Returns the image that was last loaded under this name on any node, also if the name is suspended. */
+  /** Returns the image that was last loaded under this name on any node, even if the name is quarantined. */
   get(reference: string): NamedImage | undefined {
     const record = this.#records.table.get(imageKeyOf(reference));
     return record && this.#decode(record);
   }
 
-  /** Returns the digest that a name stands for; undefined if no image was loaded under it. Throws `precondition` if it is suspended. */
+  /**
+   * Returns the digest of the image that was loaded under this name, or undefined if there is none. Throws
+   * `precondition` if the name is quarantined.
+   */
   resolve(reference: string): string | undefined {
     const image = this.get(reference);
     if (!image?.isSuspended) return image?.digest;
@@ -47,12 +53,15 @@ export class ImageRecords {
     );
   }
 
-  /** Returns all images that were last loaded under their names, like {@linkcode get}. */
+  /** Returns the latest loaded image for every name, including quarantined names. */
   list(): NamedImage[] {
     return this.#records.table.withPrefix(IMAGE_PREFIX).flatMap((record) => this.#decode(record) ?? []);
   }
 
-  /** Returns the built images, also those of read-only paths, that were last loaded on a node before a time, in milliseconds since the epoch. */
+  /**
+   * Returns the built images that were last loaded on the node `nodeName` before `beforeMs` (milliseconds
+   * since the epoch). Includes the images made from a project's read-only paths.
+   */
   built({ nodeName, beforeMs }: { nodeName: string; beforeMs: number }): NamedImage[] {
     return this.#records.list(IMAGE_PREFIX).filter(({ atMs }) => atMs < beforeMs)
       .flatMap((record) => this.#decode(record) ?? [])

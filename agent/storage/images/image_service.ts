@@ -34,7 +34,7 @@ export function imageService(
   ) => {
     const client = values.get(CLIENT);
     const who = client?.principal.name ?? NOBODY;
-    // The digest stands first, because a long text is truncated.
+    // The digest comes first, because the audit log truncates long texts.
     audit.record({
       who,
       from: client?.host ?? "",

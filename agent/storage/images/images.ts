@@ -25,40 +25,61 @@ export interface Images {
     archive: AsyncIterable<Uint8Array>,
     options: LoadOptions & { signal: AbortSignal },
   ): Promise<Image[]>;
-  /** Yields the image with this digest as an archive, in which it has `name`. Throws `not-found` if no node has it. */
+  /**
+   * Yields the image with this digest as an archive, tagged as `name`. Throws `not-found` if no node has the
+   * image.
+   */
   save?(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array>;
-  /** Returns the digests that a version of an image has for this node's platform. Fetches it like {@linkcode ensure}. */
+  /**
+   * Returns the manifest and configuration digests of an image version for this node's platform. Pulls the
+   * image if necessary, like {@linkcode ensure}.
+   */
   variant?(
     ref: string,
     options: { digest: string; signal: AbortSignal },
   ): Promise<{ manifestDigest: string; configDigest: string }>;
-  /** Pulls an image unless this node already has it. `digest` selects a version of the image. Checks `signatures`, and keeps them for the start. */
+  /**
+   * Pulls an image unless this node already has it. `digest` selects a version of the image. Verifies
+   * `signatures`, and caches them for the container's start.
+   */
   ensure(
     ref: string,
     options: Pick<EnsureOptions, "digest" | "signatures" | "signal" | "onProgress">,
   ): Promise<unknown>;
-  /** Throws like {@linkcode ensure} if this node can get no variant of an image for its platform. Downloads no layer. */
+  /**
+   * Throws the same errors as {@linkcode ensure} if no variant of an image is available for this node's
+   * platform. Downloads no layers.
+   */
   checkPlatform?(ref: string, options: { digest?: string; signal: AbortSignal }): Promise<void>;
   /** Returns the digest that a reference has in its registry. */
   resolve(ref: string, signal?: AbortSignal): Promise<string>;
   list(signal?: AbortSignal): Promise<Image[]>;
-  /** Like {@linkcode list}, but much cheaper on a node with many images. */
+  /**
+   * Returns only the names and digests of the images. Much cheaper than {@linkcode list} on a node with many
+   * images.
+   */
   names(): Promise<Pick<Image, "name" | "digest">[]>;
   remove(ref: string, signal?: AbortSignal): Promise<void>;
-  /** Stores that these images are in use now, which decides the order of later deletions. */
+  /**
+   * Records that the images matching `isNeeded` are in use now. Unused images are later deleted in order of
+   * their last use.
+   */
   noteUse?(isNeeded: (image: StoredImage) => boolean, signal?: AbortSignal): Promise<void>;
   /** Deletes unused images, the least recently used first. Returns their names. */
   removeUnused?(options: RemoveUnusedOptions): Promise<string[]>;
-  /** Replaces the base URLs that later pulls try before a registry, by its host. */
+  /** Sets the mirror URLs that later pulls try before a registry, by registry host. */
   useMirrors?(mirrors: Readonly<Record<string, readonly string[]>>): void;
-  /** Sets the function through which images and containers get room. */
+  /** Sets the function that is called to free disk space for images and containers. */
   whenFull?(reclaim: Reclaim): void;
   /**
    * Returns the subset of `digests` whose blobs exist on at least one node. A client can omit these blobs from an archive that it
    * uploads.
    */
   findBlobs?(digests: readonly string[], signal?: AbortSignal): Promise<string[]>;
-  /** Returns the diff ids of the layers of those of these images that this node has, by the digests of their blobs. */
+  /**
+   * Returns the diff id of each layer of the named images, by the layer's blob digest. Images that this node
+   * does not have are skipped.
+   */
   layersOf?(names: readonly string[], signal?: AbortSignal): Promise<Map<string, string>>;
   /** Image blobs that other nodes can download; absent if the store does not share them. */
   readonly blobs?: Pick<LocalBlobs, "present" | "open">;
