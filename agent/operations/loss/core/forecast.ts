@@ -41,36 +41,40 @@ import { type ImageVersion, mountedImages } from "../../../spec/mounted_images.t
 import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
 /**
- * What becomes of a workload when a node dies, from the best to the worst:
+ * What happens to a workload when a node dies, from best to worst:
  *
- * - `serves`: replicas on other nodes answer in its place
- * - `returns`: another node starts it, with the mirrors of its volumes; or its own does, once they have `min_copies` again
- * - `waits`: it is down until the node returns or an operator acts
+ * - `serves`: replicas on other nodes keep serving its requests
+ * - `returns`: another node restarts it with the mirrors of its volumes, or its own node restarts it once the
+ *   volumes have `min_copies` again
+ * - `waits`: it is down until the node comes back or an operator acts
  * - `lost`: no other node has its data
  */
 export const OUTCOMES = ["serves", "returns", "waits", "lost"] as const;
 
-/** Why a workload does not return by itself, and what would change that. */
+/** Why a workload would not restart automatically, and how to change that. */
 export interface Blocker {
   reason: string;
-  /** The reason once the node has died; absent if the words are the same. */
+  /** The same reason, worded for a node that has actually died. Absent if the wording is the same. */
   reasonNow?: string;
   remedy: string;
-  /** Ids of the nodes whose absence, if they are absent, is the reason. */
+  /** Ids of the nodes whose failure would cause this blocker. */
   blamed?: readonly string[];
 }
 
-/** The consequence of a node's death for a workload. One that `returns` has a `reason` if it must download its image, or lacks files then. */
+/**
+ * The predicted effect of a node's death on a workload. With the outcome `returns`, `reason` is set if the
+ * workload would have to download its image, or would lack some files.
+ */
 export interface PredictedOutcome extends Partial<Blocker> {
   workload: WorkloadInfo;
   /** Id of the node that dies. */
   nodeId: string;
   outcome: typeof OUTCOMES[number];
-  /** Whether it returns without the files of a path that it mounts from its node. */
+  /** Whether the workload would restart without the files of a host path that it mounts. */
   lacksFiles?: boolean;
-  /** Time for which the node is awaited before its mirrors take over, milliseconds. */
+  /** How long the cluster waits for the failed node before the mirrors take over, in milliseconds. */
   afterMs?: number;
-  /** The most changes that a restore by the operator loses, as a duration in milliseconds. */
+  /** The longest period of writes that would be lost if the operator restored a backup, in milliseconds. */
   maxLossMs?: number;
 }
 
@@ -78,16 +82,22 @@ const ADD_NODE = "add a node, or start one that is down";
 const SEE_COPIES =
   `wait until "hypercore volume list" shows a second copy in sync; it also shows what prevents that`;
 
-/** Predicts what the failover (`agent/cluster/state/core/failover/failover.ts`, then the placement) does if one node dies. */
+/**
+ * Predicts what failover (`agent/cluster/state/core/failover/failover.ts`, followed by placement) would do if
+ * one node died.
+ */
 export class Forecast {
   readonly #snapshot: Snapshot;
-  /** Live nodes, the one with the most free memory first. */
+  /** Live nodes, sorted by free memory, most first. */
   readonly #live: readonly NodeInfo[];
   readonly #unreachableIds: readonly string[];
   readonly #byNode: ReadonlyMap<string | undefined, WorkloadInfo[]>;
-  /** Ids of the live nodes on which a service has a replica that receives requests. */
+  /** For each service, the ids of the live nodes with a replica that receives requests. */
   readonly #serving = new Map<string, Set<string>>();
-  /** Fates of workloads that need the vote or the copy of another node, by the id of that node. */
+  /**
+   * Predicted outcomes for workloads that need another node's vote or volume copy, by the id of that other
+   * node.
+   */
   readonly #dependents: ReadonlyMap<string, PredictedOutcome[]>;
 
   constructor(snapshot: Snapshot) {
@@ -112,19 +122,24 @@ export class Forecast {
     );
   }
 
-  /** Returns the fates of all workloads that the death of a live node affects. `absence` describes another kind of failure. */
+  /**
+   * Returns the predicted outcomes for all workloads that the death of a live node would affect. Pass
+   * `absence` to predict a different kind of failure, such as a stopped agent.
+   */
   ofNode(nodeId: string, absence?: Absence): PredictedOutcome[] {
     const taken = new Map<NodeInfo, Resources>();
-    // The largest first. The real order is arbitrary, so a cluster without slack can fit less.
+    // Place the largest groups first. The real order is arbitrary, so a nearly full cluster may fit fewer
+    // workloads than predicted.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
       .sort((a, b) => resourcesOf(b).memoryMib - resourcesOf(a).memoryMib);
-    // A node that is alone lacks other nodes, not their setting.
+    // In a single-node cluster, the blocker is the lack of other nodes, not the respawn setting.
     const respawns = this.#live.length === 1 ||
       this.#live.some(({ id, tags }) => id !== nodeId && tags[TAG.respawn] === "1");
     const predictions = groups.flatMap((group) => {
       const requests = group.map(({ request }) => request);
       const decisions = group.map(({ request, state: { sourceRequest, mirrored, status } }) =>
-        // Only the state has the volumes that the image declares.
+        // Take the volumes from the workload's state, because only the state includes the volumes that the
+        // image declares.
         decideFailover(request, {
           hasVolumes: requestedVolumes(sourceRequest!).length > 0,
           isMirrored: mirrored,
@@ -152,7 +167,8 @@ export class Forecast {
   ): PredictedOutcome {
     const { state, request, volumes } = workload;
     const nodeId = workload.nodeId!;
-    // The forecast of its owner tells what becomes of a covered folder.
+    // Skip managed directories. The forecast of the application that owns them reports what happens to their
+    // data.
     const written = workload.directoryOwner === undefined ? writtenDirectories(request) : [];
     if (written.length > 0) {
       return { workload, nodeId, outcome: "lost", ...this.#unprotected(workload, written) };
@@ -197,7 +213,10 @@ export class Forecast {
     return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle ?? noMirror(workload) };
   }
 
-  /** Returns why a workload may not find the files of a path on the node that takes it over; undefined if it will. */
+  /**
+   * Returns a warning if the node that takes over a workload may lack the files of a mounted host path;
+   * undefined if it has them.
+   */
   #lackOfFiles(workload: WorkloadInfo): Blocker & Pick<PredictedOutcome, "lacksFiles"> | undefined {
     const lacks = (node: NodeInfo | undefined, path: string) =>
       node?.probe?.emptyPaths.includes(probedPath(workload.request, path));
@@ -207,7 +226,8 @@ export class Forecast {
     if (paths.length === 0) return undefined;
     const check = nodeCheck({ ...workload, judge: undefined });
     const heirs = this.#live.filter((node) => node.id !== workload.nodeId && check(node) === undefined);
-    // Without volumes, the placement prefers a node that has the files.
+    // For a workload without volumes, one node with the files is enough, because placement prefers such a
+    // node.
     const path = paths.find((path) =>
       workload.volumes.length > 0
         ? heirs.some((node) => lacks(node, path))
@@ -235,7 +255,10 @@ export class Forecast {
     };
   }
 
-  /** Returns why the failover of a stateless replica would need the registry although its application has copies; else undefined. */
+  /**
+   * Returns a warning if a stateless replica's failover would need the registry, although its application is
+   * mirrored. Otherwise, returns undefined.
+   */
   #lackOfSpareImage(workload: WorkloadInfo): Blocker | undefined {
     if (!workload.isProtected || this.#isImageElsewhere(workload)) return undefined;
     return {
@@ -249,7 +272,10 @@ export class Forecast {
       this.#live.some(({ id, probe }) => id !== nodeId && probe?.imageDigests.includes(request.imageDigest));
   }
 
-  /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
+  /**
+   * Returns whether a workload has no volumes, and a replica on another node receives the requests of its
+   * service.
+   */
   #isCovered(workload: WorkloadInfo): boolean {
     const nodeIds = this.#serving.get(serviceOf(workload) ?? "") ?? new Set();
     return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
@@ -289,7 +315,7 @@ export class Forecast {
     return { reason: `volume ${name} has no backup on another node`, remedy };
   }
 
-  /** Returns why the other nodes would not try to start a workload. */
+  /** Returns why the remaining nodes would not try to start a workload; undefined if they would. */
   #clusterBlocker(workload: WorkloadInfo, nodeId: string): Blocker | undefined {
     const { alive, known } = this.#snapshot.headcount;
     const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
@@ -335,7 +361,10 @@ export class Forecast {
     }
   }
 
-  /** Allocates room on another node for workloads that start together, and adds it to `taken`. Returns why there is none. */
+  /**
+   * Reserves capacity on another node for workloads that start together, and records it in `taken`. Returns a
+   * blocker if no node can take them.
+   */
   #place(
     group: readonly WorkloadInfo[],
     { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
@@ -353,7 +382,7 @@ export class Forecast {
       return { reason, remedy: `if the warning stays, run "hypercore image load" on another node` };
     }
     const needed = resourcesOf(group);
-    // Policies are expensive, and evaluated only where they can change the outcome.
+    // Evaluate policies only where they can change the outcome, because they are expensive.
     const checks = group.map((each) =>
       nodeCheck(this.#isCovered(each) ? { ...each, judge: undefined } : each)
     );
@@ -365,7 +394,8 @@ export class Forecast {
       const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
       const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
       const blocker = checks.values().map((check) => check(node)).find((each) => each !== undefined);
-      // The reason of a node with the data says more than that another one lacks it.
+      // Prefer the blocker of a node that has a mirror. It is more useful than the fact that another node
+      // lacks the data.
       const hasMirror = group[0].volumes.some(({ register }) => isInSyncOn(register, node.id));
       if (blocker !== undefined) refusal = hasMirror ? blocker : refusal ?? blocker;
       else if (left.milliCpus < 0 || left.memoryMib < 0) refusal = noCapacity(needed);
@@ -375,7 +405,9 @@ export class Forecast {
     taken.set(best.node, best.left);
   }
 
-  /** Returns an obstacle if the other live nodes cannot have the copies that a volume's `min_copies` requires. */
+  /**
+   * Returns a blocker if the other live nodes cannot hold the copies that a volume's `min_copies` requires.
+   */
   #shortageWithout(nodeId: string, register: Register): Blocker | undefined {
     const count = minCopiesOf(register);
     const { name } = register;
@@ -392,7 +424,10 @@ export class Forecast {
     };
   }
 
-  /** Returns a fate for each other node without which a workload's volume lacks `min_copies`, or a majority for its lease. */
+  /**
+   * Returns a predicted outcome for each other node whose death would leave a workload's volume below
+   * `min_copies`, or without a majority for its lease.
+   */
   #dependentOutcomes(workload: WorkloadInfo): PredictedOutcome[] {
     const predictions = new Map<string, PredictedOutcome>();
     for (const { register } of workload.volumes) {
@@ -412,7 +447,8 @@ export class Forecast {
       );
       const blamed = register.voters.filter((voter) => !live.includes(voter)).map(({ nodeId }) => nodeId);
       for (const { nodeId } of live) {
-        // Heartbeats renew the lease for as long as all copies in sync answer.
+        // Skip voters without an in-sync copy. Heartbeats renew the lease for as long as all in-sync copies
+        // respond.
         if (!isInSyncOn(register, nodeId)) continue;
         predictions.set(nodeId, { workload, nodeId, outcome: "waits", ...reasons, remedy: ADD_NODE, blamed });
       }
@@ -422,7 +458,10 @@ export class Forecast {
   }
 }
 
-/** Puts into words why a workload does not fail over to any of the present nodes; undefined if it does. */
+/**
+ * Describes why a workload's own configuration keeps it from failing over to any existing node; undefined if
+ * it can fail over.
+ */
 function ownBlocker(
   workload: WorkloadInfo,
   failover: FailoverDecision,
@@ -460,7 +499,8 @@ function ownBlocker(
     case "restart-no":
       return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
     case "no-mirror": {
-      // `node lost` would not start it elsewhere either.
+      // Report a restriction to one node first, because then even `node lost` would not start the workload
+      // elsewhere.
       const node = namedNode(request);
       return node === undefined ? noMirror(workload) : onlyOn(node);
     }
@@ -472,7 +512,10 @@ function ownBlocker(
   }
 }
 
-/** Returns the obstacle for a workload whose volumes have one copy. For an application, `copiesAdvice` says how to mirror them. */
+/**
+ * Returns the blocker for a workload whose volumes have only one copy. For an application, `copiesAdvice`
+ * says how to mirror them.
+ */
 function noMirror({ request }: WorkloadInfo): Blocker {
   const reason = "its volumes have no mirror";
   const lost = `if a node is ever lost for good, ${adviseNodeLost()}`;
@@ -484,7 +527,7 @@ function noMirror({ request }: WorkloadInfo): Blocker {
   };
 }
 
-/** Returns a function that tells why a node does not take a workload, regardless of its capacity. */
+/** Returns a function that says why a node cannot run a workload, regardless of the node's capacity. */
 export function nodeCheck(
   { request, volumes, judge, refusals }: Pick<WorkloadInfo, "request" | "volumes" | "judge" | "refusals">,
 ): (node: NodeInfo) => Blocker | undefined {
@@ -525,7 +568,7 @@ export function nodeCheck(
   };
 }
 
-/** Returns the obstacle for workloads that need these resources, and fit on no other node. */
+/** Returns the blocker for workloads that need these resources and fit on no other node. */
 export function noCapacity({ milliCpus, memoryMib }: Resources): Blocker {
   const cpus = milliCpus === 0 ? "" : `${milliCpus / 1000} vCPUs and `;
   return {
@@ -534,7 +577,7 @@ export function noCapacity({ milliCpus, memoryMib }: Resources): Blocker {
   };
 }
 
-/** Words a reason as a forecast, and as a fact. */
+/** Words a reason twice: as a forecast ("would be"), and as a fact ("are"). */
 function inBothTenses(reason: (verb: string) => string): Pick<Blocker, "reason" | "reasonNow"> {
   return { reason: reason("would be"), reasonNow: reason("are") };
 }

@@ -5,7 +5,10 @@ import type { ManagingNode } from "../../../storage/volumes/home_node_records.ts
 import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
-/** Returns a finding for each covered folder. Nobody reads those of a lost home, so they are no warning. */
+/**
+ * Returns a finding for each of an application's managed directories. The directories of a lost home node get
+ * no warning, because nobody reads them.
+ */
 export function homeNodeFindings(application: string, home: AppHome | undefined): Finding[] {
   if (home === undefined) return [];
   return home.folders.flatMap((state): Finding[] => {
@@ -17,13 +20,16 @@ export function homeNodeFindings(application: string, home: AppHome | undefined)
     const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
     const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
     if (hasLateChanges) return [warning];
-    // The old directory has nothing to do with the problem.
+    // Leave the old directory out of the text, because it has nothing to do with the problem.
     const text = homeDirectoryText({ ...state, folder: { ...directory, original: "" } }, home);
     return [{ ...warning, text, summary }];
   });
 }
 
-/** Returns the warning about the failing mounts that a former home keeps. `checkout` is the quoted command that makes it the home again. */
+/**
+ * Returns the warning that a former home node still has mounts on which every access fails. `checkout` is the
+ * quoted command that makes that node the home node again.
+ */
 export function formerHomeNodeFinding(
   { application, node, folders }: ManagingNode,
   checkout: string,
@@ -41,7 +47,10 @@ export function formerHomeNodeFinding(
   };
 }
 
-/** Returns the finding about an application that is down and still has volumes. That is what `down` is for, so it is no warning. */
+/**
+ * Returns the finding about an application that is down and still has volumes. It is not a warning, because
+ * keeping the data is the purpose of `hypercore down`.
+ */
 export function keptDataFinding(application: string, volumes: readonly InventoryVolume[]): Finding {
   const places = volumes.map(({ name, directory, node }) => `${directory || name} on ${node!.name}`);
   return {
@@ -54,7 +63,10 @@ export function keptDataFinding(application: string, volumes: readonly Inventory
   };
 }
 
-/** Returns the finding about replicas that are away from their home. They can serve elsewhere, so it is no warning. */
+/**
+ * Returns the finding about replicas that are running away from their home node. It is not a warning, because
+ * they can serve from other nodes.
+ */
 export function absenceFinding(application: string, text: string): Finding {
   return { status: "ok", topic: "home", subject: application, text, remedy: "" };
 }

@@ -28,14 +28,17 @@ export interface DomainAddresses {
   ipv6: readonly string[];
 }
 
-/** Returns the state of each floating address and of the entry command, and the domains that depend on one machine. */
+/**
+ * Returns findings about the state of each floating address and of the ingress command, and about the domains
+ * that depend on a single machine.
+ */
 export function ingressFindings(
   { nodes }: Pick<Snapshot, "nodes">,
   domains: readonly DomainAddresses[],
 ): Finding[] {
   const members = [...nodes.values()].filter(({ life }) => life !== "revoked");
   const entries = ingressNodes(members);
-  // What only absent nodes have may be a setting that was given up.
+  // Consider only live nodes. A setting that only unreachable nodes have may be obsolete.
   const subjects = subjectsOf(entries.filter(({ isLive }) => isLive));
   const isAlone = members.length === 1;
   return [
@@ -45,7 +48,7 @@ export function ingressFindings(
   ];
 }
 
-/** Returns the nodes that have a floating address or an entry command. */
+/** Returns the nodes that have a floating address or an ingress command. */
 export function ingressNodes(members: readonly NodeInfo[]): IngressNode[] {
   return members.flatMap(({ id, name, life, tags }): IngressNode | [] => {
     const published = parseIngress(tags[TAG.entry]);
@@ -115,7 +118,7 @@ function reachFindings(
   const hasRouter = able.some(({ router }) => router === undefined);
   const problems = able.flatMap(({ name, router, unreached = [] }) => {
     if (router === "silent" || (router === "none" && hasRouter)) return { name, ...ROUTER_PROBLEMS[router] };
-    // A node that has failed has a finding of its own.
+    // Skip failed nodes, which have their own finding.
     const missed = unreached.flatMap((id) => nodes.get(id) ?? []).filter(({ life }) => life === "live");
     if (missed.length === 0) return [];
     const reason = `clients would not reach the workloads of ${
@@ -146,7 +149,8 @@ function domainFindings(
     );
     const [only, ...more] = new Set(owners.flat());
     if (only === undefined || more.length > 0 || owners.some(({ length }) => length === 0)) continue;
-    // A floating address has a finding of its own, and the entry command may name only the node that runs it.
+    // Skip the domain if it points at a floating address, which has its own finding, or at the node that runs
+    // the ingress command, which updates the DNS records on failover.
     if (addresses.some((address) => floating.includes(address)) || only.id === runner?.id) continue;
     const sameVersion = floating.filter((each) =>
       each !== COMMAND && each.includes(":") === (addresses === ipv6)

@@ -3,17 +3,25 @@ import type { Finding } from "./finding.ts";
 import type { Outage } from "./outage.ts";
 import type { Snapshot } from "./snapshot.ts";
 
-/** What a node knows. `Snapshots.addBackups` and the probes of a check make the answers more exact, but are not required. */
+/**
+ * The input for the summary of a check. `Snapshots.addBackups` and the probes of a check make the summary
+ * more exact, but are not required.
+ */
 export interface Knowledge {
   snapshot: Snapshot;
   applications: readonly AppState[];
-  /** Without it, a service that is failing over counts as down. */
+  /**
+   * What happens next to the workloads of unreachable nodes. If absent, a service that is failing over counts
+   * as down.
+   */
   outage?: Outage;
-  /** The current findings, which tell of the volumes that probes have not found on their disks. */
+  /** The current findings, used to identify the volumes that probes did not find on disk. */
   findings?: readonly Finding[];
 }
 
-/** An answer as a code for programs, and as one or more complete sentences. */
+/**
+ * An answer in the summary of a check: a code for programs, and one or more complete sentences for people.
+ */
 export interface Answer<State> {
   state: State;
   text: string;

@@ -7,12 +7,18 @@ import type { Register } from "../../../storage/volumes/core/register.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, type Snapshot, someOf, type WorkloadInfo } from "./snapshot.ts";
 
-/** Fraction of a disk below which its free space is reported, unless twice its reserve is more. */
+/**
+ * A disk is reported as low if less than this fraction is free. Twice the disk's reserve is used instead if
+ * that is larger.
+ */
 const LOW_DISK = 0.1;
-/** Fraction of a disk that the deleted files of a volume must take to be named. */
+/** A volume's deleted files are reported only if they occupy at least this fraction of the disk. */
 const NOTABLE = 0.01;
 
-/** Warns of what is nearly used up on these nodes. A limit of the cluster appears once, with the highest use that a node reports. */
+/**
+ * Returns warnings about limits that are nearly reached on these nodes. A cluster-wide limit is reported
+ * once, with the highest usage that any node reports.
+ */
 export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]): Finding[] {
   const uses = nodes.flatMap(({ name, probe }) =>
     (probe?.limits ?? []).filter(isNearlyUsedUp).map((use) => ({
@@ -29,7 +35,10 @@ export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]
   });
 }
 
-/** Returns the disks that are nearly full, and the volumes whose deleted files add to that. */
+/**
+ * Returns findings about disks that are nearly full, and about the volumes whose deleted files contribute to
+ * that.
+ */
 export function diskFindings(snapshot: Snapshot): Finding[] {
   const live = [...snapshot.nodes.values()].filter(({ life }) => life === "live");
   const low = live.filter((node) => lowBytes(node).length > 0);
@@ -60,7 +69,8 @@ function lowInodes({ name: subject, probe }: NodeInfo): Finding[] {
   if (probe === undefined) return [];
   const { freeInodes: free, totalInodes: total, diskReserve: share } = probe;
   const reserve = reserveOf("inodes", { total, share });
-  // The reserve of a small disk is a larger share. Unused images go before this mark is reached.
+  // Scale the threshold with the reserve, which is a larger fraction of a small disk. Unused images are
+  // deleted before this threshold is reached.
   if (free >= Math.max(LOW_DISK * total, reserve + share * total / 2)) return [];
   const text = `it is low on inodes: ${
     Math.floor(100 * free / total)
@@ -78,7 +88,10 @@ function diskRemedy(node: string): string {
   return `free up space on ${node}, or enlarge its disk. "hypercore volume list" and "hypercore image list" show what you could remove`;
 }
 
-/** The holder measures for all copies, because the mirrors get the same writes. */
+/**
+ * Returns a finding if a volume's deleted files occupy much space on a nearly full disk. The primary's
+ * measurement applies to all copies, because the mirrors get the same writes.
+ */
 function deletedFiles(
   register: Register,
   { low, snapshot }: { low: NodeInfo[]; snapshot: Snapshot },
@@ -123,7 +136,10 @@ function deletedFiles(
   }];
 }
 
-/** Returns the volumes that are converted together with one, by their ids, and the workloads that connect them. */
+/**
+ * Returns the volumes that must be converted together with a given volume, by id, and the workloads that link
+ * them by mounting several.
+ */
 function groupOf(register: Register, { workloads }: Snapshot) {
   const group = new Map([[register.id, register]]);
   const users = new Set<WorkloadInfo>();
@@ -137,7 +153,10 @@ function groupOf(register: Register, { workloads }: Snapshot) {
   return { group, users };
 }
 
-/** Returns the arguments of the commands that turn a group into plain folders, and then into new disk images with the present settings. */
+/**
+ * Returns the arguments of the commands that convert a group of volumes to plain directories, and then to new
+ * disk images with the current settings.
+ */
 function renewal(register: Register, group: readonly Register[]): string[] {
   const { wanted, snapshots } = register.mirroring!;
   const plain = [register.name, "--copies 1"];

@@ -24,57 +24,64 @@ import { chooseOutdated, minimumsToLower, unusedCopies } from "./lost_copies.ts"
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import { checkoutCommand } from "../../../spec/advice.ts";
 
-/** What becomes of a volume of a lost node. Without `atMs`, `movedTo` and `mirror`, its data is gone. */
+/**
+ * The recovery plan for one volume of a lost node. If none of `atMs`, `movedTo` and `mirror` is set, the
+ * volume's data is lost.
+ */
 export interface VolumePlan {
   register: Register;
-  /** Time of the backup with which it continues, milliseconds since the epoch. */
+  /** Time of the backup from which the volume is restored, in milliseconds since the Unix epoch. */
   atMs?: number;
-  /** Whether that is its offsite backup. */
+  /** Whether the volume is restored from its offsite backup. */
   isOffsite?: boolean;
-  /** Name of the node that has received it in a move that the lost node did not complete. */
+  /** Name of the node that received the volume in a move that the lost node did not complete. */
   movedTo?: string;
-  /** The copy with which it continues. */
+  /** The mirror copy that becomes the volume's primary. */
   mirror?: MirrorCopy;
-  /** The stamp of that copy, if it is not in sync. */
+  /** The stamp that says how recent `mirror` is. Set only if that copy is not in sync. */
   stamp?: Stamp;
 }
 
-/** Volumes that continue on one node, and the workloads that use them. */
+/** Volumes that are recovered together on one node, and the workloads that use them. */
 export interface GroupPlan {
   volumes: VolumePlan[];
-  /** `obstacle` says why a workload is not started again. With `isMoved`, its undecided move is completed; otherwise that is undone. */
+  /**
+   * The workloads that use the volumes. `obstacle` says why a workload is not restarted. `isMoved` means that
+   * the workload's unfinished move is completed; otherwise, such a move is rolled back.
+   */
   workloads: { workload: WorkloadInfo; obstacle?: string; isMoved?: boolean }[];
-  /** Id of the live node that has some of the volumes already, after a move or an interruption. */
+  /** Id of the live node that already has some of the volumes, after a move or an interrupted recovery. */
   nodeId?: string;
 }
 
 /** The consequences of declaring nodes lost. */
 export interface LossPlan {
   nodes: NodeInfo[];
-  /** Whether the live members are no majority as long as the lost ones count. */
+  /** Whether the live members lack a majority for as long as the lost nodes are counted. */
   overridesMajority: boolean;
   groups: GroupPlan[];
-  /** Volumes of live and of lost nodes whose voters can never form a majority again. */
+  /** Volumes, on live or lost nodes, whose remaining voters can never form a majority again. */
   outvoted: Register[];
   /** Volumes whose `min_copies` is lowered to `count`. */
   lowered: { register: Register; count: number }[];
-  /** Names of the volumes of other nodes that have backups only on the lost ones. */
+  /** Names of the volumes on other nodes whose only backups are on the lost nodes. */
   lostBackups: string[];
-  /** What else the operator should know about the data with which the volumes continue. */
+  /** Further warnings for the operator about the data with which the volumes are recovered. */
   warnings: string[];
 }
 
-/** The lost nodes of a plan, in their cluster. */
+/** The context for planning: the cluster snapshot, and the ids of the lost nodes. */
 interface Loss {
   snapshot: Snapshot;
   ids: ReadonlySet<string>;
-  /** Returns the error for a plan that needs these unreachable nodes. */
+  /** Returns the error for a plan that depends on the given unreachable nodes. */
   needs(why: string, nodeIds: readonly string[]): RuntimeError;
 }
 
 /**
- * Plans the loss of the nodes with these names or ids. Throws `not-found` for an unknown one, and `precondition` if one is live, or if
- * the plan depends on other unreachable nodes: only nodes that the operator has named are overridden.
+ * Plans the recovery from the loss of the nodes with these names or ids. Throws `not-found` for an unknown
+ * node, and `precondition` if a node is live. Also throws `precondition` if the plan depends on other
+ * unreachable nodes, because only nodes that the operator has named may be overridden.
  */
 export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan {
   const nodes = [...new Set(names.flatMap((name) => findLost(snapshot, name)))];
@@ -135,7 +142,10 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
   };
 }
 
-/** Names the owners of lost volumes that no workload mounts, so that nobody takes such a volume for a leftover. */
+/**
+ * Returns warnings that name the applications that own lost volumes which no workload mounts, so that nobody
+ * mistakes such a volume for a leftover.
+ */
 function downApplicationWarnings({ downApplications }: Snapshot, lost: readonly VolumePlan[]): string[] {
   return [...downApplications ?? []].flatMap(([application, volumes]) => {
     const affected = volumes.filter(({ id }) => lost.some(({ register }) => register.id === id));
@@ -145,7 +155,7 @@ function downApplicationWarnings({ downApplications }: Snapshot, lost: readonly 
   });
 }
 
-/** Reports whether the data of a volume is given up without a replacement. */
+/** Returns whether a volume's data is discarded without a replacement. */
 export function isGone({ atMs, movedTo, mirror }: VolumePlan): boolean {
   return atMs === undefined && movedTo === undefined && mirror === undefined;
 }
@@ -155,7 +165,9 @@ export function refusal(code: RuntimeError["code"], name: string, reason: string
   return new RuntimeError(code, `Cannot declare "${name.slice(0, 128)}" lost: ${reason}`);
 }
 
-/** Returns the nodes that a name means. After a machine was installed again, these are its former identities. */
+/**
+ * Returns the nodes that a name refers to. If the machine was reinstalled, these are its former identities.
+ */
 function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeInfo[] {
   const named = [...nodes.values()].filter((node) => node.id === name || node.name === name);
   if (named.length === 0) throw refusal("not-found", name, "no node has this name or id");
@@ -230,8 +242,9 @@ function groupPlans(loss: Loss): GroupPlan[] {
 }
 
 /**
- * Reports whether the volumes of a workload continue with the copies of its undecided move. They do not if another node has got them, or
- * if the sender has gone on without the receiver, and has made newer backups.
+ * Returns whether a workload's volumes are recovered from the copies made by its unfinished move. They are
+ * not if another node has taken the volumes, or if the sender has continued without the receiver and has made
+ * newer backups.
  */
 function completesMove({ move, nodeId, volumes }: WorkloadInfo, { ids }: Loss): boolean {
   if (move === undefined) return false;
@@ -245,7 +258,10 @@ function completesMove({ move, nodeId, volumes }: WorkloadInfo, { ids }: Loss): 
   return areHeldBy(nodeId) || (areHeldBy(move.from) && !moved.every(hasNewerBackup));
 }
 
-/** Chooses the copies in sync with which volumes continue, on one node if possible. Throws if the only ones may still return. */
+/**
+ * Chooses the in-sync copies from which volumes are recovered, all on one node if possible. Throws if a
+ * volume's only in-sync copies are on unreachable nodes that may still come back.
+ */
 function chooseMirrors(
   volumes: readonly VolumeInfo[],
   { snapshot, ids, needs }: Loss,
@@ -266,10 +282,15 @@ function chooseMirrors(
 }
 
 /**
- * Chooses the backups of volumes that belong together: the newest restore point that the nodes have of all, or else the newest of each. The
- * offsite backup serves where nodes have none. If it has all, it is a restore point too, and serves for all unless the nodes have one
- * that is at most one of its intervals older: they do not depend on the target. Data that a restore has replaced returns only if
- * there is no other.
+ * Chooses the backups for volumes that belong together. Prefers the newest restore point that the nodes have
+ * for all of the volumes, and otherwise takes the newest backup of each.
+ *
+ * The offsite backup is used for volumes without backups on nodes. If the offsite backup contains all of the
+ * volumes, it is a restore point too and is used for all of them, unless the nodes have a restore point that
+ * is at most one offsite interval older. Backups on nodes are preferred then, because they do not depend on
+ * the offsite target.
+ *
+ * Backups of data that a restore has replaced are used only if there are no others.
  */
 function chooseBackups(
   volumes: readonly VolumeInfo[],
@@ -299,7 +320,10 @@ function chooseBackups(
   ]));
 }
 
-/** Chooses the offsite backup of a volume, or else the newest of its replaced data. */
+/**
+ * Chooses the backup for a volume without a current backup on any node: the offsite backup, or else the
+ * newest backup of data that a restore has replaced.
+ */
 function withoutNodeBackup(
   { offsiteAtMs, places }: VolumeInfo,
   lostIds: ReadonlySet<string>,
@@ -309,7 +333,10 @@ function withoutNodeBackup(
   return replaced.length > 0 ? { atMs: Math.max(...replaced) } : {};
 }
 
-/** Like {@linkcode isOutvoted}, but throws if voters that are not lost must answer, and cannot. */
+/**
+ * Returns whether a volume's remaining voters can never form a majority again. Throws if the plan needs a
+ * response from voters that are unreachable but were not declared lost.
+ */
 function needsGeneration(register: Register, loss: Loss): boolean {
   const left = votersLeft(register, loss);
   const away = left.filter((voter) => !isLiveVoter(loss.snapshot, voter));
@@ -324,7 +351,7 @@ function isOutvoted(register: Register, loss: Loss): boolean {
   return votersLeft(register, loss).length < majorityOf(register);
 }
 
-/** Returns the voters that can still answer at some time. */
+/** Returns a volume's voters that are live or may still come back. */
 function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["voters"] {
   return voters.filter((voter) => {
     const life = snapshot.nodes.get(voter.nodeId)?.life;
@@ -333,8 +360,9 @@ function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["vo
 }
 
 /**
- * Warns of a backup with replaced data, and names the copies among the volumes `live` that were set aside since the backup. The sender of
- * a move has one if the lost node had just taken the volume.
+ * Returns warnings for a volume that is restored from a backup. Warns if the backup contains data that was
+ * replaced earlier, and names any copies among the `live` volumes that were set aside after the backup. The
+ * sender of a move has such a copy if the lost node had just taken over the volume.
  */
 function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeInfo[]): string[] {
   if (movedTo !== undefined) return [];
@@ -354,7 +382,10 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
   ];
 }
 
-/** Warns if the lost nodes were a majority, which could drop a mirror without its knowledge. */
+/**
+ * Returns a warning if the lost nodes were a majority of a volume's voters. They could then have dropped the
+ * chosen mirror without that mirror noticing.
+ */
 function mirrorWarnings({ register, mirror, stamp }: VolumePlan, outvoted: readonly Register[]): string[] {
   if (stamp !== undefined || !outvoted.includes(register)) return [];
   return [
@@ -363,7 +394,10 @@ function mirrorWarnings({ register, mirror, stamp }: VolumePlan, outvoted: reado
   ];
 }
 
-/** Warns of a group with an outdated copy. Each volume drops its mirrors by itself, so that copy is not of one moment with the others. */
+/**
+ * Returns a warning if a group of volumes is recovered with an outdated copy. Each volume drops its mirrors
+ * independently, so that copy may not be from the same point in time as the other volumes.
+ */
 function groupWarnings({ volumes }: GroupPlan): string[] {
   if (volumes.length < 2 || volumes.every(({ stamp }) => stamp === undefined)) return [];
   const names = someOf(volumes.map(({ register }) => register.name));

@@ -1,5 +1,5 @@
 /**
- * What `node lost` can do with the copies of mirrored volumes that are left.
+ * Decides how `node lost` can use the remaining copies of mirrored volumes.
  *
  * @module
  */
@@ -9,15 +9,19 @@ import { copiesOf, KEPT_FILE, minCopiesOf } from "../../../storage/volumes/core/
 import type { MirrorCopy, Register } from "../../../storage/volumes/core/register.ts";
 import type { NodeInfo, Snapshot } from "./snapshot.ts";
 
-/** A copy that is not in sync, but holds a file system as after a power cut at the time of `stamp`, or later. */
+/**
+ * A copy that is not in sync, but contains a file system in the state that a power cut at or after the time
+ * of `stamp` would have left.
+ */
 export interface OutdatedCopy {
   mirror: MirrorCopy;
   stamp: Stamp;
 }
 
 /**
- * Chooses the outdated copies with which volumes of a group continue: those of one node that are newer than the backups of `backupMs`.
- * A backup of the whole group comes before copies of only a part. `nodeId` is the node on which the group must continue, if any.
+ * Chooses outdated copies from which to recover a group's volumes. The copies must all be on one node, and be
+ * newer than the volumes' backups (`backupMs`). A backup of the whole group is preferred to copies of only
+ * some volumes. `nodeId` is the node on which the group must be recovered, if any.
  */
 export function chooseOutdated(
   volumes: readonly { register: Register; backupMs?: number }[],
@@ -39,7 +43,10 @@ export function chooseOutdated(
   return new Map(best.map(({ register, ...copy }) => [register, copy]));
 }
 
-/** Returns a warning for each copy that outlasts the nodes `ids`, of a volume that continues without any. */
+/**
+ * For a volume that is recovered without using any of its copies, returns a warning for each copy that is not
+ * on one of the lost nodes `ids`.
+ */
 export function unusedCopies(
   register: Register,
   { snapshot, ids }: { snapshot: Snapshot; ids: ReadonlySet<string> },
@@ -54,7 +61,10 @@ export function unusedCopies(
   });
 }
 
-/** Returns the volumes whose `min_copies` exceeds the `count` of copies that are possible without the nodes `ids`. */
+/**
+ * Returns the volumes whose `min_copies` can no longer be met without the nodes `ids`, each with the `count`
+ * of copies that is still possible.
+ */
 export function minimumsToLower(
   { nodes, volumes }: Snapshot,
   ids: ReadonlySet<string>,
@@ -67,13 +77,15 @@ export function minimumsToLower(
   });
 }
 
-/** Reports whether a node has a copy of a volume with `min_copies`, or could get one, as far as the snapshot tells. */
+/** Returns whether a node has a copy of a volume or could store one, as far as the snapshot shows. */
 export function canHaveCopy({ id, tags, refusesCopies }: NodeInfo, register: Register): boolean {
   return copiesOf(register).some(({ nodeId }) => nodeId === id) ||
     !(refusesCopies || tags.copies === "no");
 }
 
-/** Returns the stamp of a copy with which the volume can continue, or else the reason. */
+/**
+ * Returns the stamp of a copy if the volume can be recovered from it. Otherwise, returns the reason why not.
+ */
 function usableStamp(
   { id, nodeId }: MirrorCopy,
   { register, snapshot }: { register: Register; snapshot: Snapshot },

@@ -1,5 +1,6 @@
 /**
- * Work that the cluster should do by itself and no longer does: renewals, scheduled jobs, and what a revocation has suspended.
+ * Findings about automatic work that the cluster has stopped doing: certificate renewals, scheduled jobs, and
+ * settings that a revocation has quarantined.
  *
  * @module
  */
@@ -13,21 +14,31 @@ import type { UnconfirmedItem } from "../../admin/unconfirmed_records.ts";
 import type { Finding } from "./finding.ts";
 import { durationText } from "./snapshot.ts";
 
-/** Share of a certificate's lifetime by which its renewal may be late: 3 of 90 days, which outlasts an outage of the authority. */
+/**
+ * Fraction of a certificate's lifetime by which its renewal may be late before it is reported. This is 3 of
+ * 90 days, which is longer than an outage of the certificate authority.
+ */
 const RENEWAL_GRACE = 1 / 30;
-/** Number of runs in a row that must fail or be missed. */
+/** Number of consecutive runs of a schedule that must fail or be missed before it is reported. */
 const MIN_FAILED_RUNS = 2;
-/** Time for which a run may keep later ones from starting, milliseconds. Many jobs outlast a short interval now and then. */
+/**
+ * How long a job's run may keep later runs from starting before it is reported, in milliseconds. It is long,
+ * because many jobs occasionally take longer than a short interval.
+ */
 const MAX_OVERLAP_MS = 86_400_000;
-/** Maximum number of suspended items that a finding names. */
+/** Maximum number of quarantined items that a finding names. */
 export const MAX_NAMED_ITEMS = 12;
 
-/** Returns a finding for each certificate that visitors get and whose renewal is overdue. It is critical once that has expired. */
+/**
+ * Returns a finding for each certificate that is in use and whose renewal is overdue. The finding is critical
+ * once the certificate has expired.
+ */
 export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number): Finding[] {
   const siblings = siblingsOf(new Set(statuses.flatMap(({ name, used }) => used ? name! : [])));
   return statuses.flatMap((status): Finding[] => {
     const { name = "", used, problem, notAfterMs } = status;
-    // The order of a name that only redirects has no problem if the name no longer leads here.
+    // Report a name that only redirects only if its order has a problem. It has none if the name no longer
+    // points to this cluster.
     if (!notAfterMs || !(used || (siblings.has(name) && problem))) return [];
     const endMs = Number(notAfterMs);
     const lifetimeMs = endMs - Number(status.notBeforeMs);
@@ -47,7 +58,10 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
   });
 }
 
-/** Returns a finding for each schedule that keeps failing, or whose run hangs. `instances` are those of the whole cluster. */
+/**
+ * Returns a finding for each schedule that keeps failing, or whose run hangs. `instances` are the workload
+ * instances of the whole cluster.
+ */
 export function scheduleFindings(
   schedules: Pick<ScheduleRecords, "list" | "lastRun">,
   instances: readonly ListedInstance[],
@@ -60,11 +74,11 @@ export function scheduleFindings(
   });
 }
 
-/** Returns a finding for each revoked node that has left something suspended. */
+/** Returns a finding for each revoked node whose records are still quarantined. */
 export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Finding[] {
   const byNode = Map.groupBy(unconfirmed.filter(({ suspended }) => suspended), ({ node }) => node);
   return Array.from(byNode, ([node, items]) => {
-    // A hundred tokens must not hide the one schedule.
+    // List the rarest kinds first, so that a hundred tokens do not hide a single schedule.
     const kinds = [...Map.groupBy(items, ({ subject }) => subject.split("/")[0]).values()];
     const names = kinds.sort((a, b) => a.length - b.length).flat().slice(0, MAX_NAMED_ITEMS).map(itemName);
     const more = items.length > names.length ? ` and ${items.length - names.length} more` : "";
@@ -82,7 +96,11 @@ export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
   });
 }
 
-/** A schedule's subject has only its id, and its detail begins with its name. The other details are for administrators. */
+/**
+ * Returns the name under which a quarantined item is listed. For a schedule, adds the name from `detail`,
+ * because the subject contains only an id. Other details are omitted, because only administrators may see
+ * them.
+ */
 function itemName({ subject, detail }: UnconfirmedItem): string {
   const name = subject.startsWith("schedule/") ? /^([\w.-]{1,64}): /.exec(detail)?.[1] : undefined;
   return name === undefined ? subject : `${subject} (${name})`;
@@ -94,7 +112,7 @@ function failureOf(
 ): Pick<Finding, "text" | "remedy"> | undefined {
   const dueOf = ({ workload }: ListedInstance) => Number(workload.sourceRequest!.job!.dueMs);
   const nameOf = ({ workload }: ListedInstance) => workload.sourceRequest!.name || workload.id;
-  // A later run was started while a clock was ahead.
+  // Ignore runs that are due after the last settled time. They were started while a clock was ahead.
   const runs = instances.filter((run) => dueOf(run) <= last.settledMs).sort((a, b) => dueOf(a) - dueOf(b));
   const running = runs.find(({ isLive, workload }) => isLive && !hasEnded(workload));
   if (running !== undefined && last.settledMs - dueOf(running) >= MAX_OVERLAP_MS) {

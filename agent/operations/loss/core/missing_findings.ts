@@ -2,10 +2,13 @@ import { hasImage } from "../../../storage/volumes/core/mirroring.ts";
 import type { Finding } from "./finding.ts";
 import type { Snapshot } from "./snapshot.ts";
 
-/** Age below which a volume may lack its directory because it is still being created, milliseconds. */
+/** A volume younger than this may lack its directory because it is still being created, in milliseconds. */
 const NEW_VOLUME_MS = 60_000;
 
-/** Returns a finding for each volume whose directory is gone from its node. Needs the probes of the nodes. */
+/**
+ * Returns a finding for each volume whose directory is missing on its node. Requires the nodes' probe
+ * results.
+ */
 export function missingFindings({ nodes, volumes, nowMs }: Snapshot): Finding[] {
   return volumes.flatMap(({ register }): Finding | [] => {
     const { id, name, holder, copyId, joint, createdAtMs } = register;

@@ -3,7 +3,10 @@ import type { Finding } from "./finding.ts";
 import { ownerOf } from "./findings.ts";
 import type { Snapshot } from "./snapshot.ts";
 
-/** Returns a warning for each mount whose source was replaced while its workload was running. Needs the probes of the nodes. */
+/**
+ * Returns a warning for each mount whose source was replaced while its workload was running. Requires the
+ * nodes' probe results.
+ */
 export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const findings = workloads.flatMap((workload) => {
     const node = nodes.get(workload.nodeId ?? "");

@@ -12,15 +12,18 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { Finding } from "./finding.ts";
 import { type NodeInfo, nodeName, type Snapshot, someOf } from "./snapshot.ts";
 
-/** The needs without which services are down. */
+/** The kinds of required traffic whose failure takes services down, and is therefore critical. */
 const CRITICAL = ["names", "services", "remote", "proxy", "forwarding", "tunnel"];
 /** Number of ports that every node probes on its peers. */
 const PORTS_PER_PEER = 3;
 const OTHER_FILTERS = `look for other programs that filter or route its packets, and see its agent's log`;
-/** Ports on one address are not compared with the firewall, so that is how an owner says that a port is not for everybody. */
+/**
+ * Start of the remedy for a blocked published port. A port that is published on a single address is not
+ * checked against the firewall, so that is how a user marks a port as not public.
+ */
 const IF_INTENDED = 'if that is intended, publish the port on one address ("ADDRESS:8080:80"); otherwise ';
 
-/** A probe that got no answer. `to` is `from` for a node's own network, and for the outside. */
+/** A probe that got no response. `to` equals `from` for probes of a node's own network and of the outside. */
 export interface Failure {
   need: string;
   from: NodeInfo;
@@ -30,7 +33,7 @@ export interface Failure {
   hosts?: readonly string[];
 }
 
-/** A block with the node that has it. */
+/** A firewall block, together with the node whose firewall causes it. */
 type Cause = readonly [NodeInfo, Block];
 
 /** Returns the findings of the topics `port`, `tunnel`, `network` and `firewall`. */
@@ -65,7 +68,7 @@ export function networkFindings(snapshot: Snapshot): Finding[] {
   ];
 }
 
-/** Reports the probes that a node has not sent, although it answers. */
+/** Returns a finding if a node that responds could not send some of its network probes. */
 function omissions({ name: subject, probe, packets }: NodeInfo): Finding[] {
   const line = { topic: "network", subject };
   if (probe !== undefined && packets?.failure !== undefined) {
@@ -81,7 +84,7 @@ function omissions({ name: subject, probe, packets }: NodeInfo): Finding[] {
   return packets?.omission ? [{ ...line, status: "ok", text, remedy: "" }] : [];
 }
 
-/** Returns a finding for each firewall of a node that has blocks which matter. */
+/** Returns a finding for each of a node's firewalls that blocks traffic for which `matters` is true. */
 export function firewallFindings(
   { name, blocks = [] }: NodeInfo,
   matters: (block: Block) => boolean,
@@ -122,7 +125,10 @@ export function failuresOf({ nodes }: Pick<Snapshot, "nodes">): Failure[] {
   });
 }
 
-/** Returns the nodes that have answered nothing at all. Gossip takes some seconds to notice a death. */
+/**
+ * Returns the nodes that responded to nothing at all. They are probably dead, which gossip takes some seconds
+ * to notice.
+ */
 function deadNodes(failures: readonly Failure[]): Set<NodeInfo> {
   const byNode = Map.groupBy(
     failures.filter(({ need }) => need === "gossip" || need === "hop"),
@@ -137,7 +143,9 @@ function deadNodes(failures: readonly Failure[]): Set<NodeInfo> {
   );
 }
 
-/** Returns the blocks that explain a failure: those that are sure, or else those that may. */
+/**
+ * Returns the firewall blocks that explain a failed probe: the definite blocks, or else the possible ones.
+ */
 function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   const fits = (block: Block) =>
     block.need === need
@@ -149,7 +157,7 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   const of = (node: NodeInfo, isServer?: boolean) =>
     (node.blocks ?? []).filter((block) => fits(block) && block.isServer === (isServer ?? block.isServer))
       .map((block): Cause => [node, block]);
-  // A tunnel needs both directions.
+  // For a tunnel, consider all blocks on both nodes, because a tunnel needs both directions.
   const all = from === to || need === "tunnel"
     ? [...of(from), ...of(to)]
     : [...of(from, false), ...of(to, true)];
@@ -157,13 +165,13 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   return sure.length > 0 ? sure : all;
 }
 
-/** Reports whether real packets have passed where a block says that they cannot. */
+/** Returns whether real probe packets got through where the firewall rules suggest that they are blocked. */
 function isRefuted(
   { need, protocol, port, isServer, family }: Block,
   node: NodeInfo,
   nodes: readonly NodeInfo[],
 ): boolean {
-  // The probes of a node's own network use IPv4.
+  // An IPv6 block cannot be refuted, because the probes of a node's own network use IPv4.
   if (family === "ip6") return false;
   const senders = isServer ? nodes.filter((each) => each !== node) : [node];
   return senders.some(({ packets }) =>
@@ -174,7 +182,7 @@ function isRefuted(
   );
 }
 
-/** Describes failures of one kind. */
+/** Returns the finding for a group of similar failed probes. */
 function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Finding {
   const [{ need, from, to, protocol }] = group;
   const { topic, text, remedy } = symptomOf(group);
@@ -190,7 +198,7 @@ function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Fi
   };
 }
 
-/** Returns what has failed, and the remedy if no firewall of a node explains it. */
+/** Describes what has failed, with the remedy for the case that no node's firewall explains it. */
 function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | "remedy"> {
   const [{ need, protocol, port, hosts = [] }] = group;
   const [senders, receivers] = (["from", "to"] as const).map((end) =>
@@ -247,7 +255,10 @@ function betweenRemedy(group: readonly Failure[], ports: string): string {
   }, which could not be read from here; "hypercore check" there names the chain`;
 }
 
-/** Returns a node's paths through the tunnel, except the silent ones: one finding for each result that they have. */
+/**
+ * Returns findings about a node's tunnel paths, one for each distinct result. Paths without any response are
+ * reported elsewhere.
+ */
 function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
   const line = { topic: "tunnel", subject: name };
   if (probe?.tunnelFailure) {

@@ -1,4 +1,4 @@
-/** Reports whom `--insecure` lets into the cluster. */
+/** Findings about who can access the cluster because of `--insecure`. */
 
 import { isLoopback } from "../../../../runtime/lib/hosts.ts";
 import type { Finding } from "./finding.ts";
@@ -6,15 +6,18 @@ import type { Finding } from "./finding.ts";
 /** How a node that runs with `--insecure` can be reached. */
 export interface InsecureNode {
   name: string;
-  /** Whether it has the cluster's keys, and thus requires join tokens. */
+  /** Whether the node has the cluster's keys, and therefore requires join tokens. */
   isEnrolled: boolean;
   hasGossipKey: boolean;
-  /** Addresses on which it listens. */
+  /** The addresses on which the node listens for gossip (`gossipHost`) and for API calls (`apiHosts`). */
   gossipHost: string;
   apiHosts: readonly string[];
 }
 
-/** Returns a finding for each way in which other machines get in without a token; none if the node runs without that flag. */
+/**
+ * Returns a finding for each way in which other machines can get access without a token. Returns none if the
+ * node runs without `--insecure`.
+ */
 export function openAccessFindings(node: InsecureNode | undefined): Finding[] {
   if (node === undefined) return [];
   const common = { status: "warning", topic: "access", subject: node.name } as const;

@@ -1,6 +1,6 @@
 /**
- * What happens next while nodes are unreachable. The answer is the {@linkcode Forecast} of their death, so it cannot differ from what
- * `hypercore check` has predicted.
+ * Describes what happens next while nodes are unreachable. Uses the {@linkcode Forecast} of those nodes'
+ * death, so that the result cannot differ from what `hypercore check` predicted.
  *
  * @module
  */
@@ -18,36 +18,45 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 
-/** Empty while all members are live. */
+/** The unreachable nodes and their effects. All lists are empty while all members are live. */
 export interface Outage {
   nodes: DownNode[];
-  /** Whether this node reaches at most half of the members. It may then be the one that is cut off. */
+  /**
+   * Whether the local node can reach at most half of the members. The local node may then be the one that is
+   * cut off.
+   */
   lacksMajority: boolean;
   workloads: Outlook[];
-  /** The copies of volumes on these nodes. `isHeld` marks the current one, and `owner` is absent if nothing uses the volume. */
+  /**
+   * The volume copies on the unreachable nodes. `isHeld` marks a primary copy. `owner` is absent if nothing
+   * uses the volume.
+   */
   volumes: { volume: string; owner?: Owner; nodeId: string; isHeld: boolean }[];
 }
 
-/** An unreachable member. If its agent was stopped on purpose, its containers may still run. */
+/** An unreachable member. If its agent was stopped deliberately, its containers may still be running. */
 export interface DownNode {
   id: string;
   name: string;
   isStopped: boolean;
 }
 
-/** An application, or a workload of `spawn`. */
+/** An application, or a standalone workload. */
 export type Owner = ReturnType<typeof ownerOf>;
 
-/** What happens next to a workload that the unreachable node `nodeId` affects. */
+/** What happens next to a workload that is affected by the unreachable node `nodeId`. */
 export interface Outlook extends Next {
-  /** With an application, `name` is that of the service. */
+  /** The workload's application, if any. If set, `name` is the name of the service. */
   application?: string;
   name: string;
   nodeId: string;
 }
 
 interface Next {
-  /** Other replicas answer in its place, another node starts it, or it waits for its node or an operator. */
+  /**
+   * `serves`: other replicas keep serving. `switches`: another node starts the workload. `waits`: the
+   * workload waits for its node or an operator.
+   */
   outcome: "serves" | "switches" | "waits";
   /** A phrase that can follow "is", such as "failing over to the copy on n2". */
   text: string;
@@ -61,7 +70,10 @@ export function downNodes({ nodes }: Snapshot): DownNode[] {
   }));
 }
 
-/** Returns the unreachable nodes, what happens next to the workloads that they affect, and the volumes that lack their copies. */
+/**
+ * Returns the unreachable nodes, what happens next to the affected workloads, and the volumes that have
+ * copies on those nodes.
+ */
 export function outageOf(snapshot: Snapshot): Outage {
   const down = [...snapshot.nodes.values()].filter(isDown);
   const owners = new Map(
@@ -90,7 +102,8 @@ export function strandedWorkloads({ workloads, nodes }: Snapshot): WorkloadInfo[
 
 function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
   const stranded = new Set(strandedWorkloads(snapshot));
-  // After a restart of the agents, only the records say where a replica was, and whether it is mirrored.
+  // Fill in replicas that no node reports. After all agents have restarted, only the records say where a
+  // replica was, and whether it is mirrored.
   const workloads = snapshot.workloads.map((each) => {
     if (each.nodeId !== undefined || !stranded.has(each)) return each;
     const mirrored = each.volumes.length > 0 && each.volumes.every(({ register }) => isMirrored(register));
@@ -115,14 +128,18 @@ function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
   ];
 }
 
-/** Returns the forecast for the death of a node, from the cluster as it would be if that node were still live. */
+/**
+ * Returns the forecast for the death of a node that is already unreachable, computed as if that node were
+ * still live.
+ */
 function predictedOutcomesOf(
   node: NodeInfo,
   { snapshot, workloads }: { snapshot: Snapshot; workloads: WorkloadInfo[] },
 ): PredictedOutcome[] {
   const nodes = new Map(snapshot.nodes).set(node.id, { ...node, life: "live" });
   const headcount = { ...snapshot.headcount, alive: snapshot.headcount.alive + 1 };
-  // Only the mirrors know whether the machine still writes. If it does, the wait is longest.
+  // Assume that the machine is still writing, which gives the longest wait. Only the mirrors know whether it
+  // really is.
   const absence = { agent: node.life === "left" ? "stopped" : "failed", writes: "arriving" } as const;
   return new Forecast({ ...snapshot, nodes, headcount, workloads }).ofNode(node.id, absence)
     .filter(({ workload, outcome }) => workload.nodeId === node.id || outcome === "waits");
@@ -134,7 +151,7 @@ function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
-    // Another node has taken its volumes already.
+    // Another node has already taken over the workload's volumes.
     const short = volumes.map(({ register }) => register)
       .find((each) => isMirrored(each) && copiesLeft(snapshot, each) < minCopiesOf(each));
     if (short === undefined) return starting(snapshot, register.holder);
@@ -160,7 +177,7 @@ function starting(snapshot: Snapshot, nodeId: string): Next {
   return { outcome: "switches", text: `starting on ${nodeName(snapshot, nodeId)}` };
 }
 
-/** Returns the id of the node that runs a workload, or else of the one with its data. */
+/** Returns the id of the node that runs a workload, or else of the node that has the workload's data. */
 export function homeOf({ nodeId, directoryNodeId, volumes }: WorkloadInfo): string | undefined {
   return nodeId ?? directoryNodeId ?? volumes.at(0)?.register.holder;
 }

@@ -9,7 +9,10 @@ import { someOf, type WorkloadInfo } from "./snapshot.ts";
 
 export type RunningState = "running" | "down" | "starting" | "stopped" | "unknown" | "none";
 
-/** What a service can be doing instead of running, the worst first: the resulting state, and the words for one and for several. */
+/**
+ * What a service can be doing instead of running, worst first. Each entry has the resulting state, and the
+ * wording for one and for several services.
+ */
 const ACTIVITIES = {
   down: ["down", "is down", "are down"],
   unhealthy: ["down", "fails its health check", "fail their health checks"],
@@ -21,7 +24,7 @@ const ACTIVITIES = {
 
 type Activity = keyof typeof ACTIVITIES | "running";
 
-/** A service of an application, or a workload of `spawn`. */
+/** A service of an application, or a standalone workload. */
 interface Service {
   name: string;
   activity: Activity;
@@ -61,7 +64,8 @@ function servicesOf(application: AppState, knowledge: Knowledge): Service[] {
   if (status === "removing") return [];
   const isUpdating = status === "rolling out" && troubles.length === 0;
   const failure = isUpdating ? "starting" : status === "unhealthy" ? "unhealthy" : "down";
-  // A global service has no replicas while no node meets its constraints.
+  // Include a service without replicas if it has a problem. A global service has no replicas while no node
+  // meets its constraints.
   const wanted = application.services.filter(({ name, replicas }) =>
     replicas > 0 || troubles.some((text) => text.startsWith(`"${name}" `))
   );
@@ -89,11 +93,15 @@ function activityOf(workload: WorkloadInfo, knowledge: Knowledge): Activity {
   return isStarting && state.restarts === 0 ? "starting" : "down";
 }
 
-/** Returns what a workload that does not serve is doing because of an unreachable node; undefined if it is simply down. */
+/**
+ * For a workload that is not serving, returns its status if an unreachable node is the cause. Returns
+ * undefined if the workload is simply down.
+ */
 function activityInOutage(workload: WorkloadInfo, { snapshot, outage }: Knowledge): Activity | undefined {
   const { name, nodeId = "", request: { replica } } = workload;
   const life = snapshot.nodes.get(nodeId)?.life;
-  // Containers outlive a stopped agent, and a node without a majority may be the one that is cut off.
+  // The workload may still be running: containers outlive a stopped agent, and without a majority, the local
+  // node may be the one that is cut off.
   if (life === "left" || (life !== "live" && !isMajority(snapshot.headcount))) return "unseen";
   const outlook = outage?.workloads.find((each) =>
     each.application === replica?.application && each.name === (replica?.service ?? name)

@@ -1,7 +1,10 @@
 import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
-/** Returns one finding for all nodes whose own flags differ from the cluster's settings. `differing` has their names by setting. */
+/**
+ * Returns one finding for all nodes whose own flags differ from the cluster's settings. `differing` maps each
+ * setting to the names of those nodes.
+ */
 export function settingFindings(differing: ReadonlyMap<string, readonly string[]>): Finding[] {
   if (differing.size === 0) return [];
   const flags = Array.from(differing, ([setting, nodes]) => `--${setting} on ${someOf(nodes)}`);

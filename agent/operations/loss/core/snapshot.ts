@@ -23,9 +23,9 @@ import type { Condition } from "../../../cluster/state/core/liveness/conditions.
 
 export { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 
-/** A cluster at one moment. */
+/** The state of a cluster at one point in time. */
 export interface Snapshot {
-  /** Milliseconds since the epoch. */
+  /** Time of the snapshot, in milliseconds since the Unix epoch. */
   nowMs: number;
   headcount: Headcount;
   /** Members, and former members that something still refers to, by id. */
@@ -34,15 +34,21 @@ export interface Snapshot {
   workloads: readonly WorkloadInfo[];
   /** Named volumes that exist. */
   volumes: readonly VolumeInfo[];
-  /** Volumes that `node lost` has removed with their data; none if absent. */
+  /** Volumes whose data `node lost` has discarded. Absent if there are none. */
   discarded?: readonly Pick<Register, "name" | "discardedAtMs">[];
-  /** The backups outside the cluster; absent if no target is set. */
+  /** Status of the offsite backups; absent if no offsite target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
-  /** Set if a forecast must do without probes. It then assumes that the nodes have the images, and this node's `--quorum`. */
+  /**
+   * Set if the forecast must work without probes. It then assumes that all nodes have the images, and use the
+   * same `--quorum` as the local node.
+   */
   unprobed?: { needsNoMajority: boolean };
-  /** The volumes of the applications that are down, by application; absent unless a plan needs them. */
+  /**
+   * The volumes of the applications that are down, by application name. Only set if a recovery plan needs
+   * them.
+   */
   downApplications?: ReadonlyMap<string, readonly { id: string; name: string }[]>;
-  /** The homes of applications; none if absent. */
+  /** The home nodes of applications. Absent if there are none. */
   homes?: readonly (Pick<Home, "application" | "nodeId" | "isLost" | "groups"> & {
     project?: { folder: string };
   })[];
@@ -53,31 +59,40 @@ export interface NodeInfo {
   id: string;
   name: string;
   isSelf?: boolean;
-  /** `left` if its agent was stopped gracefully. */
+  /** The node's reachability. `left` means that its agent was stopped gracefully. */
   life: "live" | "unreachable" | "left" | "revoked";
   tags: Readonly<Record<string, string>>;
   version: string;
   isCordoned: boolean;
-  /** What it reports that it cannot do; absent if its agent is not heard. */
+  /** The fault conditions that the node reports. Absent if nothing is heard from its agent. */
   conditions?: readonly Condition[];
-  /** What its beacon announces, such as `runtime:vm/qemu`; absent if that is unknown. */
+  /** The capabilities that the node's beacon announces, such as `runtime:vm/qemu`. Absent if unknown. */
   capabilities?: readonly string[];
-  /** What is not allocated to workloads. Once it has answered, also without the memory that is in use. */
+  /**
+   * Resources that are not allocated to workloads. Once the node has responded to a probe, the memory that is
+   * actually in use is excluded too.
+   */
   free: Resources;
-  /** Its answer; absent if it was not asked, or has not answered. */
+  /** The node's response to the probe. Absent if the node was not asked or did not respond. */
   probe?: Omit<NodeProbe, "$typeName" | "nowMs"> & {
-    /** The least by which its clock is ahead of the asking node's, or behind it if negative, milliseconds. */
+    /**
+     * Minimum amount by which the node's clock is ahead of the checking node's clock, in milliseconds.
+     * Negative if it is behind.
+     */
     clockOffsetMs: number;
   };
-  /** Why it has not answered. */
+  /** Why the node did not respond to the probe. */
   probeFailure?: string;
-  /** Results of its probes of the network; absent if it was not asked, or has not answered. */
+  /** Results of the node's network probes. Absent if the node was not asked or did not respond. */
   packets?: ProbeReport;
-  /** What its firewall drops; absent if that is unknown. */
+  /** The required traffic that the node's firewall blocks. Absent if unknown. */
   blocks?: readonly Block[];
-  /** Stamps of its copies of mirrored volumes, by the id of the copy; absent if it was not asked, or cannot tell. */
+  /**
+   * Stamps that say how recent the node's copies of mirrored volumes are, by copy id. Absent if the node was
+   * not asked or cannot tell.
+   */
   stamps?: ReadonlyMap<string, Stamp | undefined>;
-  /** Whether it has answered that it cannot store a new copy. */
+  /** Whether the node has responded that it cannot store a new volume copy. */
   refusesCopies?: boolean;
 }
 
@@ -89,66 +104,93 @@ export interface Resources {
 
 /** A workload of a {@linkcode Snapshot}. */
 export interface WorkloadInfo {
-  /** Its name in lists, or else its id. */
+  /** The workload's display name, or else its id. */
   name: string;
-  /** Absent for a replica that no node reports. */
+  /** Id of the node that runs the workload. Absent for a replica that no node reports. */
   nodeId?: string;
   state: WorkloadState;
-  /** The request with which another node can start it; only the published one unless `isComplete`. */
+  /**
+   * The spawn request with which another node can start the workload. Unless `isComplete` is set, this is
+   * only the published, truncated request.
+   */
   request: VmSpawnRequest;
   isComplete: boolean;
-  /** Measured without cached files; absent if its node has not answered. */
+  /** Memory that the workload uses, excluding the page cache, in MiB. Absent if its node did not respond. */
   usedMemoryMib?: number;
-  /** Whether its image was loaded from an archive, so that no registry has it. */
+  /** Whether the workload's image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
-  /** Whether its application has copies, so that other nodes should keep its image. */
+  /** Whether the workload's application is mirrored, so that other nodes should keep a spare of its image. */
   isProtected?: boolean;
-  /** Whether it is a replica for which neither its service nor its application sets a number of copies. */
+  /**
+   * Whether the workload is a replica for which neither the service nor the application sets a number of
+   * copies.
+   */
   lacksCopies?: boolean;
-  /** Its own, and the others of its group on the same node. */
+  /** The workload's own volumes, and the other volumes of its group on the same node. */
   volumes: readonly VolumeInfo[];
-  /** Id of the node with its pinned folders; absent if it has none. */
+  /** Id of the node with the workload's pinned directories; absent if it has none. */
   directoryNodeId?: string;
-  /** The application that has covered all its pinned folders. */
+  /** The application that manages all of the workload's pinned directories, if there is one. */
   directoryOwner?: string;
-  /** Id of the unreachable node from which it has failed over; only until it has started. */
+  /**
+   * Id of the unreachable node from which the workload has failed over. Set only until the workload has
+   * started.
+   */
   formerNodeId?: string;
-  /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
+  /**
+   * The unfinished move that brought the workload to its node. Absent if there is none, or if that node was
+   * not asked.
+   */
   move?: ReceivedMove;
-  /** Why nodes would not admit it, by their id; only of those that were asked. */
+  /** Why nodes would not admit the workload, by node id. Includes only the nodes that were asked. */
   refusals?: Map<string, string>;
   /** Returns a function that tells why the placement policy refuses a node, or undefined if it does not. Expensive. */
   judge?: () => (nodeId: string) => string | undefined;
 }
 
-/** A move with volumes whose receiver has complete copies, and waits for the decision of the sender. */
+/**
+ * A move with volumes in which the receiving node has complete copies, and is waiting for the sending node to
+ * commit or abort.
+ */
 export interface ReceivedMove {
   /** Id of the workload. */
   id: string;
-  /** Id of the sender. */
+  /** Id of the sending node. */
   from: string;
   volumeIds: string[];
-  /** Time of the copies, milliseconds since the epoch. */
+  /** Time at which the copies were made, in milliseconds since the Unix epoch. */
   atMs: number;
 }
 
 /** A volume of a {@linkcode Snapshot}. */
 export interface VolumeInfo {
-  /** As it will be after a joint step in progress, so not always a chosen value. */
+  /**
+   * The volume's register. If a transaction is in progress, this is the value after the transaction, so it
+   * may not be committed yet.
+   */
   register: Register;
-  /** The nodes that store its backups, with their times in milliseconds since the epoch; absent for a node that has not answered. */
+  /**
+   * The nodes that store the volume's backups. `timesMs` has the backup times in milliseconds since the Unix
+   * epoch, and is absent if the node did not respond.
+   */
   places: readonly { nodeId: string; timesMs?: readonly number[]; damage?: BackupDamage }[];
-  /** Time of its data in the newest offsite backup, milliseconds since the epoch; absent if there is none. */
+  /**
+   * Time of the volume's data in the newest offsite backup, in milliseconds since the Unix epoch. Absent if
+   * there is none.
+   */
   offsiteAtMs?: number;
 }
 
-/** Returns the times of the backups of a volume that can be reached without these nodes. Omits those of data that a restore has replaced. */
+/**
+ * Returns the times of a volume's backups that are available without the given nodes. Omits backups of data
+ * that a restore has replaced.
+ */
 export function backupTimes({ register, places }: VolumeInfo, without: ReadonlySet<string>): number[] {
   return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)
     .filter((atMs) => !isReplaced(register, atMs));
 }
 
-/** Reports whether a volume has the name under which a restore sets the replaced data aside. */
+/** Returns whether a volume's name marks it as old data that a restore has set aside. */
 export function isReplacedData({ register: { name } }: VolumeInfo): boolean {
   return endsWithTime(name) && divergedFrom(name) === undefined;
 }
@@ -158,20 +200,23 @@ export function liveMirrors({ nodes }: Pick<Snapshot, "nodes">, register: Regist
   return mirrorsInSync(register).filter(({ nodeId }) => nodes.get(nodeId)?.life === "live");
 }
 
-/** Returns the reach of the nodes, by which the states of their copies are judged. */
+/** Returns the reachability of the nodes, which is needed to judge the state of their volume copies. */
 export function reachIn({ nodes }: Pick<Snapshot, "nodes">): NodeReach {
   return reachOf(
     Array.from(nodes.values(), ({ id, life, isSelf, tags }) => ({ id, life, isSelf, header: { tags } })),
   );
 }
 
-/** Reports whether a voter answers. */
+/** Returns whether a volume's voter is on a live node that still has the same vote store. */
 export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: Voter): boolean {
   const node = nodes.get(nodeId);
   return node?.life === "live" && node.tags[TAG.voter] === id;
 }
 
-/** Returns what these workloads take of a node: their reservations, or the memory that they use if that is more. */
+/**
+ * Returns the resources that these workloads occupy on a node: their reservations, or their actual memory use
+ * if that is higher.
+ */
 export function resourcesOf(
   workloads: readonly Pick<WorkloadInfo, "request" | "usedMemoryMib">[],
 ): Resources {
