@@ -6,29 +6,33 @@ import { buildInitramfs, GUEST_TEXTS } from "./initramfs.ts";
 import { type FindProgram, readKernel } from "./kernel.ts";
 import { writeModulesDisk } from "./modules_disk.ts";
 
-/** The files from which guests boot, as paths on the node. */
+/** Host paths of the files from which guests boot. */
 export interface BootFiles {
   kernel: string;
   initramfs: string;
-  /** Disk with all modules of the kernel. Only privileged guests have it. */
+  /** Disk image with all modules of the guest kernel. Only privileged guests get it. */
   modules?: string;
   /** Release of the kernel, as in `uname -r`. */
   release: string;
 }
 
-/** What a folder of boot files was built from. It is written last. */
+/** Describes what a directory of boot files was built from. The manifest is written after the boot files. */
 interface Manifest {
   release: string;
-  /** Paths of the node's files; that of the kernel is the first. */
+  /** Paths of the host files that went into the boot files. The first path is the kernel. */
   sources: string[];
   fingerprint: string;
-  /** Whether the disk of modules belongs to these files. The first privileged guest has it built. */
+  /**
+   * Whether the disk image of modules has been built for these boot files. It is built when the first
+   * privileged guest starts.
+   */
   hasModules?: boolean;
 }
 
 /**
- * Returns the boot files for the kernel at the path `source`, in a folder below `dir`. Builds them if they are missing, or if one of
- * their sources has changed, as by an update of a package. Running guests keep their files. Throws `precondition`.
+ * Returns the boot files for the kernel at the path `source`, in a directory below `dir`. Builds them if they
+ * are missing, or if one of their sources has changed, for example through a package update. Running guests
+ * keep their files. Throws `precondition`.
  */
 export async function ensureBootFiles(
   source: string,
@@ -49,7 +53,7 @@ export async function ensureBootFiles(
   return { ...files, modules };
 }
 
-/** Writes the kernel and the initramfs to the folder `own`. */
+/** Writes the kernel and the initramfs to the directory `own`. */
 async function build(source: string, { own, find }: { own: string; find: FindProgram }): Promise<Manifest> {
   const { release, image, modules } = await readKernel(source, find);
   const initramfs = await buildInitramfs(modules, find);
@@ -84,7 +88,7 @@ function fingerprint(sources: readonly string[]): string {
   return hash(JSON.stringify([GUEST_TEXTS, sources.map(fileIdentity)]));
 }
 
-/** Returns a text that changes with a file; undefined if it is missing. */
+/** Returns a string that changes whenever a file changes, or undefined if the file is missing. */
 export function fileIdentity(path: string): string | undefined {
   const info = statSync(path, { throwIfNoEntry: false });
   return info && `${info.ino} ${info.size} ${info.ctimeMs}`;

@@ -3,7 +3,7 @@ import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import type { Architecture } from "../oci/seccomp.ts";
 import type { Accelerator, VmProvider } from "./selection.ts";
 
-/** Paths in the VMM's container. The supervisor knows all but the first three. */
+/** Paths in the VMM's container. supervisor.sh hardcodes all of them except the first three. */
 export const VMM_PATHS = {
   kernel: "/kernel",
   initramfs: "/initramfs",
@@ -17,7 +17,7 @@ export const VMM_PATHS = {
   suspended: "/suspended/memory.age",
 };
 
-/** The character devices that a VMM opens, with their numbers, which the kernel fixes. */
+/** The character devices that a VMM opens, with their fixed device numbers. */
 export const TUN = { path: "/dev/net/tun", major: 10, minor: 200 };
 export const KVM = { path: "/dev/kvm", major: 10, minor: 232 };
 
@@ -29,18 +29,24 @@ export interface Machine {
   memoryMiB: number;
   /** Limit of open files in the VMM's container. */
   maxOpenFiles: number;
-  /** IPv4 address of the container; empty if it has only a loopback interface. */
+  /** IPv4 address of the container; empty if the container has only a loopback interface. */
   address: string;
   gateway: string;
-  /** Whether the node has IPv6 already. Otherwise the guest waits for it. */
+  /** Whether the node already has IPv6. If not, the guest adds its IPv6 address once the node gets IPv6. */
   hasIpv6?: boolean;
-  /** Frequency of the node's time stamp counter, kHz. Only for emulation on x86. */
+  /** Frequency of the host's time stamp counter, in kHz. Only for emulation on x86. */
   tscKHz?: number;
-  /** Whether its RAM is a file and it has a monitor, as suspend.sh needs them. Only for QEMU. */
+  /**
+   * Whether the machine's RAM is backed by a file and the VMM has a monitor, both of which suspend.sh needs.
+   * Only for QEMU.
+   */
   canSuspend?: boolean;
-  /** Whether the guest gets the read-only disk `VMM_PATHS.modules`. */
+  /** Whether the guest is privileged, and gets the read-only disk `VMM_PATHS.modules`. */
   isPrivileged?: boolean;
-  /** Index of the shared mount that gets a file system for Docker's data. Only if it is privileged. */
+  /**
+   * Index of the shared mount in which the guest creates a file system for Docker's data. Only for privileged
+   * guests.
+   */
   dockerDataIndex?: number;
 }
 
@@ -51,13 +57,18 @@ export interface VmDriver {
   /** How the guest gets the container's root file system. */
   root: "virtiofs" | "disk";
   canEmulate: boolean;
-  /** Returns the program's arguments, and the content of the file `VMM_PATHS.config` if they name it. */
+  /**
+   * Returns the VMM's arguments, and the content of the file `VMM_PATHS.config` if the arguments refer to it.
+   */
   launch(machine: Machine): { args: string[]; config?: unknown };
 }
 
 const TAPS = [DATA_TAP, CONTROL_TAP];
 
-/** All privileged guests have this file, so the locks of one VMM must not keep another from starting. */
+/**
+ * QEMU options for the disk of kernel modules. Locking is off, because all privileged guests share this file,
+ * and one VMM's lock must not keep another from starting.
+ */
 const QEMU_MODULES = [
   ["-drive", `id=modules,file=${VMM_PATHS.modules},file.locking=off,format=raw,if=none,readonly=on`],
   ["-device", "virtio-blk-device,drive=modules"],
@@ -70,20 +81,22 @@ const qemu: VmDriver = {
   launch(machine) {
     const { architecture, accelerator, cpus, memoryMiB, isPrivileged } = machine;
     const isX86 = architecture === "x86_64";
-    // Emulated, five levels of page tables and "fast" string instructions are slower than their alternatives.
+    // Under emulation, five-level page tables and "fast" string instructions are slower than their
+    // alternatives, so disable them.
     const emulated = isX86 ? "max,la57=off,erms=off,fsrm=off" : "max";
     const ram = machine.canSuspend ? `file,mem-path=${VMM_PATHS.ram}` : "memfd";
-    // A guest that can load KVM's modules would reach the node's code for nested virtualization.
+    // Disable nested virtualization for privileged guests, which could load KVM's modules and reach the
+    // host's code for it.
     const unnested = isX86 && isPrivileged ? ",vmx=off,svm=off" : "";
     const options = [
       ["-M", `${isX86 ? "microvm,rtc=on" : "virt,gic-version=max"},memory-backend=ram`],
       accelerator === "kvm"
         ? ["-accel", "kvm", "-cpu", `host${unnested}`]
         : ["-accel", "tcg,tb-size=32", "-cpu", `${emulated}${unnested}`],
-      // With SeaBIOS, the default of Debian 13's QEMU 10, some guests hang at boot.
+      // Use qboot. With SeaBIOS, the default of Debian 13's QEMU 10, some guests hang at boot.
       isX86 ? ["-bios", "qboot.rom"] : [],
       ["-smp", `${cpus}`, "-m", `${memoryMiB}`],
-      // virtiofsd reads and writes the guest's memory.
+      // The memory must be shared, because virtiofsd reads and writes the guest's memory.
       ["-object", `memory-backend-${ram},id=ram,size=${memoryMiB}M,share=on`],
       machine.canSuspend
         ? ["-chardev", `pipe,id=qmp,path=${VMM_PATHS.monitor}`, "-mon", "qmp,mode=control"]
@@ -92,7 +105,7 @@ const qemu: VmDriver = {
       ["-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"],
       ["-kernel", VMM_PATHS.kernel, "-initrd", VMM_PATHS.initramfs],
       ["-append", kernelArguments(machine, ["reboot=t", "vm_bus=mmio", sharedRoot(machine)])],
-      // virtiofsd refuses a legacy device.
+      // virtiofsd rejects legacy virtio devices.
       ["-global", "virtio-mmio.force-legacy=false"],
       ["-chardev", `socket,id=fs,path=${VMM_PATHS.virtiofs}`],
       ["-device", "vhost-user-fs-device,chardev=fs,tag=share"],
@@ -136,7 +149,7 @@ const firecracker: VmDriver = {
   program: () => "firecracker",
   root: "disk",
   canEmulate: false,
-  // Each entry of the configuration is the body of the API's call with that name.
+  // Each entry of the configuration is the body of the Firecracker API call with that name.
   launch: (machine) => ({
     args: ["--no-api", "--config-file", VMM_PATHS.config, "--level", "Error"],
     config: {
@@ -151,7 +164,7 @@ const firecracker: VmDriver = {
         path_on_host: VMM_PATHS.disk,
         is_root_device: false,
         is_read_only: false,
-        // The default ignores the guest's fsync.
+        // The default cache type would ignore the guest's fsync.
         cache_type: "Writeback",
       }, ...machine.isPrivileged ? [FIRECRACKER_MODULES] : []],
       "balloon": { amount_mib: 0, deflate_on_oom: false, free_page_reporting: true },
@@ -170,7 +183,10 @@ export const DRIVERS: Readonly<Record<VmProvider, VmDriver>> = {
   firecracker,
 };
 
-/** Steps of the kernel's start for tracing, debugging and self-tests. They are slow, and take 9 MiB. Without them, ftrace does not work. */
+/**
+ * Kernel initialization steps for tracing, debugging and self-tests that guests skip, because they are slow
+ * and take 9 MiB. As a result, ftrace does not work in guests.
+ */
 const SKIPPED_INITCALLS = [
   "tracer_init_tracefs",
   "trace_eval_init",
@@ -180,17 +196,17 @@ const SKIPPED_INITCALLS = [
   "crypto_kdf108_init",
 ];
 
-/** Returns the kernel's command line. It passes the arguments `vm_*` to guest/init.sh. */
+/** Returns the guest kernel's command line. The arguments `vm_*` are for guest/init.sh. */
 function kernelArguments(machine: Machine, own: readonly string[]): string {
   const { architecture, accelerator, tscKHz, address, gateway } = machine;
   return [
     "console=ttyS0",
     ...architecture === "aarch64" ? ["console=ttyAMA0"] : [],
-    // A damaged kernel ends its machine, which would otherwise hang and count as running.
+    // Shut the machine down after a kernel oops or panic. It would otherwise hang and still count as running.
     "loglevel=3 oops=panic panic=-1 cryptomgr.notests",
     `initcall_blacklist=${SKIPPED_INITCALLS}`,
     ...accelerator === "emulation" ? ["mitigations=off no_timer_check"] : [],
-    // An emulated guest cannot measure its clock reliably.
+    // Pass the clock frequency, because an emulated guest cannot measure it reliably.
     ...tscKHz === undefined ? [] : [`tsc=reliable tsc_early_khz=${tscKHz}`],
     ...own,
     ...machine.isPrivileged ? [`vm_modules=${own.includes("vm_root=disk") ? "vdb" : "vda"}`] : [],
@@ -200,19 +216,25 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
   ].join(" ");
 }
 
-/** Returns the kernel's arguments for a root on virtiofs. Each file in the guest's cache takes a descriptor and memory of the node. */
+/**
+ * Returns the kernel arguments for a root on virtiofs. They limit the guest's file cache, because each cached
+ * file costs the host a file descriptor and memory.
+ */
 function sharedRoot({ memoryMiB, maxOpenFiles }: Machine): string {
   const cached = Math.min(8_192 + 2 * memoryMiB, Math.floor(maxOpenFiles / 4));
   return `vm_root=virtiofs vm_open_files=${maxOpenFiles} vm_cached_files=${cached}`;
 }
 
-/** Returns the arguments of virtiofsd: of the one in C that QEMU had until version 7.2 (`isLegacy`), or of its successor. */
+/**
+ * Returns the arguments for virtiofsd. `isLegacy` selects the C implementation that QEMU shipped until
+ * version 7.2, instead of its successor.
+ */
 export function virtiofsdArguments({ isLegacy }: { isLegacy: boolean }): string[] {
   const common = ["sandbox=chroot", "cache=auto", "xattr", "modcaps=-mknod:-setfcap"];
   const options = isLegacy
     ? ["-o", ["source=/share", ...common, "announce_submounts", "log_level=err"].join()]
     : ["shared-dir=/share", ...common, "announce-submounts", "log-level=error", "inode-file-handles=never"]
       .map((option) => `--${option}`);
-  // Zero keeps the container's limit.
+  // With `--rlimit-nofile=0`, virtiofsd keeps the container's limit of open files.
   return [`--socket-path=${VMM_PATHS.virtiofs}`, "--rlimit-nofile=0", ...options];
 }

@@ -24,7 +24,7 @@ const COMMON_PACKAGES: Readonly<Record<string, string>> = {
   tc: "iproute2",
 };
 
-/** Debian's packages of the programs that depend on the provider, the kernel or the privileges. */
+/** Debian's packages of the programs that only some providers, kernels or privileged guests need. */
 const OTHER_PACKAGES: Readonly<Record<string, string>> = {
   [`qemu-system-${Deno.build.arch}`]: Deno.build.arch === "x86_64" ? "qemu-system-x86" : "qemu-system-arm",
   "virtiofsd": "virtiofsd",
@@ -38,20 +38,20 @@ const OTHER_PACKAGES: Readonly<Record<string, string>> = {
 
 const PACKAGES = { ...COMMON_PACKAGES, ...OTHER_PACKAGES };
 
-/** Folder of the virtiofsd that QEMU had until version 7.2. Its successor is in /usr/libexec. */
+/** Directory of the virtiofsd that QEMU shipped until version 7.2. The successor is in /usr/libexec. */
 const LEGACY_VIRTIOFSD_DIR = "/usr/lib/qemu";
 
 const INSTALL = "run `hypercore install --vm` on the node";
 
-/** What a node has for one kind of virtual machine. */
+/** The programs and boot files with which this node runs one kind of virtual machine. */
 export interface ResolvedVm {
   provider: VmProvider;
   accelerator: Accelerator;
   /** Path of the VMM. */
   program: string;
-  /** Absent if the guest's root is a disk. */
+  /** The virtiofsd to use. Absent if the guest's root is a disk. */
   virtiofsd?: { program: string; isLegacy: boolean };
-  /** Why it cannot be suspended to a file; absent if it can. */
+  /** Why the virtual machine cannot be suspended to a file; absent if it can. */
   suspendBlocker?: string;
   boot: BootFiles;
 }
@@ -63,7 +63,10 @@ export interface VmHostOptions {
   settings: VmSettings;
 }
 
-/** Finds the programs, devices and kernels of a node for virtual machines. All its errors are `precondition`, and name the remedy. */
+/**
+ * Finds the programs, devices and kernels that this node has for virtual machines. All errors are
+ * `precondition`, and name the remedy.
+ */
 export class VmHost {
   readonly #options: VmHostOptions;
   readonly #builds = new KeyedLock();
@@ -72,12 +75,15 @@ export class VmHost {
     this.#options = options;
   }
 
-  /** Returns all that a virtual machine needs. Builds its boot files if necessary, which takes about a second. */
+  /**
+   * Returns everything that a virtual machine needs. Builds the boot files if necessary, which takes about a
+   * second.
+   */
   async resolve(selection: VmSelection, guest: { isPrivileged?: boolean } = {}): Promise<ResolvedVm> {
     return { ...await this.check(selection), boot: await this.prepareGuest(selection.kernel, guest) };
   }
 
-  /** Like {@linkcode resolve}, but only checks that the kernel's file exists. */
+  /** Like {@linkcode resolve}, but only checks that the kernel's file exists, without building boot files. */
   async check(selection: VmSelection): Promise<Omit<ResolvedVm, "boot">> {
     const { provider, kernel } = selection;
     const driver = DRIVERS[provider];
@@ -119,8 +125,8 @@ export class VmHost {
   }
 
   /**
-   * Returns the Debian packages that the provider qemu still needs, without the kernel. Ask again after installing them: only then is it
-   * known whether QEMU includes virtiofsd.
+   * Returns the Debian packages that the provider qemu still needs, excluding the kernel. Call this again
+   * after installing them, because only then is it known whether QEMU includes virtiofsd.
    */
   missingPackages(): string[] {
     const missing = Object.keys(PACKAGES).filter((name) => this.#find(name) === undefined);
@@ -128,7 +134,9 @@ export class VmHost {
     return missing.filter((name) => hasQemu || name !== "virtiofsd").map((name) => PACKAGES[name]);
   }
 
-  /** Returns the boot files for a kernel, or for the default one. Builds them unless they are up to date. */
+  /**
+   * Returns the boot files for a kernel, or for the default kernel. Builds them unless they are up to date.
+   */
   async prepareGuest(kernel?: string, { isPrivileged }: { isPrivileged?: boolean } = {}): Promise<BootFiles> {
     const source = this.#kernel(kernel);
     const options = {
@@ -142,18 +150,19 @@ export class VmHost {
   #suspendBlocker(provider: VmProvider, { isLegacy }: { isLegacy: boolean }): string | undefined {
     if (provider !== "qemu") return "only the provider qemu can suspend";
     if (isLegacy) return "the node's QEMU is too old to suspend; that of Debian 13 can";
-    // The supervisor's PATH.
+    // Search only /usr/bin, which is on the PATH of supervisor.sh.
     if (findProgram("age", ["/usr/bin"]) === undefined) {
       return `the program "age" was missing when the workload started; ${INSTALL}`;
     }
   }
 
-  /** Returns the path of a workload's kernel, or of the default one. */
+  /** Returns the path of the kernel that a workload requests, or of the default kernel. */
   #kernel(wanted: string | undefined): string {
     const { dataDir, settings } = this.#options;
     const path = wanted === undefined ? settings.kernel : resolve(wanted);
     if (path === undefined) return this.#defaultKernel();
-    // A workload must not make the agent read other files of the node, or one that a workload has written.
+    // Allow only these directories, so that a workload cannot make the agent read other host files, or a file
+    // that a workload has written.
     const directories = ["/boot", `${dataDir}/vm`];
     if (path !== settings.kernel && !directories.some((directory) => path.startsWith(`${directory}/`))) {
       throw vmError(
@@ -180,7 +189,7 @@ export class VmHost {
 
   #require(name: string): string {
     const path = this.#find(name);
-    // The VMM's container has only /usr, without the links that lead there.
+    // Resolve symbolic links, because the VMM's container has only /usr, and not the links that lead there.
     if (path !== undefined) return realpathSync(path);
     const remedy = name in PACKAGES ? `${INSTALL} (package ${PACKAGES[name]})` : "put it into /usr/local/bin";
     throw vmError("precondition", `program "${name}" is missing; ${remedy}`);
@@ -191,12 +200,15 @@ export class VmHost {
   }
 }
 
-/** Returns the folder in which `install --vm` unpacks the package of the default kernel. */
+/** Returns the directory in which `install --vm` unpacks the package of the default kernel. */
 export function kernelDir(dataDir: string): string {
   return `${dataDir}/vm/kernel`;
 }
 
-/** Returns why KVM is unavailable; undefined if it is available. Checks the CPU first, because `/dev/kvm` can exist without its support. */
+/**
+ * Returns why KVM is unavailable, or undefined if it is available. Checks the CPU first, because `/dev/kvm`
+ * can exist even if the CPU lacks virtualization.
+ */
 export async function kvmProblem(): Promise<string | undefined> {
   if (!hasVirtualization(await Deno.readTextFile("/proc/cpuinfo"))) {
     return "the CPU has no hardware virtualization (vmx or svm)";
@@ -218,8 +230,9 @@ export function hasVirtualization(cpuinfo: string): boolean {
 }
 
 /**
- * Returns the frequency of the time stamp counter in kHz, from the content of `/proc/cpuinfo`; undefined on other CPUs than x86. The
- * kernel derives "bogomips" from it, whereas "cpu MHz" changes with the load.
+ * Returns the frequency of the time stamp counter in kHz, from the content of `/proc/cpuinfo`. Returns
+ * undefined on CPUs other than x86. Uses "bogomips", which the kernel derives from that frequency, because
+ * "cpu MHz" changes with the load.
  */
 export function tscKHz(cpuinfo: string): number | undefined {
   const bogomips = /^bogomips\s*: ([\d.]+)$/m.exec(cpuinfo)?.[1];

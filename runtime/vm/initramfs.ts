@@ -10,10 +10,15 @@ import privileged from "./guest/privileged.sh" with { type: "text" };
 import type { FindProgram, Kernel } from "./kernel.ts";
 import { librariesOf, outputOf } from "./programs.ts";
 
-/** Names of the node's programs that a guest has, by their names there. */
+/**
+ * The host programs that are copied into a guest. Each key is the name in the guest, and the value is the
+ * name on the host.
+ */
 const PROGRAMS = { busybox: "busybox", crun: "crun", dropbear: "dropbear", gnutar: "tar" };
 
-/** The files of a guest that do not come from the node. */
+/**
+ * The text files of a guest's initramfs that are built into the agent, instead of being copied from the host.
+ */
 export const GUEST_TEXTS: Readonly<Record<string, string>> = {
   "init": init,
   "bin/control": control,
@@ -26,7 +31,10 @@ export const GUEST_TEXTS: Readonly<Record<string, string>> = {
     .map((line) => `none ${line} defaults\n`).join(""),
 };
 
-/** A file, a symbolic link, or with neither a directory. The path is relative. */
+/**
+ * An entry of the initramfs: a file if it has `data`, a symbolic link if it has `link`, and otherwise a
+ * directory. The path is relative.
+ */
 interface Entry {
   path: string;
   data?: Uint8Array | string;
@@ -34,8 +42,9 @@ interface Entry {
 }
 
 /**
- * Builds a guest's initramfs from programs that the node has installed. All programs and libraries are in /bin, so that one mount makes
- * them available to the container. Also returns the paths of the node's files in it. Throws `precondition`.
+ * Builds a guest's initramfs from programs that are installed on the host. All programs and libraries go into
+ * /bin, so that one mount makes them available to the container. Also returns the paths of the host files
+ * that were included. Throws `precondition`.
  */
 export async function buildInitramfs(
   modules: Kernel["modules"],
@@ -60,7 +69,9 @@ export async function buildInitramfs(
   return { archive, sources: [...files.values(), ...modules.map(({ source }) => source)] };
 }
 
-/** Returns a key for dropbear. It protects nothing, because the control link has only two ends. */
+/**
+ * Generates a host key for dropbear. The key need not be secret, because the control link has only two ends.
+ */
 async function hostKey(dropbearkey: string): Promise<Uint8Array> {
   const dir = await Deno.makeTempDir();
   try {
@@ -71,7 +82,10 @@ async function hostKey(dropbearkey: string): Promise<Uint8Array> {
   }
 }
 
-/** Returns an archive with the entries and their parents, in the format of Linux's early-userspace/buffer-format.rst. Root owns all. */
+/**
+ * Returns a cpio archive with the entries and their parent directories, in the format of Linux's
+ * early-userspace/buffer-format.rst. All entries are owned by root.
+ */
 function cpio(entries: readonly Entry[]): Uint8Array {
   const parts: Uint8Array[] = [];
   const added = new Set(["."]);

@@ -4,12 +4,12 @@ import { dirname } from "node:path";
 import { AbortScope } from "../lib/async.ts";
 import { vmError } from "./selection.ts";
 
-/** Maximum size of a kernel's file, bytes. A larger one is refused. */
+/** Maximum size of a kernel file, in bytes. A larger file is rejected. */
 export const MAX_KERNEL_BYTES = 256 << 20;
 
 const DECOMPRESS_TIMEOUT_MS = 120_000;
 
-/** Programs that unpack kernels and modules, by the first two bytes of their formats. */
+/** Programs that decompress kernels and modules, by the first two bytes of the compressed format. */
 const DECOMPRESSORS: Readonly<Record<string, string>> = {
   "0221": "lz4",
   "28b5": "zstd",
@@ -17,7 +17,10 @@ const DECOMPRESSORS: Readonly<Record<string, string>> = {
   "1f8b": "gzip",
 };
 
-/** Modules that guests load, in this order, unless they are built in. guest/init.sh loads `common`, one bus, one kind of root, and `disk` if privileged. */
+/**
+ * Kernel modules that guests load, in this order, unless they are built in. guest/init.sh loads the group
+ * `common`, the group for the bus, the group for the root file system, and `disk` if the guest is privileged.
+ */
 const MODULES: Readonly<Record<string, readonly string[]>> = {
   common: [
     "drivers/virtio/virtio_ring",
@@ -41,22 +44,25 @@ const MODULES: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-/** Returns the path of a program of the node. Throws `precondition` with the remedy if it is missing. */
+/** Returns the path of a program on the host. Throws `precondition` with the remedy if it is missing. */
 export type FindProgram = (name: string) => string;
 
-/** A Linux kernel in the form that all VMMs boot. */
+/** A Linux kernel in a form that all VMMs can boot. */
 export interface Kernel {
-  /** Release, as in `uname -r`. */
+  /** Release of the kernel, as in `uname -r`. */
   release: string;
-  /** An ELF file on x86, an uncompressed `Image` on arm64. */
+  /** The kernel image: an ELF file on x86, or an uncompressed `Image` on arm64. */
   image: Uint8Array;
-  /** Uncompressed modules. Their names, `GROUP/NUMBER`, are in the order of loading. */
+  /**
+   * The uncompressed kernel modules. The names have the form `GROUP/NUMBER`, and sort in the order of
+   * loading.
+   */
   modules: { name: string; source: string; data: Uint8Array }[];
 }
 
 /**
- * Reads a kernel, and its modules from `[usr/]lib/modules` beside its folder, as distributions have them. Throws `precondition` if
- * the file is no kernel.
+ * Reads a kernel, and its modules from `[usr/]lib/modules` next to the kernel's directory, where
+ * distributions put them. Throws `precondition` if the file is not a kernel.
  */
 export async function readKernel(path: string, find: FindProgram): Promise<Kernel> {
   const { isFile, size } = await Deno.stat(path);
@@ -83,17 +89,21 @@ export async function readKernel(path: string, find: FindProgram): Promise<Kerne
   return { release, image, modules };
 }
 
-/** Returns the folder with the modules of the kernel at `path`; undefined if it has none. */
+/** Returns the directory with the modules of the kernel at `path`, or undefined if there is none. */
 export function modulesDir(path: string, release: string): string | undefined {
   return ["lib", "usr/lib"].map((lib) => `${dirname(path)}/../${lib}/modules/${release}`)
     .find((dir) => existsSync(`${dir}/kernel`));
 }
 
-/** Returns the compressed kernel in a bzImage (Linux's Documentation/arch/x86/boot.rst); any other file unchanged. */
+/**
+ * Extracts the compressed kernel from a bzImage (Linux's Documentation/arch/x86/boot.rst). Returns any other
+ * file unchanged.
+ */
 function payloadOf(file: Buffer): Uint8Array {
   if (file.length < 0x250 || file.toString("latin1", 0x202, 0x206) !== "HdrS") return file;
   const start = (1 + file[0x1f1]) * 512 + file.readUInt32LE(0x248);
-  // The uncompressed size follows, which only gzip regards as a part of its format.
+  // The payload ends with the uncompressed size. Only gzip treats that as part of its format, so cut it off
+  // for the other formats.
   const trailer = file[start] === 0x1f ? 0 : 4;
   return file.subarray(start, start + file.readUInt32LE(0x24c) - trailer);
 }
@@ -108,7 +118,9 @@ function releaseOf(image: Buffer): string | undefined {
     : /^Linux version (\d[\w.+~-]*) /.exec(image.toString("latin1", at, at + 100))?.[1];
 }
 
-/** Unpacks data of the file `path`; returns it unchanged if it is not compressed. */
+/**
+ * Decompresses data that was read from the file `path`. Returns the data unchanged if it is not compressed.
+ */
 async function decompress(
   data: Uint8Array,
   { path, find }: { path: string; find: FindProgram },

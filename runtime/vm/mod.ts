@@ -1,6 +1,7 @@
 /**
- * Runs a container in a microVM. The VMM is the process of an ordinary container (`supervisor.sh`), and crun runs the workload's in the
- * guest (`guest/`). `specs.ts` derives the specs of both, `drivers.ts` the VMM's command line, and `host.ts` finds what the node has.
+ * Runs a container in a microVM. The VMM runs in an ordinary container (`supervisor.sh`), and crun runs the
+ * workload's container in the guest (`guest/`). `specs.ts` builds the OCI specs of both containers,
+ * `drivers.ts` builds the VMM's command line, and `host.ts` finds the required programs on the node.
  * {@linkcode VirtualMachines} connects them to the engine. See docs/explanations/microvms.md.
  */
 
@@ -47,26 +48,37 @@ import {
 } from "./suspension.ts";
 
 /**
- * Maximum number of concurrent exec processes in a virtual machine, besides its health check. Each takes memory outside of the
- * container's limit. Beyond the limit, an exec gets `resource_exhausted`.
+ * Maximum number of concurrent exec processes in a virtual machine, not counting the health check. Each takes
+ * memory outside of the container's limit. Beyond this number, an exec gets `resource_exhausted`.
  */
 export const MAX_VM_EXECS = 16;
 
-/** Time that a supervisor gets beyond the boot timeout to report it, milliseconds. */
+/**
+ * Extra time after the boot timeout in which the supervisor script can report the timeout, in milliseconds.
+ */
 const REPORT_MS = 30_000;
 
-/** Time that a guest gets to write its caches after its process was killed, milliseconds. Its supervisor then ends the VMM. */
+/**
+ * Time that a guest gets to flush its caches after its process was killed, in milliseconds. The supervisor
+ * script then kills the VMM.
+ */
 export const GUEST_SYNC_MS = 30_000;
 
-/** Maximum number of suspended guests that run only to be stopped. Admission does not count their memory. Further ones wait. */
+/**
+ * Maximum number of suspended guests that are resumed at a time only to be stopped gracefully. The limit
+ * exists because admission does not count their memory. Further guests wait for their turn.
+ */
 const MAX_RESUMED_FOR_STOP = 2;
 
 export interface VirtualMachinesOptions {
-  /** Directory in memory that all users can enter. */
+  /** Directory on an in-memory file system that all users can enter. */
   stateDir: string;
   /** Directory on a disk, for root file systems that are disk images, and for the memory of suspended guests. */
   dataDir: string;
-  /** Fraction of that disk that suspended guests leave free; none by default. */
+  /**
+   * Fraction of the data directory's disk that the memory files of suspended guests must leave free; zero by
+   * default.
+   */
   diskReserve?: number;
   reclaim?: Reclaim;
   bootTimeoutMs: number;
@@ -75,24 +87,24 @@ export interface VirtualMachinesOptions {
 
 /** Input of {@linkcode VirtualMachines.prepare}. */
 export interface VmRequest {
-  /** The spec with which the container would run on the node. */
+  /** The OCI spec with which the container would run directly on the host. */
   spec: RuntimeSpec;
   vm: ResolvedVm;
   network: Pick<ContainerNetwork, "address" | "gateway" | "hasIpv6" | "firstHostId">;
   /** Directory for mounts, which the caller removes once the task is created. */
   mountDir: string;
-  /** The container's files in memory. */
+  /** The container's in-memory files, such as secrets. */
   files?: StartInputs["files"];
 }
 
-/** The files of this node's virtual machines, by the ids of their containers. */
+/** Manages the files of this node's virtual machines, by the ids of their containers. */
 export class VirtualMachines {
   readonly #options: VirtualMachinesOptions;
   readonly #stateRoot: string;
   readonly #diskRoot: string;
   readonly #memoryRoot: string;
   readonly #resumedForStop = new Semaphore(MAX_RESUMED_FOR_STOP);
-  /** The most that the guests which are being suspended can write. */
+  /** Upper bound of the bytes that the guests which are currently being suspended can write. */
   #suspendingBytes = 0;
   /** Container ids by the ids of their exec processes. */
   readonly #execs = new Map<string, string>();
@@ -105,8 +117,8 @@ export class VirtualMachines {
   }
 
   /**
-   * Writes the files for the next task of a container. Returns the spec of the VMM's container, and further mounts for it whose files
-   * keep their owners. Throws `invalid` if the provider cannot run the container.
+   * Writes the files for a container's next task. Returns the spec of the VMM's container, and additional
+   * mounts for it that must not be ID-mapped. Throws `invalid` if the provider cannot run the container.
    */
   prepare(id: string, request: VmRequest): { spec: RuntimeSpec; systemMounts: SpecMount[] } {
     const { spec, vm, network: { firstHostId: owner = 0 }, mountDir } = request;
@@ -137,13 +149,13 @@ export class VirtualMachines {
       bindMount(vm.boot.initramfs, VMM_PATHS.initramfs),
       ...vm.boot.modules === undefined ? [] : [bindMount(vm.boot.modules, VMM_PATHS.modules, "ro")],
       bindMount(this.#state(id).dir, "/state"),
-      // containerd mounts the container's layers there, in the task's bundle.
+      // containerd mounts the container's layers at `rootfs` in the task's bundle.
       bindMount("rootfs", SHARED_ROOT),
     ];
     if (vm.virtiofsd === undefined) {
       makeDirectory(this.#diskRoot, { mode: 0o700 });
       makeDirectory(dirname(this.diskPath(id)), { mode: 0o711, owner });
-      // The container has other ids after its network was replaced.
+      // Update the disk's owner, because the container gets different host ids when its network is replaced.
       if (existsSync(this.diskPath(id))) Deno.chownSync(this.diskPath(id), owner, owner);
       systemMounts.push(bindMount(dirname(this.diskPath(id)), dirname(VMM_PATHS.disk)));
     }
@@ -164,8 +176,9 @@ export class VirtualMachines {
   }
 
   /**
-   * Waits until the first process of a started task runs in its guest; returns at once for other containers. `pid` is the task's.
-   * Throws `failed` with the reason and the console's last lines.
+   * Waits until the main process of a started task is running in the guest. Returns at once for containers
+   * without a virtual machine. `pid` is the task's pid. Throws `failed` with the reason and the console's
+   * last lines.
    */
   async untilRunning(id: string, { pid, signal }: { pid: number; signal: AbortSignal }): Promise<void> {
     const state = this.#state(id);
@@ -179,20 +192,24 @@ export class VirtualMachines {
   }
 
   /**
-   * Prepares the kill of a container's first process, and returns the number of the signal to send to its task. That is SIGKILL, unless
-   * the process runs in a guest. The task then ends within {@linkcode GUEST_SYNC_MS}.
+   * Prepares to kill a container's main process, and returns the number of the signal to send to the task.
+   * The signal is SIGKILL, unless the process runs in a guest. In that case, the supervisor script passes the
+   * signal on as SIGKILL, and the task exits within {@linkcode GUEST_SYNC_MS}.
    */
   prepareKill(id: string): number {
     const isPassedOn = !this.isSuspended(id) && this.#state(id).requestKill();
     return isPassedOn ? constants.signals.SIGTERM : constants.signals.SIGKILL;
   }
 
-  /** Reports whether the guest of a running task is suspended, or between that and running. */
+  /** Returns whether the guest of a running task is suspended, or is being suspended or resumed. */
   isSuspended(id: string): boolean {
     return this.#suspension(id).isSuspended;
   }
 
-  /** Suspends a guest to a file. Returns undefined, or why it has not. */
+  /**
+   * Suspends a guest to a file. Returns undefined on success, and otherwise the reason why the guest was not
+   * suspended.
+   */
   async suspend(id: string, options: Omit<OrderOptions, "timeoutMs">): Promise<string | undefined> {
     const { dataDir, diskReserve = 0, bootTimeoutMs } = this.#options;
     const suspension = this.#suspension(id);
@@ -208,14 +225,17 @@ export class VirtualMachines {
     }
   }
 
-  /** Resumes a suspended guest, unless its start would now have other inputs. Returns undefined, or why its memory is lost. */
+  /**
+   * Resumes a suspended guest, unless the inputs of its start have changed since. Returns undefined on
+   * success, and otherwise the reason why the saved memory is lost.
+   */
   resume(id: string, options: Omit<OrderOptions, "timeoutMs"> & StartInputs): Promise<string | undefined> {
     return this.#suspension(id).resume({ ...options, timeoutMs: this.#options.bootTimeoutMs });
   }
 
   /**
-   * Resumes a guest if it is suspended, so that its process can handle its stop signal. It stays suspended if that fails. Dispose of the
-   * result when the task has ended.
+   * Resumes a guest if it is suspended, so that its process can handle the stop signal. The guest stays
+   * suspended if that fails. Dispose of the result when the task has exited.
    */
   async resumeForStop(id: string, options: Omit<OrderOptions, "timeoutMs">): Promise<Disposable | undefined> {
     if (!this.isSuspended(id)) return undefined;
@@ -225,13 +245,19 @@ export class VirtualMachines {
     return stack.move();
   }
 
-  /** Removes the file of a suspended guest whose task has ended, with the only copy of its key. Idempotent. */
+  /**
+   * Removes the memory file of a suspended guest whose task has exited. The only copy of the file's key was
+   * lost with the task. Idempotent.
+   */
   async discardMemory(id: string): Promise<void> {
     const path = `${this.#memoryRoot}/${id}/${basename(VMM_PATHS.suspended)}`;
     if (existsSync(path)) await removeAll(path);
   }
 
-  /** Returns what runs an exec process in a container's guest. `overrides` replace fields of the process's spec. */
+  /**
+   * Returns a relay that runs exec processes in a container's guest. `overrides` replace fields of the
+   * process's spec.
+   */
   execRelay(id: string, overrides: ProcessSpec = {}): ExecRelay {
     const state = this.#state(id);
     return {
@@ -261,7 +287,10 @@ export class VirtualMachines {
     };
   }
 
-  /** Replaces the memory and processes of virtual machines by those of the containers in them. No guest can claim more than it has. */
+  /**
+   * Replaces the measured memory and process count of each virtual machine with the values that the guest
+   * reports for its container. The reported memory is capped at the virtual machine's actual usage.
+   */
   correctUsage(measured: Map<string, ContainerUsage>): void {
     for (const id of this.owners()) {
       const [outer, inner] = [measured.get(id), this.#state(id).usage()];
@@ -274,24 +303,30 @@ export class VirtualMachines {
     }
   }
 
-  /** Returns how many processes a guest has killed for their memory in its latest run; zero for other containers. */
+  /**
+   * Returns the number of out-of-memory kills in a guest during its latest run. Returns zero for containers
+   * without a virtual machine.
+   */
   oomKills(id: string): number {
     const state = this.#state(id);
     return existsSync(state.dir) ? state.usage()?.oomKills ?? 0 : 0;
   }
 
-  /** Returns the path of a container's root file system, which exists if that is a disk image. */
+  /**
+   * Returns the path of the disk image with a container's root file system. The file exists only if the
+   * provider uses a disk as the root.
+   */
   diskPath(id: string): string {
     return `${this.#diskRoot}/${id}/${basename(VMM_PATHS.disk)}`;
   }
 
-  /** Returns the ids of the containers that have files. */
+  /** Returns the ids of the containers that have virtual machine files on this node. */
   owners(): string[] {
     const roots = [this.#stateRoot, this.#diskRoot, this.#memoryRoot].filter((root) => existsSync(root));
     return [...new Set(roots.flatMap((root) => readdirSync(root)))];
   }
 
-  /** Removes the files of a container whose task has ended. Idempotent. */
+  /** Removes the virtual machine files of a container whose task has exited. Idempotent. */
   async release(id: string): Promise<void> {
     for (const root of [this.#stateRoot, this.#diskRoot, this.#memoryRoot]) await removeAll(`${root}/${id}`);
   }
@@ -330,7 +365,8 @@ export class VirtualMachines {
       "--bounding-set=-all",
     ];
     const vmm = ["setpriv", ...unprivileged, programPath(vm.program), ...args];
-    // The guest checks permissions. The node would check them again, without the supplementary groups of the guest's user.
+    // Let virtiofsd keep its capabilities when it switches users. The guest checks permissions, and the host
+    // would check them again without the supplementary groups of the guest's user.
     const privileged = ["setpriv", "--securebits=+no_setuid_fixup"];
     const files = virtiofsd
       ? [...privileged, programPath(virtiofsd.program), ...virtiofsdArguments(virtiofsd)]
@@ -356,12 +392,15 @@ export class VirtualMachines {
   }
 }
 
-/** Returns the path of a program of the node in the VMM's container. */
+/** Returns the path at which a host program appears in the VMM's container. */
 function programPath(path: string): string {
   return path.startsWith("/usr/") ? path : `/programs/${basename(path)}`;
 }
 
-/** Writes the root of a VMM's container. runc adds the mount points as `owner`, and then makes it read-only. */
+/**
+ * Writes the root directory of a VMM's container. runc adds the mount points as `owner`, and then makes the
+ * root read-only.
+ */
 function writeRoot(root: string, owner: number): void {
   for (const name of ["", "etc", "var"]) makeDirectory(`${root}/${name}`, { mode: 0o755, owner });
   for (const name of ["bin", "sbin", "lib", "lib64"]) Deno.symlinkSync(`usr/${name}`, `${root}/${name}`);

@@ -3,10 +3,16 @@ import { removeAll, syncDirectory, syncFile } from "../lib/files.ts";
 import { type FindProgram, modulesDir } from "./kernel.ts";
 import { librariesOf, outputOf } from "./programs.ts";
 
-/** What a kernel's package has in its folder of modules, besides links to sources and the indexes that depmod writes. */
+/**
+ * Matches the entries to copy from a kernel package's module directory: everything except links to sources
+ * and the indexes that depmod writes.
+ */
 const PACKAGED = /^(kernel|updates|extra|modules\.(order|builtin|builtin\.modinfo))$/;
 
-/** Programs for guest/docker_disk.sh. They are not in the initramfs, which all guests unpack. */
+/**
+ * Programs that guest/docker_disk.sh needs. They are on the modules disk, because every guest would have to
+ * unpack them from the initramfs.
+ */
 const TOOLS = ["mke2fs", "resize2fs"];
 
 /**
@@ -28,7 +34,8 @@ export async function writeModulesDisk(
     for await (const { name } of dir === undefined ? [] : Deno.readDir(dir)) {
       if (PACKAGED.test(name)) await outputOf(find("cp"), ["-r", `${dir}/${name}`, `${root}/${release}`]);
     }
-    // The program is kmod, which acts by the name with which it is called.
+    // Call the program through a link named depmod. It is really kmod, which chooses its function by the name
+    // with which it is called.
     await Deno.symlink(depmod, `${draft}/depmod`);
     await outputOf(`${draft}/depmod`, ["-b", draft, release]);
     for (const file of [...tools, ...await librariesOf(tools, find)]) {

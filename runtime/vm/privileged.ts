@@ -2,14 +2,20 @@ import type { ProcessSpec } from "../io/process_spec.ts";
 import type { RuntimeSpec, SpecMount, SpecProcess } from "../oci/spec.ts";
 import { isDirectoryMount } from "../volumes/container_mounts.ts";
 
-/** Folder with the data of Docker's engine. In a privileged guest, a volume there holds a file system; see guest/docker_disk.sh. */
+/**
+ * Docker's data directory. In a privileged guest, a volume at this path holds a disk image; see
+ * guest/docker_disk.sh.
+ */
 const DOCKER_DATA = "/var/lib/docker";
 
 /** Kernel parameters that belong to a namespace, and that crun therefore sets. */
 const NAMESPACED_SYSCTL =
   /^(net\.|fs\.mqueue\.|kernel\.(msg(max|mnb|mni)|sem|shm(all|max|mni|_rmid_forced))$)/;
 
-/** Sets the parameter $0 to $1. control.sh reports the file `reason`, because crun does not say why a hook has failed. */
+/**
+ * Shell command that sets the kernel parameter $0 to $1. On failure, it writes the file `reason`, which
+ * control.sh reports, because crun does not say why a hook has failed.
+ */
 const SET_SYSCTL =
   /* sh */ '/bin/sysctl -qw "$0=$1" 2>/dev/null || { echo "the kernel of the guest refuses the sysctl $0=$1" >/run/main/reason; exit 1; }';
 
@@ -20,8 +26,9 @@ interface GuestSpec extends Pick<RuntimeSpec, "mounts" | "hooks"> {
 }
 
 /**
- * Returns a guest's spec whose container also has the devices, modules, cgroups and parameters of the guest's kernel. Its capabilities
- * and profiles are those that the request has implied. See docs/explanations/microvms.md.
+ * Returns a guest's spec in which the container also has access to the devices, modules, cgroups and
+ * parameters of the guest's kernel. The capabilities and security profiles stay as the request has set them.
+ * See docs/explanations/microvms.md.
  */
 export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
   const { bounding, effective, permitted } = (spec.process as ProcessSpec & SpecProcess).capabilities;
@@ -30,7 +37,7 @@ export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
     .map((entry) => ({ path: "/bin/sh", args: ["sh", "-c", SET_SYSCTL, ...entry] }));
   return {
     ...spec,
-    // As in Docker, other users than root get none of them.
+    // Omit the inheritable and ambient sets, so that only root gets the capabilities, as in Docker.
     process: { ...spec.process, capabilities: { bounding, effective, permitted } },
     mounts: [...spec.mounts.map(privilegedMount), bind("/lib/modules", "ro")],
     linux: {
@@ -41,7 +48,10 @@ export function withGuestPrivileges<S extends GuestSpec>(spec: S): S {
   };
 }
 
-/** Returns the index of the mount for Docker's data; undefined if there is no such writable volume or folder. */
+/**
+ * Returns the index of the writable volume or directory that is mounted at Docker's data directory, or
+ * undefined if there is none.
+ */
 export function dockerDataIndex({ mounts }: Pick<RuntimeSpec, "mounts">): number | undefined {
   const index = mounts.findIndex((mount) =>
     mount.destination === DOCKER_DATA && isDirectoryMount(mount) && !mount.options.includes("ro")
@@ -50,7 +60,7 @@ export function dockerDataIndex({ mounts }: Pick<RuntimeSpec, "mounts">): number
 }
 
 function privilegedMount(mount: SpecMount): SpecMount {
-  // The guest's devtmpfs also shows the devices that appear later.
+  // Bind-mount the guest's devtmpfs, which also shows devices that appear later.
   if (mount.destination === "/dev") return bind("/dev");
   if (mount.type !== "sysfs" && mount.type !== "cgroup") return mount;
   return { ...mount, options: mount.options.map((option) => option === "ro" ? "rw" : option) };

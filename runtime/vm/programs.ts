@@ -4,13 +4,16 @@ import { vmError } from "./selection.ts";
 
 const PROGRAM_TIMEOUT_MS = 120_000;
 
-/** Returns the paths of the shared libraries that programs of the node need, with their loader. Throws `precondition`. */
+/**
+ * Returns the paths of the shared libraries that host programs need, including the dynamic loader. Throws
+ * `precondition`.
+ */
 export async function librariesOf(programs: readonly string[], find: FindProgram): Promise<string[]> {
   const linked = await outputOf(find("ldd"), programs);
   return [...new Set([...linked.matchAll(/(\/\S+) \(0x/g)].map(([, path]) => path))];
 }
 
-/** Runs a program of the node for the files of guests, and returns its output. Throws `precondition`. */
+/** Runs a host program while building the files for guests, and returns its output. Throws `precondition`. */
 export async function outputOf(program: string, args: readonly string[]): Promise<string> {
   const { code, stdout, stderr } = await runCommand({ program, args, timeoutMs: PROGRAM_TIMEOUT_MS });
   // ldd fails if one of the programs is static, and still lists the libraries of the others.

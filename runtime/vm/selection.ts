@@ -16,7 +16,10 @@ export interface VmSelection {
   provider: VmProvider;
   /** Absolute path of the guest's kernel on the node; the node's default if absent. */
   kernel?: string;
-  /** Whether it must not be emulated, even on a node that allows that. The option is `accelerator=kvm`. */
+  /**
+   * Whether the virtual machine must not be emulated, even on a node that allows emulation. Set by the option
+   * `accelerator=kvm`.
+   */
   needsKvm?: boolean;
 }
 
@@ -32,9 +35,15 @@ export interface VmInfo {
 export interface VmSettings {
   /** Whether QEMU may emulate the CPU if the node has no KVM. */
   allowsEmulation: boolean;
-  /** Absolute path of the default kernel. If absent, the one that `install --vm` has stored, or else the node's own. */
+  /**
+   * Absolute path of the default guest kernel. If absent, the kernel that `install --vm` has stored is used,
+   * or else the host's own kernel.
+   */
   kernel?: string;
-  /** Time from the start of the VMM to that of the container's process, after which the start fails, milliseconds. */
+  /**
+   * Maximum time from the start of the VMM to the start of the container's process, in milliseconds. After
+   * that, the start fails.
+   */
   bootTimeoutMs: number;
 }
 
@@ -42,11 +51,11 @@ export const DEFAULT_VM_SETTINGS: VmSettings = { allowsEmulation: false, bootTim
 
 const MIB = 1 << 20;
 
-/** Minimum memory limit of a container in a virtual machine, bytes. */
+/** Minimum memory limit of a container in a virtual machine, in bytes. */
 export const MIN_VM_MEMORY_BYTES = 16 * MIB;
-/** RAM for the guest's kernel and programs, MiB. */
+/** RAM for the guest's kernel and programs, in MiB. */
 const GUEST_SYSTEM_MIB = 96;
-/** Memory for the VMM, virtiofsd and the connections to the guest, MiB. */
+/** Host memory for the VMM, virtiofsd and the connections to the guest, in MiB. */
 const VMM_MIB = 128;
 
 /** Parses the options of the runtime {@linkcode VM_RUNTIME}. Throws `invalid`. */
@@ -80,8 +89,8 @@ export function parseVmSelection(options: Readonly<Record<string, string>>): VmS
 }
 
 /**
- * Returns what executes a guest. `kvmProblem` says why the node has no KVM, and is undefined if it has. Throws `precondition` if the
- * guest cannot be emulated instead.
+ * Chooses between KVM and emulation for a guest. `kvmProblem` says why the node has no KVM, and is undefined
+ * if KVM is available. Throws `precondition` if there is no KVM and the guest cannot be emulated.
  */
 export function chooseAccelerator(
   { provider, needsKvm }: VmSelection,
@@ -105,7 +114,10 @@ export function chooseAccelerator(
   );
 }
 
-/** Throws `invalid` if a provider cannot run a container. `directories` are the mount points of its volumes and the node's folders. */
+/**
+ * Throws `invalid` if a provider cannot run a container. `directories` are the mount points of the
+ * container's volumes and bind mounts.
+ */
 export function checkVmNeeds(
   provider: VmProvider,
   needs: { memoryBytes: number; directories: readonly string[]; hasDiskLimit: boolean },
@@ -126,8 +138,9 @@ export function checkVmNeeds(
 }
 
 /**
- * Returns the sizes of a virtual machine whose container has the memory limit `limitBytes`: the guest's RAM, and the most that the
- * machine can take of the node's memory. Both kernels' page tables and the guest's page descriptors grow with the limit.
+ * Returns the memory sizes of a virtual machine whose container has the memory limit `limitBytes`: the
+ * guest's RAM, and the maximum host memory that the machine can use. The overhead grows with the limit,
+ * because of both kernels' page tables and the guest's page descriptors.
  */
 export function vmMemory(limitBytes: number): { guestMiB: number; totalBytes: number } {
   const limitMiB = Math.ceil(limitBytes / MIB);
@@ -135,7 +148,7 @@ export function vmMemory(limitBytes: number): { guestMiB: number; totalBytes: nu
   return { guestMiB, totalBytes: (guestMiB + Math.floor(limitMiB / 128) + VMM_MIB) * MIB };
 }
 
-/** Creates the error for a virtual machine that is not valid, or that this node cannot run. */
+/** Creates the error for a virtual machine with invalid options, or one that this node cannot run. */
 export function vmError(code: "invalid" | "precondition", reason: string): RuntimeError {
   return new RuntimeError(code, `Cannot use runtime "${VM_RUNTIME}": ${reason}`);
 }

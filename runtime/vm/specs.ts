@@ -14,26 +14,32 @@ import { VMM_PATHS } from "./drivers.ts";
 import { withGuestPrivileges } from "./privileged.ts";
 import { vmMemory } from "./selection.ts";
 
-/** Path at which a container in a guest has the guest's own programs, with which files are copied. */
+/** Path at which a container in a guest sees the guest's own programs, which are used to copy files. */
 export const GUEST_TOOLS = "/dev/.hypercore";
 
 /** Path of the container's root file system, both in the VMM's container and in the guest. */
 export const SHARED_ROOT = "/share/rootfs";
 
-/** Capabilities of the supervisor. virtiofsd needs them to act as any user of the guest; the VMM has none. */
+/**
+ * Capabilities of the supervisor script. virtiofsd needs them to act as any user of the guest. The VMM itself
+ * gets none.
+ */
 const CAPABILITIES = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETPCAP SETUID SYS_CHROOT".split(" ")
   .map((name) => `CAP_${name}`);
 
 /** Maximum number of processes and threads in the VMM's container. */
 const VMM_PIDS = 512;
-/** Maximum number of virtual CPUs; that of Firecracker. */
+/** Maximum number of virtual CPUs. This is Firecracker's limit. */
 const MAX_CPUS = 32;
 /** Minimum number of virtual CPUs of a container without a CPU limit. */
 const UNLIMITED_CPUS = 2;
 /** Flag of unshare(2) with which each thread of virtiofsd gets a working directory of its own. */
 const CLONE_FS = 0x200;
 
-/** Returns the OCI spec with which crun runs a container in the guest. The guest limits memory and processes; the node all else. */
+/**
+ * Returns the OCI spec with which crun runs a container in the guest. The guest limits memory and processes,
+ * and the host enforces all other limits.
+ */
 export function guestSpec(spec: RuntimeSpec, { isPrivileged = false } = {}): Record<string, unknown> {
   const { resources: { memory, pids }, seccomp, sysctl, maskedPaths, readonlyPaths } = spec.linux;
   const mounts = spec.mounts.map((mount, index) =>
@@ -46,7 +52,7 @@ export function guestSpec(spec: RuntimeSpec, { isPrivileged = false } = {}): Rec
     root: { ...spec.root, path: SHARED_ROOT },
     mounts: [...mounts, bindMount("/bin", GUEST_TOOLS, "ro")],
     linux: {
-      // The counters of the parent remain after the container has ended.
+      // Use a child cgroup, because the counters of the parent remain after the container has exited.
       cgroupsPath: "/workload/main",
       resources: { memory: { limit: memory.limit }, pids },
       namespaces: [
@@ -62,25 +68,31 @@ export function guestSpec(spec: RuntimeSpec, { isPrivileged = false } = {}): Rec
   return isPrivileged ? withGuestPrivileges(guest) : guest;
 }
 
-/** Returns the spec of a process for the guest, which has none of the node's AppArmor profiles. */
+/**
+ * Returns the spec of a process for the guest. Removes the AppArmor profile, because the guest does not have
+ * the host's profiles.
+ */
 export function guestProcess({ apparmorProfile: _, ...process }: ProcessSpec): ProcessSpec {
   return process;
 }
 
 export interface VmmOptions {
   architecture: Architecture;
-  /** Directory of the node that has only the mount points. */
+  /**
+   * Host directory that becomes the root of the VMM's container. It contains little more than mount points.
+   */
   rootDir: string;
   devices: readonly { major: number; minor: number }[];
   /** Limit of open files. virtiofsd keeps each file open that the guest has in its cache. */
   maxOpenFiles: number;
-  /** Whether to add what suspend.sh needs. */
+  /** Whether to add the mounts and the capability that suspend.sh needs. */
   canSuspend?: boolean;
 }
 
 /**
- * Returns the OCI spec of the container in which the VMM runs. It has the namespaces and cgroup of `spec`, and its bind mounts, but
- * privileges that do not depend on it. The caller adds the mounts of programs, devices and the root file system.
+ * Returns the OCI spec of the container in which the VMM runs. That container has the namespaces, cgroup and
+ * bind mounts of `spec`, but a fixed set of privileges. The caller adds the mounts of programs, devices and
+ * the root file system.
  */
 export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
   const { architecture, rootDir, devices, maxOpenFiles, canSuspend } = options;
@@ -95,7 +107,8 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
   const mount = (destination: string, type: string, flags: string): SpecMount => (
     { destination, type, source: type, options: ["nosuid", "noexec", ...flags.split(",")] }
   );
-  // To see which files virtiofsd has open. It drops this capability itself.
+  // suspend.sh needs CAP_SYS_PTRACE to see which files virtiofsd has open. virtiofsd drops this capability
+  // itself.
   const own = [...CAPABILITIES, ...canSuspend ? ["CAP_SYS_PTRACE"] : []];
   return {
     ociVersion: spec.ociVersion,
@@ -118,7 +131,8 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
           mount(dirname(VMM_PATHS.key), "ramfs", "nodev,mode=700"),
         ]
         : [],
-      // Only the guest resolves mount points: here, a link in the image could put a volume over the VMM's files.
+      // Mount the sources at fixed paths, and let only the guest resolve the real mount points. Otherwise, a
+      // symbolic link in the image could put a volume over the VMM's files.
       ...spec.mounts.flatMap((each, index) =>
         each.type === "bind" ? [{ ...each, destination: sharedPath(index) }] : []
       ),
@@ -143,7 +157,10 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
   };
 }
 
-/** Returns the process in the VMM's container that stands in for a process of the guest. `args` are those of supervisor.sh. */
+/**
+ * Returns the spec of the supervisor process in the VMM's container that represents a process of the guest.
+ * `args` are the arguments of supervisor.sh.
+ */
 export function supervisorProcess(process: ProcessSpec, args: readonly string[]): SpecProcess {
   const { terminal, consoleSize, oomScoreAdj, apparmorProfile } = process as ProcessSpec & SpecProcess;
   return {
@@ -161,7 +178,10 @@ export function supervisorProcess(process: ProcessSpec, args: readonly string[])
   };
 }
 
-/** Returns the number of virtual CPUs that can use a container's CPU time, on a node with `nodeCpus`. */
+/**
+ * Returns the number of virtual CPUs that a guest needs to use all of its container's CPU time, on a node
+ * with `nodeCpus` CPUs.
+ */
 export function virtualCpus(spec: RuntimeSpec, nodeCpus: number): number {
   const { quota, period, shares } = spec.linux.resources.cpu;
   const wanted = quota > 0 ? quota / period : Math.max(shares / 1024, UNLIMITED_CPUS);

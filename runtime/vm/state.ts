@@ -2,30 +2,34 @@ import { existsSync } from "node:fs";
 import { sleep } from "../lib/async.ts";
 import { ignoreMissing } from "../lib/files.ts";
 
-/** Number of bytes that are read of a file that the supervisor has written. The rest is ignored. */
+/**
+ * Maximum number of bytes that are read from a file that the supervisor script has written. The rest is
+ * ignored.
+ */
 export const MAX_REPORT_BYTES = 8_192;
 
-/** Interval at which a start is checked, milliseconds. */
+/** How often to check whether a process has started in the guest, in milliseconds. */
 const POLL_MS = 20;
 
 /** Resource usage of a container, as its guest reports it every two seconds. */
 export interface GuestUsage {
-  /** Working set. */
+  /** Memory usage without cached files, in bytes. */
   memoryBytes: number;
   pids: number;
   oomKills: number;
 }
 
 /**
- * The folder through which the agent and a supervisor talk, `/state` in supervisor.sh. It is in memory, and outlives both. Only the
- * node's root can create files in it. Their content comes from the guest, so it is not trusted.
+ * The directory through which the agent and supervisor.sh communicate; the script sees it as `/state`. It is
+ * in memory, and outlives both. Only the host's root can create files in it. The files' content comes from
+ * the guest, so it is not trusted.
  */
 export class VmState {
   constructor(readonly dir: string) {}
 
   /** Creates a file that only the supervisor can read and write. */
   create(name: string, text = ""): void {
-    // The parent belongs to the root of the VMM's container.
+    // Give the file the owner of the parent directory, which is root of the VMM's container.
     const { uid, gid } = Deno.statSync(`${this.dir}/..`);
     Deno.writeTextFileSync(`${this.dir}/${name}`, text, { mode: 0o600, createNew: true });
     Deno.chownSync(`${this.dir}/${name}`, uid, gid);
@@ -39,8 +43,8 @@ export class VmState {
   }
 
   /**
-   * Waits for the start of a process. Returns undefined if it has started, and otherwise the reason. `pid` is that of the supervisor's
-   * process on the node.
+   * Waits for the start of a process in the guest. Returns undefined if the process has started, and
+   * otherwise the reason. `pid` is the host pid of the supervisor process.
    */
   async startFailure(
     name: string,
@@ -56,21 +60,24 @@ export class VmState {
     return `the guest did not respond within ${Math.round(timeoutMs / 1000)} s`;
   }
 
-  /** Makes the supervisor pass its next signal on as SIGKILL. Returns false if the guest has not started its process. */
+  /**
+   * Makes the supervisor forward the next signal that it receives as SIGKILL. Returns false if the guest has
+   * not started its main process.
+   */
   requestKill(): boolean {
     const path = `${this.dir}/kill`;
     if (this.#lines("main.start")[0] !== "started" || !existsSync(path)) return false;
-    // Unlike a write, this needs no free space.
+    // Extend the file with a truncate, which unlike a write needs no free space.
     Deno.truncateSync(path, 1);
     return true;
   }
 
-  /** Returns the last lines of the guest's console and of the VMM. */
+  /** Returns the last lines of output from the guest's console and the VMM. */
   console(): string[] {
     return this.#lines("console").filter((line) => line !== "");
   }
 
-  /** Returns the guest's last report; undefined if there is none, or if it is malformed. */
+  /** Returns the guest's last usage report, or undefined if there is none or it is malformed. */
   usage(): GuestUsage | undefined {
     const numbers = /^(\d{1,15}) (\d{1,7}) (\d{1,9})$/.exec(this.#lines("usage")[0] ?? "")?.slice(1).map(
       Number,
@@ -78,13 +85,13 @@ export class VmState {
     return numbers && { memoryBytes: numbers[0], pids: numbers[1], oomKills: numbers[2] };
   }
 
-  /** Returns the last answer of suspend.sh; undefined before the first. */
+  /** Returns the last status that suspend.sh has written, or undefined if there is none yet. */
   suspension(): { order: string; state: string; reason: string } | undefined {
     const [, order, state, reason] = /^(\S+) (\S+) (.*)$/.exec(this.#lines("suspension")[0] ?? "") ?? [];
     return order === undefined ? undefined : { order, state, reason: reason.trim() };
   }
 
-  /** Returns the complete lines at the beginning of a file, without anything but printable ASCII. */
+  /** Returns the complete lines at the beginning of a file, with everything but printable ASCII removed. */
   #lines(name: string): string[] {
     try {
       using file = Deno.openSync(`${this.dir}/${name}`);
