@@ -16,25 +16,25 @@
 # The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
 # shellcheck disable=SC2154 # the agent writes /state/settings
 set -u
-# Sets guest (its address), boot_seconds, sync_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
-# For suspend.sh, sets can_suspend (empty if not), vmm_user, max_files and resolv_conf.
-# docker_data is the folder with Docker's disk, or empty.
+# Sets these variables: guest (the guest's address), boot_seconds, sync_seconds, and the commands vmm and
+# virtiofsd. virtiofsd is empty if the root is a disk. docker_data is the directory with Docker's disk image,
+# or empty. For suspend.sh, also sets can_suspend (empty for no), vmm_user, max_files and resolv_conf.
 source /state/settings
 
 readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FREE_DISK_MIB=8192
-# Exit code for a failure of the machine, as Docker has it for one of its daemon.
+# Exit code for a failure of the virtual machine. Docker uses the same code for a failure of its daemon.
 readonly FAILED=125
 readonly KILLED=137
-# OpenSSH's client, because with `-e none` a terminal can pass every key.
+# Use OpenSSH's client, because `-e none` lets a terminal pass every key.
 readonly SSH=(ssh -F none -q -e none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o TCPKeepAlive=no
   -o KexAlgorithms=curve25519-sha256 -c chacha20-poly1305@openssh.com "root@$guest")
 
 connect() { exec 3<>"/dev/tcp/$guest/23"; } 2>/dev/null
 
-# Reads a line of the guest into `answer`. The arguments are further options of `read`.
+# Reads a line from the guest into `answer`. The arguments are additional options for `read`.
 receive() { read -r -n $MAX_LINE -u 3 "$@" answer; } 2>/dev/null
 
-# forward NAME NUMBER
+# forward NAME NUMBER: sends a signal to the guest's process NAME.
 forward() {
   local number=$2
   if [[ $1 == main && -s /state/kill ]]; then
@@ -44,7 +44,7 @@ forward() {
   connect && echo "signal $1 $number" >&3
 }
 
-# forward_signals NAME: all that a process can catch, except SIGCHLD.
+# forward_signals NAME: forwards all signals that a process can catch, except SIGCHLD.
 forward_signals() {
   local number
   for number in {1..8} {10..16} 18 {20..31} {34..64}; do
@@ -53,7 +53,8 @@ forward_signals() {
   done
 }
 
-# start NAME [group]: starts the process, and sets `ssh` to the pid of its connection and `answer` to the result.
+# start NAME [group]: starts a process in the guest. Sets `ssh` to the pid of the ssh connection, and
+# `answer` to the result.
 start() {
   local spec terminal=-T
   [[ ! -t 0 ]] || terminal=-t
@@ -64,13 +65,13 @@ start() {
   receive
 }
 
-# Returns the exit code of the process. Each signal interrupts `wait`.
+# Waits for the guest's process, and returns its exit code. Loops because each signal interrupts `wait`.
 finish() {
   while kill -0 "$ssh"; do wait "$ssh"; done
   wait "$ssh"
 } 2>/dev/null
 
-# Overwrites the file in place, so that the agent never finds it empty.
+# Stores the guest's resource usage. Overwrites the file in place, so that the agent never finds it empty.
 store_usage() {
   local answer
   echo "usage $EPOCHSECONDS" >&3 && receive "$@" && printf '%s\n' "$answer" 1<>/state/usage
@@ -82,7 +83,7 @@ watch_usage() {
   usage_watcher=$!
 }
 
-# Copies the container's root file system to a disk image, which later starts use again.
+# Copies the container's root file system to a disk image, which later starts reuse.
 make_disk() {
   if [[ ! -e /disk/root.ext4 ]]; then
     local used_mib
@@ -94,12 +95,12 @@ make_disk() {
   chmod 666 /disk/root.ext4
 }
 
-# Runs the VMM with further arguments, and virtiofsd if it has one, until either ends.
+# Runs the VMM with additional arguments, and virtiofsd if it is used, until either exits.
 run_machine() {
   if ((${#virtiofsd[@]} > 0)); then
     "${virtiofsd[@]}" &
     echo $! >/run/virtiofsd.pid
-    # The flag of a listening socket. Its file exists earlier.
+    # Wait for the flag of a listening socket, because the socket's file exists before virtiofsd listens.
     until [[ $(</proc/net/unix) == *" 00010000 "* ]]; do kill -0 $! && sleep 0.005 || return; done
     chmod 666 /run/virtiofs
   else
@@ -128,14 +129,15 @@ keep_console() {
   done
 }
 
-# Starts run_machine as the process `machine`. Its end is no event while the file /run/parked exists.
+# Starts run_machine as the process `machine`. While the file /run/parked exists, the exit of the machine is
+# not reported as an event.
 start_machine() {
   [[ -z $can_suspend ]] || prepare_machine
   (
     run_machine "$@" 2>&1 3>&- 4>&- 5>&- 6>&- | keep_console
     code=${PIPESTATUS[0]}
     [[ -e /run/parked ]] || echo "died $code" >&4
-    # In the background, because unread events of the monitor may have filled its pipe.
+    # Write in the background, because unread events of the monitor may have filled the pipe.
     [[ -z $can_suspend ]] || echo ended >&6 &
   ) &
   machine=$!
@@ -157,7 +159,7 @@ run_main() {
   return $code
 }
 
-# fail REASON [CODE]
+# fail REASON [CODE]: reports the reason and exits.
 fail() {
   if [[ -s /state/main.start ]]; then
     echo "$1" | cat - /state/console | sed 's/^/vm: /' >&2
@@ -167,7 +169,7 @@ fail() {
   exit $((${2:-0} > 0 ? ${2:-0} : FAILED))
 }
 
-# expect EVENT [SECONDS]: waits for the next event, and ends the container if it is another one.
+# expect EVENT [SECONDS]: waits for the next event, and stops the container if it is not the expected one.
 expect() {
   local event
   while
@@ -179,7 +181,8 @@ expect() {
   [[ $event == "$1" ]] || fail "the virtual machine has ended" "$code"
 }
 
-# Two kernels that mount the file system in one volume would destroy it, and a guest's locks do not reach the node.
+# Locks the volume with Docker's disk image. Two kernels that mount the same image would destroy it, and a
+# guest's own locks do not reach the host.
 lock_docker_data() {
   [[ -z $docker_data ]] || { exec {lock}<"$docker_data" && flock -n "$lock"; } ||
     fail "another virtual machine uses the volume at /var/lib/docker; give each a volume of its own"

@@ -1,21 +1,22 @@
-# Part of supervisor.sh: suspends the guest to a file, and resumes it. Only the VMM and virtiofsd end, so all connections to the guest
-# remain. See docs/explanations/microvms.md.
+# Part of supervisor.sh: suspends the guest to a file, and resumes it. Only the VMM and virtiofsd exit, so
+# all connections to the guest remain. See docs/explanations/microvms.md.
 #
-# The agent writes the events `suspend ORDER ROOM_MIB` and `resume ORDER`, and reads `ORDER STATE [REASON]` from /state/suspension.
-# STATE is busy, suspended, awake (with the reason why it was not suspended) or lost (with the reason why it cannot resume).
+# The agent writes the events `suspend ORDER ROOM_MIB` and `resume ORDER`, and reads `ORDER STATE [REASON]`
+# from /state/suspension. STATE is busy, suspended, awake (with the reason why the guest was not suspended)
+# or lost (with the reason why it cannot resume).
 # shellcheck shell=bash disable=SC2154 # supervisor.sh sets the other variables
 
 # /ram is a tmpfs with the files `memory` and `devices`. /key is a ramfs, which is never swapped.
 readonly FILE=/suspended/memory.age KEY=/key/identity MAX_QMP_LINE=4096
 suspension=awake reason=
 
-# refuse REASON: fails, and keeps the first reason.
+# refuse REASON: returns failure, and stores the reason unless an earlier one is stored.
 refuse() {
   reason=${reason:-$1}
   return 1
 }
 
-# Creates the files that the VMM opens. Descriptors 5 and 6 are its monitor (QMP).
+# Creates the files that the VMM opens. Descriptors 5 and 6 are the VMM's monitor (QMP).
 prepare_machine() {
   rm -f /run/qmp.{in,out} /run/virtiofs{,.pid}
   mkfifo -m 600 /run/qmp.{in,out}
@@ -25,7 +26,7 @@ prepare_machine() {
   has_monitor=
 }
 
-# await_qmp TEXT: reads the monitor until a line contains TEXT. Fails at an error.
+# await_qmp TEXT: reads the monitor until a line contains TEXT. Fails if QEMU reports an error.
 await_qmp() {
   local line
   while read -r -n $MAX_QMP_LINE -t "$boot_seconds" -u 6 line; do
@@ -43,7 +44,8 @@ qmp() {
   echo "{\"execute\": \"$1\", \"arguments\": {${2-}}}" >&5 && await_qmp "${3-\"return\"}"
 }
 
-# transfer_devices migrate|migrate-incoming: saves or loads all state except the RAM, which is a file already.
+# transfer_devices migrate|migrate-incoming: saves or loads all state of the machine except the RAM, which is
+# already a file.
 transfer_devices() {
   local wanted='{"capability": "x-ignore-shared", "state": true}, {"capability": "events", "state": true}'
   qmp migrate-set-capabilities "\"capabilities\": [$wanted]" &&
@@ -52,15 +54,18 @@ transfer_devices() {
 
 open_monitor() { [[ $has_monitor ]] || { qmp qmp_capabilities && has_monitor=1; }; }
 
-# Prints a hash that changes with each file of the volumes and other mounts; "many" if there are too many to check at each wake.
-# The agent keeps resolv.conf up to date, also below running guests.
+# Prints a hash that changes when any file in the volumes and other mounts changes. Prints "many" if there
+# are too many files to check at each wake-up. Skips resolv.conf, which the agent also updates for running
+# guests.
 hash_mounts() {
   find /share/mounts ! -path "$resolv_conf" -printf '%D %i %s %C@\n' 2>&1 | head -n $((max_files + 1)) >/ram/files
   if (($(wc -l </ram/files) > max_files)); then echo many; else sort -T /ram /ram/files | b2sum; fi
   rm /ram/files
 }
 
-# The next virtiofsd opens all files again by their paths. A deleted file of the image still has its link in a lower layer.
+# Succeeds if virtiofsd has a deleted file open. That prevents a suspension, because the next virtiofsd
+# reopens all files by their paths. A deleted file of the image is recognized by its name, because it still
+# has a link in a lower layer.
 has_deleted_file() {
   local open
   open=/proc/$(</run/virtiofsd.pid)/fd
@@ -88,11 +93,11 @@ write_file() (
   set -o pipefail
   umask 077
   age-keygen -o $KEY && tar -c --sparse -b 512 --numeric-owner -C /ram devices memory | age -e -i $KEY >$FILE && sync -d $FILE || exit
-  # Frees the file's cache.
+  # Drop the file from the page cache.
   dd if=$FILE iflag=nocache count=0 || true
 ) 2>/dev/null
 
-# save ROOM_MIB: writes the file of a frozen guest, which stays intact.
+# save ROOM_MIB: writes the memory of a frozen guest to the file, and leaves the guest intact.
 save() {
   local used_mib
   ! has_deleted_file || refuse "a deleted file is open" || return
@@ -107,7 +112,7 @@ save() {
   return 1
 }
 
-# suspend_guest ROOM_MIB
+# suspend_guest ROOM_MIB: freezes the guest, saves it and stops the VMM. Thaws the guest if that fails.
 suspend_guest() {
   local answer
   kill "$usage_watcher" 2>/dev/null
@@ -119,13 +124,13 @@ suspend_guest() {
   elif [[ ${answer-} == frozen ]]; then
     thaw
   else
-    # The end of the connection thaws it.
+    # Closing the connection thaws the guest.
     exec 3>&-
     watch_usage
   fi
 }
 
-# age passes on only what it has authenticated.
+# Decrypts and unpacks the memory file. age outputs only data that it has authenticated.
 read_file() (
   set -o pipefail
   age -d -i $KEY $FILE | tar -x -b 512 -B --numeric-owner -C /ram
@@ -137,7 +142,7 @@ resume_guest() {
   read_file || refuse "the file with its memory is damaged"
   [[ $(cat <&"$now") == "$mounts_hash" ]] || refuse "a volume or another mounted file has changed"
   exec {now}<&-
-  # Before the guest runs, so that no state is ever used twice.
+  # Delete the key and the file before the guest runs, so that no saved state is ever used twice.
   rm -f $KEY
   rm -f $FILE &
   suspension=lost
@@ -150,7 +155,8 @@ resume_guest() {
   rm -f /ram/*
 }
 
-# obey suspend|resume ORDER [ROOM_MIB]: does nothing but answer if the guest is in that state already.
+# obey suspend|resume ORDER [ROOM_MIB]: carries out the agent's order. If the guest is already in the
+# requested state, only answers.
 obey() {
   if [[ $1-$suspension == suspend-awake || $1-$suspension == resume-suspended ]]; then
     printf '%-*s\n' $MAX_LINE "$2 busy" 1<>/state/suspension

@@ -1,12 +1,15 @@
 #!/bin/sh
-# Serves one connection of the supervisor (../supervisor.sh): reads a command per line, and answers with at most one line.
+# Serves one connection from the supervisor (../supervisor.sh): reads one command per line, and answers each
+# with at most one line.
 
-# Waits until the process of a directory has started, or has failed to.
+# await_start DIRECTORY: waits until the process with this state directory has started or has failed to
+# start.
 await_start() {
   until [ -s "$1/pid" ] || [ -e "$1/ended" ]; do
-    # usleep would be a new process each time, which takes CPU time from the start itself.
+    # Sleep with `read`, because usleep would start a new process each time, which takes CPU time from the
+    # start itself.
     read -r -t 0.05
-    # The supervisor sends nothing now, so input means that it has gone.
+    # The supervisor sends nothing at this point, so readable input means that it has disconnected.
     read -r -t 0 || continue
     [ -e "$1/log" ] || break
     usleep 30000
@@ -14,14 +17,15 @@ await_start() {
   [ -s "$1/pid" ]
 }
 
-# signal DIRECTORY NUMBER
+# signal DIRECTORY NUMBER: sends a signal to the process with this state directory, if it is running.
 signal() {
   [ -s "$1/pid" ] && [ ! -e "$1/ended" ] || return
   read -r pid <"$1/pid"
   kill "-$2" "$pid"
 }
 
-# find_groups DIRECTORY: sets `groups` to the process's group, and the one that it may create, as arguments of kill. They can outlive it.
+# find_groups DIRECTORY: sets `groups` to arguments for kill that name the process's current group, and the
+# group that it may create. Both groups can outlive the process.
 find_groups() {
   read -r pid <"$1/pid"
   read -r stat <"/proc/$pid/stat"
@@ -29,7 +33,8 @@ find_groups() {
   groups="-$pid ${3:+-$3}"
 }
 
-# usage SECONDS: prints the container's memory without cached files in bytes, its processes and its out-of-memory kills. Corrects the clock.
+# usage SECONDS: prints the container's memory in bytes without cached files, its number of processes, and
+# its out-of-memory kills. Also corrects the guest's clock to the host's time SECONDS.
 # shellcheck disable=SC2164 # the container's cgroup may be gone
 usage() {
   error=$((EPOCHSECONDS - $1))
@@ -40,8 +45,8 @@ usage() {
   echo "$(($1 > $4 + $6 ? $1 - $4 - $6 : 0)) $2 $8"
 }
 
-# freeze: stops the container's processes, and writes its caches. Then waits for `thaw SECONDS MICROSECONDS`, before which the guest may
-# be suspended, or for the end of the connection.
+# freeze: freezes the container's processes, and flushes the caches. Then waits for `thaw SECONDS
+# MICROSECONDS`, or for the connection to close. The guest may be suspended during that wait.
 # shellcheck disable=SC2164 # the supervisor needs an answer also if the cgroup is gone
 freeze() {
   cd /sys/fs/cgroup/workload
@@ -52,7 +57,7 @@ freeze() {
   read -r _ seconds micros && date -s "@$seconds" >/dev/null
   echo 0 >cgroup.freeze
   echo thawed
-  # date takes only whole seconds.
+  # date takes only whole seconds, so set the clock again when the next second begins.
   [ -z "$seconds" ] || { usleep $((2000000 - 1$micros)) && date -s "@$((seconds + 1))" >/dev/null; }
 }
 
@@ -60,8 +65,9 @@ exec 2>/dev/null
 trap '' PIPE
 while read -r command first second third; do
   case $command in
-    # start NAME BYTES SCOPE, followed by the process's spec. The process ends with this connection. With SCOPE so does its group,
-    # unless `release` says that the process has ended by itself.
+    # start NAME BYTES SCOPE, followed by the process's spec. The process is killed when this connection
+    # closes. With SCOPE, its process group is killed too, unless `release` has reported that the process
+    # exited by itself.
     start)
       own=/run/$first scope=$third
       mkdir "$own"
@@ -73,7 +79,8 @@ while read -r command first second third; do
       else
         echo "failed $(cat "$own/log" "$own/reason" | tail -n 1)"
       fi
-      # Keeps mounted what is below the folders that init.sh keeps.
+      # Hold the container's mount namespace open, so that the submounts of the directories that init.sh
+      # keeps mounted stay mounted too.
       [ "$first" != main ] || command exec 3<"/proc/$(cat "$own/pid")/ns/mnt"
       ;;
     release) groups= ;;
@@ -85,6 +92,6 @@ done
 if [ -n "${own-}" ]; then
   [ -z "${groups-}" ] || kill -9 $groups
   signal "$own" 9
-  # enter.sh may be adding its last file.
+  # Try twice, because enter.sh may be adding its last file.
   rm -r "$own" || rm -r "$own"
 fi

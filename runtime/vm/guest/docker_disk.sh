@@ -1,8 +1,9 @@
 #!/bin/sh -e
-# docker-disk FOLDER: covers a shared folder with an ext4 file system that is stored in it, because overlayfs cannot write to virtiofs.
-# The node never mounts that file. Backups read its holes, and moves send them, so it starts small and grows.
+# docker-disk DIRECTORY: mounts an ext4 image over the shared directory in which the image is stored, because
+# overlayfs cannot write to virtiofs. The host never mounts the image. Backups read its holes and moves send
+# them, so the image starts small and grows.
 readonly FOLDER="$1" FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
-# All are named, because the disk can move to a node with older programs.
+# List all features explicitly, because the image can move to a node with older programs.
 readonly FEATURES=none,has_journal,ext_attr,meta_bg,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
 
 tool() {
@@ -13,7 +14,8 @@ tool() {
 
 free_mib() { echo $(($(stat -f -c '%a * %S' "$1") >> 20)); }
 
-# size_mib FILE WANTED: prints WANTED, or less if the folder lacks the room. ext4 survives running out of space, but no failed write.
+# size_mib FILE WANTED: prints WANTED, or less if the directory has too little free space. ext4 survives
+# running out of space, but not a failed write to its image.
 size_mib() {
   most=$((($(stat -c '%b * %B' "$1") >> 20) + $(free_mib .) * 9 / 10))
   echo $(($2 < most ? $2 : most))
@@ -27,7 +29,7 @@ create() {
   sync .
 }
 
-# Keeps a quarter free, and at least MIN_FREE_MIB.
+# Grows the image so that a quarter of it stays free, and at least MIN_FREE_MIB.
 grow() {
   wanted=$((old / 4 > MIN_FREE_MIB ? old / 4 : MIN_FREE_MIB))
   [ "$(free_mib "$FOLDER")" -lt $wanted ] || return 0
@@ -36,11 +38,11 @@ grow() {
   truncate -s "${new}M" $FILE && losetup -c "$device" && tool resize2fs "$device" && old=$new
 }
 
-# The working directory stays below the mount.
+# The working directory keeps referring to the shared directory beneath the mount.
 cd "$FOLDER"
 if [ ! -e $FILE ]; then
   rm -f $FILE.new
-  # Other files must not be hidden.
+  # Create no image if the directory has other files, because the mount would hide them.
   # shellcheck disable=SC2010 # any other name counts
   if ls -A | grep -qvx lost+found; then exit 0; fi
   create
@@ -48,13 +50,14 @@ fi
 modprobe loop
 device=$(losetup -f)
 losetup "$device" $FILE
-# With `discard`, the node gets the space of deleted files back.
+# With `discard`, the host gets the space of deleted files back.
 mount -t ext4 -o discard,commit=2,dioread_lock,noinit_itable,errors=remount-ro "$device" "$FOLDER"
 old=$(($(stat -c %s $FILE) >> 20))
 while sleep 1; do
   grow || true
 done >/dev/null 2>&1 &
-# The node cannot flush this kernel's cache to a volume's mirrors. Changes of names alone dirty no page, and are left to `commit`.
+# Flush periodically, because the host cannot flush this kernel's cache to a volume's mirrors. Pure name
+# changes dirty no page, and are covered by the mount option `commit`.
 while sleep 2; do
   echo >/proc/sys/vm/stat_refresh || true
   grep -q '^Dirty: *0 ' /proc/meminfo || sync -f "$FOLDER" || true

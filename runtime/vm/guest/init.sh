@@ -2,7 +2,7 @@
 # PID 1 of a guest. The variables vm_* come from the kernel's command line; see ../drivers.ts.
 # shellcheck disable=SC2154 # the kernel sets vm_*
 
-# crun's pivot_root fails on the initramfs itself, but not on a bind mount of it.
+# Switch to a bind mount of the root, because crun's pivot_root fails on the initramfs itself.
 if [ "${1-}" != moved ]; then
   mount --bind / /share
   cd /share
@@ -10,13 +10,14 @@ if [ "${1-}" != moved ]; then
   exec chroot . /init moved
 fi
 
-# give_up REASON: ends the machine, after stty has waited for the console.
+# give_up REASON: prints the reason and shuts the machine down. stty waits until the console has written the
+# text.
 give_up() {
   echo "$1"
   stty sane <&1
   reboot -f
 }
-# If PID 1 ended, the kernel's panic would push the reason off the console.
+# Never let PID 1 exit, because the kernel's panic would push the reason off the console.
 trap 'give_up "the guest cannot start; does its kernel have the modules for virtio?"' EXIT
 
 mount -t devtmpfs none /dev
@@ -29,18 +30,19 @@ for group in $groups; do
 done
 rm -rf /modules
 
-# The node gets free memory back in blocks of 64 KiB, instead of 2 MiB.
+# Return free memory to the host in blocks of 64 KiB, instead of 2 MiB.
 order=/sys/module/page_reporting/parameters/page_reporting_order
 [ ! -e $order ] || echo 4 >$order
 
-# The kernel derives these limits from its RAM. The container's own are meant to apply.
+# Raise the limits that the kernel derives from its RAM size, so that only the container's own limits apply.
 echo 16777216 >/proc/sys/fs/file-max
 echo 1048576 >/proc/sys/kernel/threads-max
 ulimit -u unlimited
 ulimit -i 65536
 
-# virtiofsd keeps each file open that this kernel has in its cache, so the unused ones are dropped after every vm_cached_files new ones.
-# If virtiofsd reached its limit, this kernel would detach volumes, and the container would write below their mount points.
+# virtiofsd keeps every file open that this kernel has in its cache. So this drops the unused files from the
+# cache after every vm_cached_files new ones. If virtiofsd reached its limit of open files, this kernel would
+# detach volumes, and the container would write below their mount points.
 limit_cached_files() {
   set +e
   least=0
@@ -62,7 +64,8 @@ if [ "$vm_root" = disk ]; then
   mount -t ext4 /dev/vda /share/rootfs
 else
   mount -t virtiofs share /share
-  # The first access mounts each of these. They must stay mounted: otherwise Debian's kernel 6.1.176 is unstable with virtiofs.
+  # The first access to each of these directories mounts it. They must stay mounted, because Debian's kernel
+  # 6.1.176 is otherwise unstable with virtiofs.
   for folder in /share/rootfs /share/mounts/*; do test -d "$folder/." || true; done
   limit_cached_files &
 fi
@@ -73,8 +76,8 @@ if [ -n "${vm_docker_data-}" ] && [ -d "/share/mounts/$vm_docker_data" ]; then
     give_up "cannot mount disk.ext4 of the volume at /var/lib/docker; free some space, repair that file with e2fsck, or use a new volume"
 fi
 
-# eth0 goes to the container's network namespace, from which the control link eth1 cannot be reached. Without an address it stays down.
-# For 127.0.0.11, see runtime/network/docker_resolver.ts.
+# Move eth0 to the container's network namespace, from which the control link eth1 cannot be reached. eth0
+# stays down if there is no address. For 127.0.0.11, see runtime/network/docker_resolver.ts.
 : >/run/net
 unshare --net=/run/net sh -ec '
   ip link set lo up
@@ -87,7 +90,7 @@ unshare --net=/run/net sh -ec '
   echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
   ip route add 127.0.0.11/32 via "$vm_gateway" dev eth0 src "$vm_address" table 255 onlink'
 
-# As in runtime/network/links.ts. The node answers at fe80::1 once it has IPv6.
+# Set up IPv6 as runtime/network/links.ts does. The node answers at fe80::1 once it has IPv6.
 add_ipv6='ip address add "$vm_address6/128" dev eth0 && ip -6 route add default via fe80::1 dev eth0'
 if [ -e /proc/sys/net/ipv6 ] && [ "$vm_has_ipv6" = 1 ]; then
   nsenter --net=/run/net sh -c "$add_ipv6"
@@ -97,9 +100,9 @@ fi
 ifconfig eth1 "$vm_control" netmask 255.255.255.252
 
 nc -ll -p 23 -e /bin/control &
-# Without a password, because only the supervisor is on that link.
+# SSH needs no password, because only the supervisor is on the control link.
 dropbear -B -m -W 262144 -r /etc/host_key -p "$vm_control:22"
 until grep -q ':0017 ' /proc/net/tcp*; do usleep 10000; done
 echo "the guest is ready"
-# The shell reaps orphans while it waits.
+# The shell reaps orphaned processes while it waits.
 wait

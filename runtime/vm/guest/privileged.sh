@@ -1,12 +1,14 @@
 #!/bin/sh -e
-# Gives a privileged guest its kernel's modules and devices. init.sh runs it; vm_modules is the disk of ../modules_disk.ts.
+# Gives a privileged guest its kernel's modules and devices. Run by init.sh. vm_modules names the disk that
+# ../modules_disk.ts has built.
 # shellcheck disable=SC2154 # the kernel sets vm_*
 
 mkdir /lib/modules
 mount -t ext4 -o ro "/dev/$vm_modules" /lib/modules
 echo /bin/modprobe >/proc/sys/kernel/modprobe
 
-# The container gets this /dev, so it needs what udev would add. Opening one of these devices loads its module.
+# The container gets this /dev, so create the device files that udev would add. Opening one of these devices
+# loads its module.
 cd /dev
 while read -r module name number; do
   [ "$module" != "#" ] && [ ! -e "$name" ] || continue
