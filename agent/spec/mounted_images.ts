@@ -1,4 +1,7 @@
-/** A read-only path that is too large for a record travels as a built image does: as an image whose only layer has that path. */
+/**
+ * A read-only path that is too large for a record is distributed like a built image: as an image whose only
+ * layer holds the path's files.
+ */
 
 import { createHash } from "node:crypto";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -9,14 +12,20 @@ export { IMAGE_ENTRY } from "../../runtime/volumes/names.ts";
 /** A version of an image. */
 export type ImageVersion = Pick<VmSpawnRequest, "imageRef" | "imageDigest">;
 
-/** Returns the name of the image for a path within a project. It differs from all builds, because no service has a dot in its name. */
+/**
+ * Returns the name of the image that carries a project path. It cannot collide with a built image, because it
+ * contains a dot and service names do not.
+ */
 export function sentImage(application: string, path: string): string {
   return `${BUILT_REGISTRY}/${application}/files.${
     createHash("sha256").update(path).digest("hex").slice(0, 12)
   }`;
 }
 
-/** Returns the application of a {@linkcode sentImage}, which may have a tag or digest; undefined for any other text. */
+/**
+ * Returns the application that a {@linkcode sentImage} reference belongs to, or undefined for any other
+ * reference. The reference may have a tag or digest.
+ */
 export function senderOf(reference: string): string | undefined {
   const [, registry, application] =
     /^([^/]+)\/([a-z0-9-]+)\/files\.[0-9a-f]{12}(:latest|@sha256:[0-9a-f]{64})?$/.exec(reference) ?? [];
@@ -31,7 +40,7 @@ export function mountedImages({ mounts }: Pick<VmSpawnRequest, "mounts">): Image
   });
 }
 
-/** Returns all images that a workload needs for its start: its own, and the mounted ones. */
+/** Returns all images that a workload needs in order to start: its own image, and the mounted ones. */
 export function imagesOf(request: ImageVersion & Pick<VmSpawnRequest, "mounts">): ImageVersion[] {
   return [{ imageRef: request.imageRef, imageDigest: request.imageDigest }, ...mountedImages(request)];
 }

@@ -20,7 +20,10 @@ export { isPublicPath, isSystemPath, isWithin };
 
 /** Maximum number of copies that a volume can be set to have. */
 export const MAX_COPIES = 3;
-/** Maximum size of a mirrored volume. A file on ext4 must be smaller than twice that. */
+/**
+ * Maximum size of a mirrored volume, in bytes. Its disk image is a file, and ext4 limits files to twice this
+ * size.
+ */
 export const MAX_VOLUME_BYTES = 8 * 2 ** 40;
 /** Description of valid sizes, for error messages. */
 export const VOLUME_SIZE_RULE = `a volume has a size of ${MIN_COPY_BYTES / 2 ** 20} MiB to ${
@@ -137,7 +140,7 @@ function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: 
   if (other !== undefined) {
     throw new Error(`"${other}" is not a tmpfs option, such as exec, size=64m, mode=0750 or uid=1000`);
   }
-  // The last of `exec` and `noexec`, or of two modes, counts.
+  // Of conflicting options, such as `exec` and `noexec` or two modes, the last one wins.
   const options = [
     ...new Map(tmpfsOptions.map((option) => [option.replace(/^no|=.*/g, ""), option])).values(),
   ];
@@ -150,7 +153,10 @@ function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: 
   };
 }
 
-/** Returns what a request tells of the containment that decides about its folders. The runtime decides again at each start. */
+/**
+ * Returns the isolation properties of a request that determine how its host directories may be mounted. This
+ * is a prediction; the runtime decides again at each start.
+ */
 export function containmentOf(
   { runtime, security, hasHostUsers }: Pick<ContainerSpec, "runtime" | "security" | "hasHostUsers">,
 ): Containment {
@@ -163,7 +169,9 @@ export function containmentOf(
   return { hasUserNamespace, ...security?.seccomp === "unconfined" && { obstacle: "its seccomp profile" } };
 }
 
-/** Reports whether a workload has a volume or folder in which another one could have a Unix socket. */
+/**
+ * Whether a workload mounts a volume or host directory in which another workload could create a Unix socket.
+ */
 export function canShareSockets(mounts: readonly ContainerMount[]): boolean {
   return mounts.some((mount) =>
     mount.type === "volume" ? !isOfSlot(mount.name) : mount.type === "bind" && !isSystemPath(mount.source)
@@ -175,7 +183,7 @@ export function volumeNames(mounts: readonly ContainerMount[]): string[] {
   return [...new Set(mounts.flatMap((mount) => mount.type === "volume" ? mount.name : []))];
 }
 
-/** Returns the names of the volumes that a request mounts, without those that its image declares. */
+/** Returns the names of the volumes that a request mounts, excluding volumes that its image declares. */
 export function requestedVolumes({ mounts }: Pick<VmSpawnRequest, "mounts">): string[] {
   return [...new Set(mounts.flatMap(({ type, source }) => type === "volume" ? source : []))];
 }
@@ -186,7 +194,7 @@ export function checkFileTarget(target: string): void {
   if (problem !== undefined) throw invalid("files", target, problem);
 }
 
-/** Throws `invalid` for a number of copies that no volume can have. Zero stands for none given. */
+/** Throws `invalid` if the number of copies, or the minimum number, is out of range. Zero means unset. */
 export function checkCopies(copies: number, minCopies = 0): void {
   if (copies > MAX_COPIES) throw invalid("copies", String(copies), `a volume has 1 to ${MAX_COPIES} copies`);
   if (minCopies > (copies || MAX_COPIES)) {
@@ -198,12 +206,12 @@ export function checkCopies(copies: number, minCopies = 0): void {
   }
 }
 
-/** Throws `invalid` for a size that no volume can have. Zero stands for none given. */
+/** Throws `invalid` if a volume size is out of range. Zero means unset. */
 export function checkVolumeSize(bytes: bigint): void {
   if (!isVolumeSize(bytes)) throw invalid("size", String(bytes), VOLUME_SIZE_RULE);
 }
 
-/** Reports whether a volume can have this size. Zero stands for none given. */
+/** Whether a volume can have this size. Zero means unset, and is valid. */
 export function isVolumeSize(bytes: bigint): boolean {
   return bytes === 0n || (bytes >= MIN_COPY_BYTES && bytes <= MAX_VOLUME_BYTES);
 }

@@ -11,12 +11,18 @@ const SYSCTL = /^[a-z]+(\.[\w-]+)+$/;
 const NETWORK_SYSCTL = /^net(\.[\w-]+)+$/;
 const IPC_SYSCTL = /^(fs\.mqueue\.\w+|kernel\.(msgmax|msgmnb|msgmni|sem|shm(all|max|mni|_rmid_forced)))$/;
 
-/** The network mode in which a workload has a network of its own, and reaches only public addresses outside its cluster. */
+/**
+ * The network mode in which a workload has its own network namespace, and can reach only public addresses
+ * outside the cluster.
+ */
 export const INTERNET_ONLY = "internet-only";
 
 type Sharing = Pick<VmSpawnRequest, "networkMode">;
 
-/** Returns the id or name of the workload whose network a request joins, its network owner; undefined if there is none. */
+/**
+ * Returns the id or name of the workload whose network namespace a request joins (the network owner), or
+ * undefined if there is none.
+ */
 export function joinedWorkload({ networkMode }: Sharing): string | undefined {
   return networkMode.startsWith("container:") ? JOINED.exec(networkMode)?.[2] : undefined;
 }
@@ -27,8 +33,8 @@ export function joinedService({ networkMode }: Sharing): string | undefined {
 }
 
 /**
- * Validates `network_mode`, and that nothing else needs a network of the workload's own. Returns undefined if it has such a network.
- * Throws `invalid`.
+ * Validates `network_mode`, and checks that no other field needs the workload to have its own network.
+ * Returns undefined for the modes in which it has one. Throws `invalid`.
  */
 export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefined {
   const { networkMode: text, ports, publish, networks, domains, health, connectionsLimit, runtime } = request;
@@ -75,7 +81,7 @@ function checkInternetOnly({ networks, internal, dns }: VmSpawnRequest): void {
   );
 }
 
-/** Reports whether a request has a network that is neither its node's nor another workload's. */
+/** Whether a request has its own network namespace, rather than sharing the node's or another workload's. */
 export function hasOwnNetwork({ networkMode }: Sharing): boolean {
   return ["", "none", INTERNET_ONLY].includes(networkMode);
 }
@@ -94,7 +100,10 @@ export function parseHostNamespaces({ hostNamespaces, hostname, runtime }: VmSpa
   });
 }
 
-/** Reports whether a kernel parameter belongs to a namespace that the workload does not share with its node, or to its own kernel. */
+/**
+ * Whether a sysctl affects only the workload: it belongs to a namespace that the workload does not share with
+ * its node, or to the workload's own guest kernel.
+ */
 export function isOwnSysctl(name: string, request: VmSpawnRequest): boolean {
   const { networkMode, hostNamespaces } = request;
   if (hasPrivilegedGuest(request)) return SYSCTL.test(name);

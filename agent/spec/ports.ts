@@ -13,7 +13,7 @@ export interface PortMapping {
   isHttp2?: boolean;
 }
 
-/** `count` consecutive TCP or UDP ports of the nodes, from `hostPort`. */
+/** A range of `count` consecutive TCP or UDP host ports, starting at `hostPort`. */
 export interface HostPorts {
   protocol: "tcp" | "udp";
   /** IP address in its canonical form; absent for all addresses. */
@@ -22,13 +22,16 @@ export interface HostPorts {
   count: number;
 }
 
-/** Maps ports of every node to as many ports of the container. */
+/** Maps a range of host ports on every node to an equally long range of container ports. */
 export interface PublishedMapping extends HostPorts {
   containerPort: number;
   hasProxyProtocol?: boolean;
 }
 
-/** Validates the ports of a request that the HTTP proxy serves, and sorts them. `reserved` are those of the agent. Throws `invalid`. */
+/**
+ * Validates the ports of a request that the HTTP proxy serves, and sorts them. `reserved` are the agent's own
+ * ports. Throws `invalid`.
+ */
 export function parsePorts(
   { ports, http2Ports }: Pick<VmSpawnRequest, "ports" | "http2Ports">,
   reserved: ReadonlySet<number>,
@@ -111,14 +114,17 @@ export function tcpPort(hostPort: number): HostPorts {
   return { protocol: "tcp", hostPort, count: 1 };
 }
 
-/** Reports whether a packet could be meant for both `a` and `b`. */
+/** Whether two port ranges overlap in protocol, address and port number. */
 export function overlap(a: HostPorts, b: HostPorts): boolean {
   return a.hostPort < b.hostPort + b.count && b.hostPort < a.hostPort + a.count &&
     a.protocol === b.protocol &&
     (a.hostAddress === undefined || b.hostAddress === undefined || a.hostAddress === b.hostAddress);
 }
 
-/** Returns the host ports of a range on which the proxy listens: all or none. */
+/**
+ * Returns the host ports of a published range on which the proxy listens: all of them, or none if the range
+ * is too long.
+ */
 export function relayedPorts({ hostPort, count }: HostPorts): number[] {
   return count > MAX_RELAYED_RANGE ? [] : Array.from({ length: count }, (_, index) => hostPort + index);
 }
@@ -133,7 +139,7 @@ export function hostPortsText({ hostAddress, hostPort, count, protocol }: HostPo
   return `${address}${rangeText(hostPort, count)}${protocol === "udp" ? "/udp" : ""}`;
 }
 
-/** Reverses {@linkcode hostPortsText}. Another text yields ports that overlap with none. */
+/** Parses the output of {@linkcode hostPortsText}. Invalid text yields a range that overlaps no other. */
 export function parseHostPorts(text: string): HostPorts {
   const [, hostAddress, first, last = first, udp] =
     /^(?:\[?([^[\]]+)\]?:)?(\d+)(?:-(\d+))?(\/udp)?$/.exec(text) ?? [];
@@ -158,7 +164,7 @@ export function isAnyAddress(host: string): boolean {
   return ["", "0.0.0.0", "::"].includes(host);
 }
 
-/** Reports whether a host port is one of those on which the proxy serves all sites. */
+/** Whether a host port is 80 or 443, on which the proxy serves all sites. */
 export function isWebPort(port: number): boolean {
   return port === PLAIN_HTTP_PORT || port === HTTPS_PORT;
 }
@@ -169,8 +175,8 @@ export function hasWebPort(ports: HostPorts): boolean {
 }
 
 /**
- * Reports whether host ports cannot have different owners. 80 and 443 count as one, because sites on either need the other too: for
- * HTTPS, and for redirects and certificates.
+ * Whether two port ranges conflict, so that they cannot have different owners. Ports 80 and 443 count as one,
+ * because a site on either needs both: 443 for HTTPS, and 80 for redirects and certificates.
  */
 export function compete(a: HostPorts, b: HostPorts): boolean {
   return overlap(a, b) || hasWebPort(a) && hasWebPort(b) && overlap(a, { ...b, hostPort: a.hostPort });

@@ -13,7 +13,10 @@ import { requestedMemoryMib, usesFreeMemory } from "./resources.ts";
 /** Placeholder for secret values in output. */
 export const REDACTED = "***";
 
-/** Returns a request with the default limits that apply to it. Redacts arguments, commands, hashes and the values of headers and environment variables. */
+/**
+ * Returns a request for display, with its default limits filled in. Redacts arguments, commands, password
+ * hashes, and the values of headers and environment variables.
+ */
 export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
   return create(VmSpawnRequestSchema, {
     ...request,

@@ -22,7 +22,10 @@ export function listedName(
   return replica ? replicaName(replica) : name;
 }
 
-/** Returns the name of a workload in events; empty if it has none. That of an application's job begins with `APP/` too. */
+/**
+ * Returns the name of a workload in events, or an empty string if it has none. The name of an application's
+ * job begins with `APP/`, like that of a replica.
+ */
 export function eventName(request: Pick<VmSpawnRequest, "name" | "replica" | "job"> | undefined): string {
   if (request?.job?.application) return `${request.job.application}/${request.name || "job"}`;
   return listedName(request ?? {}) ?? "";
@@ -37,7 +40,7 @@ export function parseServiceName(text: string): ServiceName | undefined {
   return { application, service, ...(slot !== undefined && { slot: Number(slot) }) };
 }
 
-/** Reports whether `whole` is the name of a workload, or that of its service or application. */
+/** Whether the workload called `name` is `whole`, or belongs to the service or application `whole`. */
 export function isPartOf(name: string, whole: string): boolean {
   return name !== "" && [name, name.split("/")[0], name.replace(/(\/.*)\.\d+$/, "$1")].includes(whole);
 }

@@ -14,8 +14,9 @@ type MemoryRequest = Pick<
 >;
 
 /**
- * Returns the memory that a workload names for its processes, in MiB: its limit or, for a workload that may use free memory,
- * its `memory_reservation_bytes`. A virtual machine cannot grow, so a reservation only raises its default limit.
+ * Returns the memory that a workload requests for its processes, in MiB. This is its limit or, if it may use
+ * free memory, its `memory_reservation_bytes`. A microVM cannot grow, so there a reservation only raises the
+ * default limit.
  */
 export function requestedMemoryMib(request: MemoryRequest): number {
   const { memory, exceedsDefaults, memoryReservationBytes } = request;
@@ -26,17 +27,26 @@ export function requestedMemoryMib(request: MemoryRequest): number {
   return Math.max(leastMib, Math.ceil(Number(memoryReservationBytes) / MEBIBYTE));
 }
 
-/** Reports whether a workload has no memory limit but its share of the node; see {@linkcode memoryLimit}. */
+/**
+ * Whether a workload has no fixed memory limit, and is limited only by its share of the node; see {@linkcode
+ * memoryLimit}.
+ */
 export function usesFreeMemory(request: MemoryRequest): boolean {
   return request.exceedsDefaults && request.memory === 0 && !isVm(request);
 }
 
-/** Reports whether a node reserves a workload's limits. Those of a Compose service are only ceilings, unless it has a virtual machine. */
+/**
+ * Whether a node reserves a workload's full CPU and memory limits. For a Compose service the limits are only
+ * ceilings, unless it runs in a microVM.
+ */
 function reservesLimits(request: Pick<VmSpawnRequest, "exceedsDefaults" | "runtime">): boolean {
   return !request.exceedsDefaults || isVm(request);
 }
 
-/** Returns the memory that a node reserves in place of a workload's limit, in bytes of whole MiB; undefined if it reserves the limit. */
+/**
+ * Returns the memory that a node reserves for a workload whose limit is only a ceiling, in bytes, rounded up
+ * to whole MiB. Returns undefined if the node reserves the full limit.
+ */
 export function reservedBytes(request: MemoryRequest): number | undefined {
   if (reservesLimits(request)) return undefined;
   return MEBIBYTE * (Math.ceil(Number(request.memoryReservationBytes) / MEBIBYTE) || DEFAULT_RESERVATION_MIB);
@@ -53,12 +63,15 @@ export function allocatedBytes(spec: MemorySpec): number {
   return Math.min(claimedBytes(spec), spec.reservedBytes ?? Infinity);
 }
 
-/** Like {@linkcode allocatedBytes}, but also with a limit that is not reserved. It only ranks nodes. */
+/**
+ * Returns the memory that a workload may use, in bytes. Unlike {@linkcode allocatedBytes}, counts the full
+ * limit even if it is not reserved. Used only to rank nodes.
+ */
 export function claimedBytes(spec: MemorySpec): number {
   return isVm(spec) ? vmMemory(spec.memoryBytes).totalBytes : spec.memoryBytes;
 }
 
-/** Returns what {@linkcode allocatedBytes} and {@linkcode claimedBytes} need of a request. */
+/** Returns the fields of a request that {@linkcode allocatedBytes} and {@linkcode claimedBytes} need. */
 export function memorySpecOf(request: MemoryRequest): MemorySpec {
   const memoryBytes = requestedMemoryMib(request) * MEBIBYTE;
   return { memoryBytes, reservedBytes: reservedBytes(request), runtime: request.runtime };
@@ -70,7 +83,7 @@ export function allocatedMib(request: MemoryRequest): number {
     MEBIBYTE;
 }
 
-/** Describes {@linkcode allocatedBytes} for the refusal of a workload that does not fit. */
+/** Describes the memory that a workload needs, for the error when it does not fit on a node. */
 export function askedMemoryText(spec: MemorySpec): string {
   const [all, own] = [allocatedBytes(spec), spec.memoryBytes].map((bytes) => Math.floor(bytes / MEBIBYTE));
   const parts = isVm(spec) ? ` (${own} for the workload and ${all - own} for its virtual machine)` : "";
@@ -89,9 +102,9 @@ export function memoryLimit(
 }
 
 /**
- * Returns the CPU that a node reserves for a workload, in thousandths of a vCPU: the limit that its request names. A workload that
- * names none counts for none, also if it gets a default limit, so that only memory bounds the number of such workloads. Nor does
- * the container of a Compose service.
+ * Returns the CPU that a node reserves for a workload, in thousandths of a vCPU. This is the limit in its
+ * request. A workload without an explicit limit reserves nothing, even if it gets a default limit, so only
+ * memory bounds the number of such workloads. The container of a Compose service also reserves nothing.
  */
 export function reservedMilliCpus(
   request: Pick<VmSpawnRequest, "cores" | "milliCpus" | "exceedsDefaults" | "runtime">,

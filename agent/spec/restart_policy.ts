@@ -4,9 +4,9 @@ import { MAX_RESTART_LIMIT } from "./limits.ts";
 
 /** Base delay of the exponential backoff between restarts, in milliseconds. */
 export const BACKOFF_FIRST_MS = 1_000;
-/** Maximum delay before a restart, milliseconds. Docker has the same. */
+/** Maximum delay before a restart, in milliseconds, as in Docker. */
 export const BACKOFF_MAX_MS = 60_000;
-/** Duration of a run after which the backoff is reset, milliseconds. */
+/** How long a run must last for the restart backoff to be reset, in milliseconds. */
 export const BACKOFF_RESET_MS = 600_000;
 
 /** Restart policy of a workload. After exit code 0, the workload restarts only in the mode `always`. */

@@ -35,19 +35,25 @@ import {
   MAX_ROUTES,
 } from "./limits.ts";
 
-/** Returns the ports of a request that the HTTP proxy serves: the container's port by the host's. */
+/** Returns the ports of a request that the HTTP proxy serves, as a map from host port to container port. */
 export function httpPortsOf(
   { ports, routing }: Pick<VmSpawnRequest, "ports" | "routing">,
 ): VmSpawnRequest["ports"] {
   return routing === undefined ? ports : { [PLAIN_HTTP_PORT]: routing.port, [HTTPS_PORT]: routing.port };
 }
 
-/** Returns the routing of a request without its routes, which are large and contain hashes. It leads nowhere. */
+/**
+ * Returns a request's routing with the list of routes emptied, because routes are large and contain password
+ * hashes. The result routes no requests.
+ */
 export function withoutRoutes({ routing }: Pick<VmSpawnRequest, "routing">): VmSpawnRequest["routing"] {
   return routing && { ...routing, routes: [] };
 }
 
-/** Validates the routes of a request; undefined if it has none. Throws `invalid`, and never names a hash. */
+/**
+ * Validates the routes of a request. Returns undefined if it has none. Throws `invalid`; the message never
+ * contains a password hash.
+ */
 export function parseRouting(
   { routing, ports, domains, http2Ports }: VmSpawnRequest,
   { isService }: { isService: boolean },
@@ -115,14 +121,17 @@ function parsePath(text: string): string {
       throw new Error("it must begin with /, and contain no pattern or query");
     }
     const path = normalPath(latin1(bytes, 0, bytes.length).replaceAll(" ", "%20"));
-    lenientReadings(path); // the proxy needs them
+    lenientReadings(path); // throws if the proxy could not compute the path's lenient readings
     return path;
   } catch (cause) {
     throw new Error(`"${excerpt(text, 64)}" is not a path: ${reasonOf(cause)}`, { cause });
   }
 }
 
-/** `checkApplication` compiles the pattern: the library for it would slow down the start of every command. */
+/**
+ * Validates a redirect, except for its pattern. `checkApplication` compiles the pattern, because loading the
+ * regex library here would slow down every command.
+ */
 function parseRedirect({ pattern, location, isPermanent }: HttpRedirect): Redirect {
   if (Math.max(pattern.length, location.length) > MAX_ROUTE_TEXT_LENGTH) {
     throw new Error(`a redirect has more than ${MAX_ROUTE_TEXT_LENGTH} characters`);
@@ -139,8 +148,8 @@ function parseRedirect({ pattern, location, isPermanent }: HttpRedirect): Redire
 }
 
 /**
- * Validates what a route writes into messages. Returns only the parts that it has. Throws an Error with the reason, which never contains a
- * value, because that may be a secret.
+ * Validates a route's header, CORS and cookie settings, and returns the ones that are present. Throws an
+ * Error whose message never contains a value, because values may be secret.
  */
 function parseRouteHeaders(
   { requestHeaders, responseHeaders, cors, stickyCookie }: HttpRoute,
@@ -156,7 +165,7 @@ function parseRouteHeaders(
   };
 }
 
-/** Reports whether a route can have this text in the value of a field. */
+/** Whether `text` is allowed as an HTTP header value in a route. */
 export function isHeaderValue(text: string): boolean {
   return /^[ -~]*$/.test(text);
 }

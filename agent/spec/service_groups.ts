@@ -2,21 +2,32 @@ import type { Replica } from "../../proto/gen/cluster/services/api/cluster_pb.ts
 import type { Dependency, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { slotOfVolume } from "../../runtime/volumes/generated_names.ts";
 
-/** Services or workloads that share volumes, directly or through others. They run on one node, and leave it together. */
+/**
+ * Services or workloads that share volumes, directly or transitively. They always run on the same node, and
+ * move together.
+ */
 export interface Group<T> {
-  /** In the order in which they were given. */
+  /** The group's members, in input order. */
   members: T[];
   /** Names of the volumes of all members, sorted. */
   volumes: string[];
 }
 
-/** The group of a replica as its application defines it, with the services that have no running replica. */
+/**
+ * A replica's volume group as defined by its application, including services that have no running replica.
+ */
 export interface ServiceGroup {
-  /** Dependencies first. Empty if the replica's service is global, or has neither a shared network nor volumes in its template. */
+  /**
+   * The group's services, dependencies first. Empty if the replica's service is global, or its template has
+   * neither volumes nor a shared network.
+   */
   services: Service[];
-  /** Names of the volumes in their templates. */
+  /** Names of the volumes in the templates of the group's services. */
   volumes: string[];
-  /** Ids of all slots that the services have had, after which the volumes that their images declare are named. */
+  /**
+   * Ids of all slots that the group's services have had. Volumes that an image declares are named after these
+   * ids.
+   */
   slotIds: string[];
 }
 
@@ -30,9 +41,12 @@ export interface ServiceDependencies {
   dependenciesOf(replica: Pick<Replica, "application" | "service">): Dependency[];
 }
 
-/** Looks up which services write to a volume, also on a node that runs none of them yet. */
+/** Looks up which services write to a volume. Works even on a node that does not run any of them yet. */
 export interface VolumeWriters {
-  /** Returns the {@linkcode writerCount} over all applications, and whether one of those that mount the volume is being rolled out. */
+  /**
+   * Returns the volume's {@linkcode writerCount} across all applications, and whether any application that
+   * mounts it is being rolled out.
+   */
   writersOf(volume: string): { count: number; isRollingOut: boolean };
 }
 
@@ -48,19 +62,22 @@ export function writerCount(services: readonly Service[], volume: string): numbe
     .reduce((count, { replicas }) => count + (replicas || 1), 0);
 }
 
-/** Returns a text that is the same for all workloads of a group, and for no others. */
+/** Returns a key that is the same for all workloads of a volume group, and different for all others. */
 export function groupKey(id: string, replica: Replica | undefined, groups: ServiceGroups): string {
   const { volumes = [], services = [] } = replica ? groups.groupOf(replica) : {};
   if (volumes.length > 0) return `group/${volumes[0]}`;
   return services.length > 0 ? `group/${replica!.application}/${services[0].name}` : id;
 }
 
-/** Reports whether a volume belongs to a group. Copies that were set aside do not. */
+/** Whether a volume belongs to a group. Volume copies that were set aside do not. */
 export function isOfGroup(name: string, { volumes, slotIds }: ServiceGroup): boolean {
   return volumes.includes(name) || slotIds.some((id) => id === slotOfVolume(name));
 }
 
-/** Returns the groups of those `items` that have volumes. An item that shares none is a group by itself. */
+/**
+ * Partitions the `items` that have volumes into groups that share volumes. An item that shares none forms its
+ * own group.
+ */
 export function groupsOf<T>(items: Iterable<T>, volumesOf: (item: T) => readonly string[]): Group<T>[] {
   const all = Array.from(items, (item) => ({ item, volumes: volumesOf(item) }));
   const groups: Group<T>[] = [];
@@ -74,7 +91,10 @@ export function groupsOf<T>(items: Iterable<T>, volumesOf: (item: T) => readonly
   return groups;
 }
 
-/** Returns the group that has these volumes. It includes them also if none of the `items` does. */
+/**
+ * Returns the group of `items` connected to the given volumes. The result lists these volumes even if no item
+ * mounts them.
+ */
 export function groupWith<T>(
   volumes: readonly string[],
   items: Iterable<T>,

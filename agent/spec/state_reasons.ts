@@ -1,8 +1,9 @@
 import type { WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 
 /**
- * The reasons of a workload's state that other nodes act on, by their `reason_code`. Each value is the text with which that `reason`
- * begins. 0.4.0 sends no codes and recognizes these texts, so they must stay for as long as a cluster can contain nodes of 0.4.0.
+ * The reasons in a workload's state that other nodes act on, by `reason_code`. Each value is the prefix of
+ * the `reason` text. Version 0.4.0 sends no codes and matches on these texts, so they must not change while a
+ * cluster can contain 0.4.0 nodes.
  */
 export const STATE_REASONS = {
   /** The process has exited, and is about to be restarted. */
@@ -16,7 +17,10 @@ export const STATE_REASONS = {
 
 export type ReasonCode = keyof typeof STATE_REASONS;
 
-/** Reports whether a workload's state has the reason with this code, also if a node of 0.4.0 has published the state. */
+/**
+ * Whether a workload's state has the reason with this code. Also works for states from 0.4.0 nodes, which
+ * send no code.
+ */
 export function hasReason(
   { reason, reasonCode }: Pick<WorkloadState, "reason"> & { reasonCode?: string },
   code: ReasonCode,

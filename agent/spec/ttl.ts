@@ -22,20 +22,29 @@ export function checkNoTtl({ ttlSeconds }: VmSpawnRequest): void {
   throw invalid("ttl_seconds", String(ttlSeconds), reason);
 }
 
-/** Returns a client's request. Throws `invalid` if it sets the time of its end. */
+/**
+ * Returns a client's request unchanged. Throws `invalid` if it sets `expires_at_ms`, which only nodes may
+ * set.
+ */
 export function requireUnbegunTtl<Request extends Partial<VmSpawnRequest>>(request: Request): Request {
   const { expiresAtMs } = request;
   if (expiresAtMs) throw invalid("expires_at_ms", String(expiresAtMs), "only nodes set it; use ttl_seconds");
   return request;
 }
 
-/** Returns a request whose time to live has begun: at `nowMs`, unless it did at an earlier start. */
+/**
+ * Returns the request with its expiry time set, counting from `nowMs`. An expiry time from an earlier start
+ * is kept.
+ */
 export function withTtlBegun(request: VmSpawnRequest, nowMs: number): VmSpawnRequest {
   if (request.ttlSeconds === 0 || request.expiresAtMs > 0n) return request;
   return { ...request, expiresAtMs: BigInt(Math.round(nowMs) + request.ttlSeconds * 1000) };
 }
 
-/** Returns the time until a workload expires, in milliseconds: at most 0 if it has, and infinite if it never does or has not started. */
+/**
+ * Returns the time until a workload expires, in milliseconds. The result is zero or negative if it has
+ * expired, and infinite if it has no time to live or has not started.
+ */
 export function msUntilExpiry(
   request: Pick<VmSpawnRequest, "expiresAtMs"> | undefined,
   nowMs: number,

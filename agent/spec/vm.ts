@@ -18,12 +18,12 @@ export function needsKvm({ runtime }: Partial<Pick<ContainerSpec, "runtime">>): 
   return isVm({ runtime }) && runtime!.options.accelerator !== undefined;
 }
 
-/** Returns the provider that a request for a virtual machine selects. */
+/** Returns the VMM provider that a microVM request selects. */
 export function providerOf({ runtime }: Partial<Pick<ContainerSpec, "runtime">>): string {
   return runtime?.options.provider ?? VM_PROVIDERS[0];
 }
 
-/** Reports whether a request's runtime can mount no path of a node, so that it gets small files as copies. */
+/** Whether a request's runtime cannot bind-mount host paths, so that it gets small files as copies. */
 export function takesOnlyCopies(request: Partial<Pick<ContainerSpec, "runtime">>): boolean {
   return providerOf(request) === "firecracker";
 }

@@ -29,7 +29,7 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   if (request.privileged) return named("security option", "privileged");
   if (request.unconfinedPaths) return named("security option", "systempaths=unconfined");
   if (request.hostNamespaces?.length) return named("namespace of the node", request.hostNamespaces[0]);
-  // Only a service is known to belong to the same application.
+  // `service:` is exempt, because only a service is known to belong to the same application.
   if (/^(host|container:)/.test(request.networkMode ?? "")) {
     return named("network mode", request.networkMode!);
   }
@@ -41,9 +41,11 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   if (capability !== undefined) return named("capability", capability);
   // The CPU limit of a workload does not apply to real-time processes.
   if (ulimits.some(({ name, hard }) => name === "rtprio" && hard !== 0n)) return named("ulimit", "rtprio");
-  // A runtime that is selected by its name in containerd may have no user namespace, and its options name files of the node.
+  // A runtime selected by its containerd name may run without a user namespace, and its options can name
+  // files on the node.
   if (runtime?.name.includes(".")) return named("runtime", runtime.name);
-  // The agent forwards the queries of a workload, and reaches servers that the workload cannot.
+  // A private name server counts, because the agent forwards the workload's DNS queries and can reach servers
+  // that the workload cannot.
   const server = dns.find((address) => isIPv4(address) && isPrivateAddress(address));
   return server === undefined ? undefined : named("private name server", server);
 }

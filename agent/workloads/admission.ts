@@ -26,11 +26,14 @@ export interface Capacity {
 /** Resources that an {@linkcode AdmissionLedger} has allocated. */
 export interface Usage extends Capacity {
   workloads: number;
-  /** Addresses of the node's subnets. */
+  /** Number of IP addresses in the node's subnets. */
   addresses: number;
 }
 
-/** The properties of a workload that admission checks. `runtime` is absent while it has no process, and thus no virtual machine. */
+/**
+ * The properties of a workload that admission checks. `runtime` is absent while the workload has no process,
+ * and therefore no microVM.
+ */
 export type Allocation =
   & Pick<
     WorkloadSpec,
@@ -50,9 +53,12 @@ export type Allocation =
   & Partial<Pick<WorkloadSpec, "runtime" | "networkMode">>;
 
 interface LedgerSources {
-  /** Returns how many addresses the node can have. They are not counted while it returns undefined. */
+  /**
+   * Returns how many workload addresses the node can provide. While it returns undefined, addresses are not a
+   * limit.
+   */
   addressSupply?: () => AddressSupply | undefined;
-  /** Without it, only reservations count. */
+  /** Measures the node's free memory. If absent, admission considers only reservations. */
   memory?: FreeMemory;
 }
 
@@ -65,7 +71,7 @@ export class AdmissionLedger {
 
   constructor(readonly capacity: Capacity, private readonly node: LedgerSources = {}) {}
 
-  /** The addresses that the node can have. */
+  /** The maximum number of workload addresses on this node, and how to raise it. */
   get addresses(): AddressSupply {
     return this.node.addressSupply?.() ?? { max: MAX_WORKLOADS, remedy: REMEDIES.workloads };
   }
@@ -75,13 +81,13 @@ export class AdmissionLedger {
     return usageOf(this.#allocations.values());
   }
 
-  /** Memory that would be left if each workload used its limit, bytes. */
+  /** Memory that would be left if every workload used its full limit, in bytes. */
   get unclaimedBytes(): number {
     const claimed = this.#allocations.values().reduce((sum, each) => sum + claimedBytes(each), 0);
     return Math.max(0, this.capacity.memoryBytes - claimed);
   }
 
-  /** Use of each resource. */
+  /** The usage and maximum of each of the node's resources. */
   get limits(): LimitUse[] {
     const { usage, capacity } = this;
     const ports = new Set(this.#allocations.values().flatMap(hostPorts));
@@ -104,7 +110,10 @@ export class AdmissionLedger {
     ];
   }
 
-  /** Returns what is left once the workloads with these ids have ended. Memory must be both unreserved and free. */
+  /**
+   * Returns the resources that would be free if the workloads in `without` were gone. Memory counts only if
+   * it is both unreserved and actually free.
+   */
   room(without = NONE): Usage {
     const used = usageOf([...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other));
     const reservations = this.#allocations.entries().map(([id, each]) => [id, allocatedBytes(each)] as const);
@@ -118,14 +127,17 @@ export class AdmissionLedger {
   }
 
   /**
-   * Returns the error if a workload cannot be admitted; otherwise undefined. `without` contains the ids of workloads that end
-   * before the new one starts; their allocations are ignored.
+   * Returns the error if a workload cannot be admitted, or else undefined. `without` contains the ids of
+   * workloads that stop before the new one starts; their allocations are ignored.
    */
   refusal(allocation: Allocation, without: ReadonlySet<string> = NONE): RuntimeError | undefined {
     return this.#refusal(allocation, { without, left: this.room(without) });
   }
 
-  /** Like {@linkcode refusal}, for a new allocation of an admitted workload. It may keep the memory that it has, even on a full node. */
+  /**
+   * Like {@linkcode refusal}, for changing the allocation of an admitted workload. The workload may keep the
+   * memory that it already has, even on a full node.
+   */
   changeRefusal(id: string, allocation: Allocation): RuntimeError | undefined {
     const without = new Set([id]);
     const left = this.room(without);
@@ -186,7 +198,8 @@ export class AdmissionLedger {
       ) {
         return refuse("already-exists", `the volume "${volume}" belongs to ${id}`);
       }
-      // Other workloads may share a folder, as with Docker, but a replica and its successor never do.
+      // As in Docker, unrelated workloads may share a host directory, but a replica and its successor never
+      // may.
       const directory = commonDirectory(allocation.writtenDirectories ?? [], other.writtenDirectories ?? []);
       if (directory !== undefined && isShared && !canShareData(allocation.replica, other.replica)) {
         return refuse("already-exists", `the directory "${directory}" belongs to ${id}`);
@@ -194,7 +207,10 @@ export class AdmissionLedger {
     }
   }
 
-  /** Returns the error if the node would have too many host ports with all of these workloads, and without those with the ids in `without`. */
+  /**
+   * Returns an error if the node would exceed its limit on host ports after adding `added` and removing the
+   * workloads in `without`.
+   */
   portRefusal(added: readonly Allocation[], without: ReadonlySet<string>): RuntimeError | undefined {
     const kept = [...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other);
     if (new Set([...kept, ...added].flatMap(hostPorts)).size <= MAX_HOST_PORTS) return undefined;
@@ -238,7 +254,10 @@ export class AdmissionLedger {
     this.#allocations.set(id, allocation);
   }
 
-  /** Releases the CPU, memory, address, ports and volumes of a workload that has ended permanently. Its name and domains stay reserved. */
+  /**
+   * Releases the CPU, memory, address, ports and volumes of a workload that has exited for good. Its name and
+   * domains stay reserved.
+   */
   retire(id: string): void {
     const allocation = this.#allocations.get(id);
     if (allocation !== undefined) {
@@ -263,16 +282,19 @@ export class AdmissionLedger {
 }
 
 /**
- * Reports whether two workloads can use a volume or pinned folder at the same time: replicas of one service, or of services that share
- * it in a revision of their application. A replica and its successor cannot, even if the service was renamed and two controllers start
- * them at once.
+ * Whether two workloads may use a volume or pinned directory at the same time. That holds for replicas of one
+ * service, and for services that share the data in a revision of their application. A replica and its
+ * successor never may, even if the service was renamed and two controllers start them at once.
  */
 export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
   if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
   return a.service === b.service || a.sharers.includes(b.service) || b.sharers.includes(a.service);
 }
 
-/** Returns the paths in a volume to which a workload can write. In a covered folder they conflict only as real paths would. */
+/**
+ * Returns the paths inside a volume that a workload can write to. In a managed directory, these paths
+ * conflict only where bind mounts would.
+ */
 function writtenIn(volume: string, { mounts }: Allocation): string[] {
   return mounts.flatMap((mount) =>
     mount.type === "volume" && mount.name === volume && !mount.isReadOnly ? `/${mount.subpath ?? ""}` : []
@@ -283,7 +305,9 @@ function writtenIn(volume: string, { mounts }: Allocation): string[] {
 export interface Admission {
   /** Restrictions of the workload's network; absent for none. */
   networkRules?: NetworkRules;
-  /** Whether `allowed_capabilities` forbids NET_RAW, which a replica then does not get. */
+  /**
+   * Whether a policy's `allowed_capabilities` forbids NET_RAW. A replica then runs without that capability.
+   */
   deniesRawSockets?: boolean;
   /** Signature rules that the image must satisfy, checked before the start. */
   signatures?: readonly SignatureRule[];
@@ -349,7 +373,7 @@ function isSameApplication(
   return a !== undefined && a.application === b?.application;
 }
 
-/** Reports whether both belong to one application, and at least one is a job of `run SERVICE`. */
+/** Whether two workloads belong to the same application, and at least one is a job of `run SERVICE`. */
 function isJobBeside(a: Allocation, b: Allocation): boolean {
   const application = a.job?.application ?? b.job?.application;
   return application !== undefined &&
@@ -372,7 +396,7 @@ function conflictingPort({ published, ownPorts }: Allocation, other: Allocation)
   return port && hostPortsText(port);
 }
 
-/** Returns what these workloads take of a node. */
+/** Returns the total node resources that these allocations use. */
 export function usageOf(allocations: Iterable<Allocation>): Usage {
   const usage = { milliCpus: 0, memoryBytes: 0, workloads: 0, addresses: 0 };
   for (const allocation of allocations) {

@@ -1,6 +1,6 @@
 /**
- * Order in which a node stops its workloads when the machine shuts down, and starts them when it boots: that of `depends_on`.
- * Only workloads of the same node wait for each other.
+ * The order in which a node stops its workloads at shutdown and starts them at boot, which follows
+ * `depends_on`. Only workloads on the same node wait for each other.
  *
  * @module
  */
@@ -9,14 +9,17 @@ import type { ReplicaSpec } from "../spec/mod.ts";
 import type { Workload } from "./workload.ts";
 
 /**
- * Returns the direct and indirect dependencies of a replica's service, which have no cycle. Undefined while the agent has not read
- * the records of applications.
+ * Returns the direct and indirect dependencies of a replica's service, which are free of cycles. Returns
+ * undefined until the agent has read the application records.
  */
 export type DependencyLookup = (replica: ReplicaSpec) => readonly ServiceDependency[] | undefined;
 
 type Ordered = Pick<Workload, "spec" | "phase" | "health" | "isBooting">;
 
-/** Returns the first dependency of a workload that a replica among `workloads` is about to meet; undefined if there is none. */
+/**
+ * Returns the first dependency that a workload should wait for, because a replica among `workloads` is about
+ * to satisfy it. Returns undefined if there is none.
+ */
 export function pendingDependency(
   { spec: { replica } }: Ordered,
   { dependencies, workloads }: { dependencies: readonly ServiceDependency[]; workloads: readonly Ordered[] },
@@ -30,7 +33,10 @@ export function pendingDependency(
   );
 }
 
-/** Calls `stop` for each workload once it has resolved for all that depend on it. `stop` must not reject. */
+/**
+ * Stops workloads in reverse dependency order: calls `stop` for a workload once it has resolved for all its
+ * dependents. `stop` must not reject.
+ */
 export async function stopInOrder<W extends Pick<Workload, "spec">>(
   workloads: readonly W[],
   { dependenciesOf, stop }: { dependenciesOf: DependencyLookup; stop: (workload: W) => Promise<void> },

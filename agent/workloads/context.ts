@@ -40,21 +40,24 @@ export interface WorkloadManagerOptions {
   engine: ContainerEngine;
   ports: WorkloadPorts;
   proxy: Pick<Proxy, "update" | "drain" | "reserve" | "sleeping">;
-  /** Holds the connections to sleeping workloads that bypass the proxy. */
+  /** Holds back connections to sleeping workloads that do not pass through the proxy. */
   sleepGates: Pick<SleepGates, "open">;
   log: Log;
   node: ParseContext & UrlOptions;
   /** Total CPU and memory that the workloads of this node can use. */
   capacity: Capacity;
-  /** Returns how many addresses the node can have. They are not counted while that is unknown. */
+  /**
+   * Returns how many workload addresses the node can provide. While that is unknown, addresses are not a
+   * limit.
+   */
   addressSupply?: () => AddressSupply | undefined;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   /** Starts a timer. Returns a function that cancels it. */
   setTimer: (callback: () => void, delayMs: number) => () => void;
   /** Returns a new id: 12 hexadecimal digits. */
   newId: () => string;
-  /** Returns the time of a monotonic clock, milliseconds. */
+  /** Returns the time of a monotonic clock, in milliseconds. */
   steadyMs: () => number;
   /** Returns a random number from 0 to 1. */
   random: () => number;
@@ -75,27 +78,29 @@ export interface WorkloadManagerOptions {
   backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
-  /** Returns the conditions for which this node admits no workload. */
+  /**
+   * Returns the node's current fault conditions, such as a failing disk, during which it admits no workloads.
+   */
   conditions?: () => readonly Condition[];
-  /** Disk space for the time when the disk is full; absent for none. */
+  /** Reserved disk space that is released when the disk is full. Absent if the node has none. */
   ballast?: Pick<Ballast, "isFull" | "makeSpace" | "freeSpaceForWorkloads" | "requireSpace">;
   /** Throws `precondition` if the image of a request is not for this node's CPU. */
   checkPlatform?: (request: VmSpawnRequest) => Promise<void>;
-  /** What workloads may use of this node. */
+  /** The host resources that workloads are allowed to use on this node. */
   allowlist: Pick<Allowlist, "refused" | "paths">;
   /** Devices of this node. */
   devices: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications. */
   dependenciesOf: DependencyLookup;
-  /** Reports whether this agent has begun to keep the names and rules of private networks up to date. */
+  /** Whether this agent has started maintaining the DNS names and firewall rules of private networks. */
   areNetworksReady: () => boolean;
-  /** Reports whether a workload is known to run on another node, in place of this node's instance. */
+  /** Whether another node is known to run the workload instead of this node's instance. */
   isReplaced: (id: string) => boolean;
-  /** Returns the group of a replica; undefined until this node has joined its cluster. */
+  /** Returns the volume group of a replica, or undefined until this node has joined its cluster. */
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Reports whether a replica's application is being removed. */
   isRemoving: (replica: ReplicaSpec) => boolean;
-  /** Reports whether the rollout that has started a replica still waits for it. */
+  /** Whether the rollout that started a replica is still waiting for it to become ready. */
   isRollingOut: (id: string, replica: { application: string; revision: string }) => boolean;
   /** Receives events for the metrics. */
   observe: (observation: Observation) => void;
@@ -140,12 +145,17 @@ export interface TransferPeers {
   accept(nodeId: string, volumes: readonly string[]): Promise<string[]>;
 }
 
-/** State and helper functions that `agent/workloads/manager.ts` shares with the other files of this folder. */
+/**
+ * State and helper functions that `agent/workloads/manager.ts` shares with the other files of this directory.
+ */
 export class WorkloadContext {
   readonly workloads = new Map<string, Workload>();
   readonly queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_WORKLOAD });
   readonly starts = new Semaphore(MAX_CONCURRENT_STARTS);
-  /** The same for virtual machines, whose boots would keep containers waiting. */
+  /**
+   * Limits concurrent microVM boots. It is separate from `starts`, so that slow boots do not keep containers
+   * waiting.
+   */
   readonly boots = new Semaphore(MAX_CONCURRENT_STARTS);
   readonly events = new EventFanout<WorkloadEvent>();
   readonly closing = new AbortController();
@@ -160,7 +170,10 @@ export class WorkloadContext {
   sleeper: WorkloadSleeper = { follow() {}, forget() {}, adopt: () => Promise.resolve() };
   /** Removes workloads whose time to live has passed; implemented by `expiry.ts`. Set by the manager. */
   expiry: Pick<WorkloadSleeper, "follow" | "forget"> = { follow() {}, forget() {} };
-  /** Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the supervisor. */
+  /**
+   * Resumes a workload that the agent has stopped temporarily, regardless of its restart policy. Set by the
+   * supervisor.
+   */
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
   constructor(readonly options: WorkloadManagerOptions) {
@@ -199,7 +212,7 @@ export class WorkloadContext {
     });
   }
 
-  /** Handles a change of a workload: publishes it, and starts or ends its health checks and timers. */
+  /** Handles a change of a workload: publishes it, and starts or stops its health checks and timers. */
   readonly changed = (workload: Workload): void => {
     this.health.follow(workload);
     this.sleeper.follow(workload);
@@ -208,8 +221,8 @@ export class WorkloadContext {
   };
 
   /**
-   * Applies the result of a health check. If the spec sets `health.restarts`, ends the process of an unhealthy workload; the
-   * restart policy then applies.
+   * Applies the result of a health check. If the spec sets `health.restarts`, terminates the process of an
+   * unhealthy workload; the restart policy then applies.
    */
   #checked(workload: Workload, health: WorkloadHealth): void {
     const { id, container, spec } = workload;
@@ -234,7 +247,9 @@ export class WorkloadContext {
       }));
   }
 
-  /** Publishes an event about the workload with an id, or about one that has been removed. */
+  /**
+   * Publishes an event about a workload. Pass its id, or the workload itself if it has already been removed.
+   */
   emit(type: WorkloadEvent["type"], about: string | Workload, detail: string): void {
     const [id, workload] = typeof about === "string" ? [about, this.workloads.get(about)] : [about.id, about];
     const name = eventName(workload?.record.request);
@@ -278,8 +293,8 @@ export class WorkloadContext {
     await this.syncRoutes();
     if (address === undefined) return;
     const { proxy, drainMs, isRemoving } = this.options;
-    // Forwarded connections bypass the proxy, so they cannot be drained and get a fixed delay instead. It lets clients change to
-    // another replica, of which a removed application has none.
+    // Forwarded connections bypass the proxy and cannot be drained, so wait a fixed delay for clients to
+    // switch to another replica. Skip the delay if the whole application is being removed.
     if (isForwarded(spec) && !(spec.replica && isRemoving(spec.replica))) await this.pause(drainMs);
     await untilAborted(proxy.drain(address, Math.min(withinMs, MAX_DRAIN_MS)), this.closing.signal);
   }
@@ -299,14 +314,14 @@ export class WorkloadContext {
     });
   }
 
-  /** Returns the semaphore for which the start of a workload waits. */
+  /** Returns the semaphore that limits concurrent starts for this kind of workload. */
   startsOf(spec: Workload["spec"]): Semaphore {
     return isVm(spec) ? this.boots : this.starts;
   }
 
   /**
-   * Returns the record of a run whose start has just succeeded. In a virtual machine the run begins now, so that the boot does not use
-   * up the start periods of the health check and the proxy.
+   * Returns the record of a run that has just started successfully. For a microVM, resets the start time to
+   * now, so that the boot does not use up the start periods of the health check and the proxy.
    */
   afterBoot(workload: Workload, record: Workload["record"]): Workload["record"] {
     if (!isVm(workload.spec)) return record;

@@ -1,50 +1,80 @@
-/** Size and free part of one resource of a file system: its bytes or its inodes. All amounts of a guard have that unit. */
+/**
+ * Total and free amount of one file system resource: bytes or inodes. All amounts in a `DiskGuard` use that
+ * resource's unit.
+ */
 export interface Level {
   free: number;
   total: number;
 }
 
-/** Fraction of the free amount after whose loss a workload is measured again. It limits how much old growth can be blamed. */
+/**
+ * A workload's disk usage is measured again once the free space has dropped by this fraction. This limits how
+ * much earlier growth can be blamed for a drop.
+ */
 const STEP = 1 / 8;
-/** Minimum share of a loss that workloads must have caused to be stopped, when all are measured and while some are not yet. */
+/**
+ * Minimum share of a drop in free space that workloads must have caused before any is stopped. The second,
+ * higher value applies while some measurements are still running.
+ */
 const [MIN_BLAME, MIN_EARLY_BLAME] = [0.25, 0.5];
-/** A workload is stopped only if it would use up the rest within this time at its current rate, in milliseconds. */
+/**
+ * A workload is stopped only if it would use up the remaining free space within this time at its current
+ * rate, in milliseconds.
+ */
 const HORIZON_MS = 600_000;
-/** Fraction of the reserve. If less than this is free, {@linkcode HORIZON_MS} does not apply. */
+/**
+ * If less than this fraction of the reserve is free, workloads are stopped regardless of {@linkcode
+ * HORIZON_MS}.
+ */
 const NEARLY_NONE = 0.1;
-/** Fraction of the reserve by which a workload must have grown to be stopped. */
+/** Minimum growth of a workload's disk usage for it to be stopped, as a fraction of the reserve. */
 const MIN_GROWTH = 0.01;
-/** Time for which a measurement is awaited below the reserve, in milliseconds. Afterwards, the workload's earlier rate counts. */
+/**
+ * How long to wait for a workload's measurement while free space is below the reserve, in milliseconds. After
+ * that, its earlier growth rate is used instead.
+ */
 export const PATIENCE_MS = 2_000;
-/** Factor by which the growth at a workload's earlier rate may exceed the loss. With more, the workload has slowed down. */
+/**
+ * Maximum ratio of a workload's estimated growth to the actual drop in free space. A higher ratio means that
+ * the workload has slowed down, so the estimate is discarded.
+ */
 const MAX_OVERESTIMATE = 4;
 
-/** The level at one time. */
+/** The free amount at one point in time. */
 interface Reading {
   free: number;
   atMs: number;
 }
 
-/** What a guard knows of a workload. */
+/** What a `DiskGuard` knows about one workload's disk usage. */
 interface Account {
-  /** Start of the last measurement, with the most that was free since then. */
+  /** When the last measurement started, and the highest free amount seen since then. */
   since: Reading;
-  /** Start of the measurement in progress. */
+  /** The reading at the start of the measurement in progress, if there is one. */
   measuring?: Reading;
-  /** Result of the last measurement; absent before the first. */
+  /** The workload's disk usage at the last measurement. Absent before the first. */
   used?: number;
-  /** Growth per millisecond between the last two measurements. */
+  /** Growth of the workload's disk usage per millisecond, between the last two measurements. */
   rate: number;
-  /** The last measurement at which enough was free, or else the first. */
+  /**
+   * The baseline for long-term growth: the last measurement at which the reserve was intact, or else the
+   * first measurement.
+   */
   origin?: { free: number; used: number };
-  /** Share of the loss that it has caused; set if the last measurement found that it is using up the reserve. */
+  /**
+   * The workload's share of the drop in free space. Set only if the last measurement found that it is using
+   * up the reserve.
+   */
   blame?: number;
 }
 
 /**
- * Decides which workloads use up the reserve of one resource of a file system, and when to measure them. Performs no I/O. Reading the
- * level is cheap, but a measurement visits every file. So a loss triggers measurements, and each workload is compared with the loss
- * between its own ones, so that a workload with millions of files delays no decision about others.
+ * Decides which workloads are using up a file system's reserve of bytes or inodes, and when to measure them.
+ * Performs no I/O.
+ *
+ * Reading the free amount is cheap, but measuring a workload visits every file. So measurements are triggered
+ * by drops in free space. Each workload's growth is compared with the drop between its own measurements, so
+ * that a workload with millions of files does not delay decisions about the others.
  */
 export class DiskGuard {
   readonly #reserveOf: (total: number) => number;
@@ -52,27 +82,37 @@ export class DiskGuard {
   #now?: Reading;
   #reserve = 0;
   /**
-   * Free amount below which the next workloads are stopped. A stopped workload keeps its files, so each stop lowers this from the reserve
-   * to half of what is free. Otherwise, all workloads would be stopped in a row.
+   * Free amount below which more workloads are stopped. It starts at the reserve, and each stop lowers it to
+   * half of what is free. A stopped workload keeps its files, so without this all workloads would be stopped
+   * one after another.
    */
   #threshold = Infinity;
 
-  /** `reserveOf` returns the amount that is kept free of a total; 0 for no check. */
+  /** `reserveOf` returns how much of a total amount to keep free. A reserve of 0 disables the check. */
   constructor(reserveOf: (total: number) => number) {
     this.#reserveOf = reserveOf;
   }
 
-  /** Free amount beyond the reserve at the last reading; negative below it, and infinite without a reserve. */
+  /**
+   * Free amount above the reserve at the last reading. Negative if the reserve is partly used, and infinite
+   * if there is no reserve.
+   */
   get headroom(): number {
     return this.#reserve > 0 ? this.#now!.free - this.#reserve : Infinity;
   }
 
-  /** Whether half of the reserve is left, so that a stop can wait for the deletion of garbage. */
+  /**
+   * Whether at least half of the reserve is left, so that stopping a workload can wait for garbage
+   * collection.
+   */
   get canWait(): boolean {
     return this.headroom > -this.#reserve / 2;
   }
 
-  /** Records the level. `workloads` has the ids of all workloads, and for each whether it can have caused a loss. */
+  /**
+   * Records a reading of the file system's free amount. `workloads` maps the id of every workload to whether
+   * it is active, and so could have used space.
+   */
   observe({ free, total }: Level, options: { nowMs: number; workloads: ReadonlyMap<string, boolean> }): void {
     const { nowMs, workloads } = options;
     const now = { free, atMs: nowMs };
@@ -97,7 +137,10 @@ export class DiskGuard {
     return this.#accounts.get(id)!.since.free - this.#now!.free;
   }
 
-  /** Returns how urgently a workload must be measured: `now` once the reserve is reached, `soon` after another notable loss. */
+  /**
+   * Returns how urgently a workload must be measured: `now` once free space is down to the reserve, and
+   * `soon` after any other notable drop.
+   */
   urgency(id: string): "now" | "soon" | undefined {
     const { since } = this.#accounts.get(id)!;
     const lost = this.lostSince(id);
@@ -111,7 +154,10 @@ export class DiskGuard {
     this.#accounts.get(id)!.measuring = this.#now;
   }
 
-  /** Records the result of a measurement, or undefined if it has failed. The level must have been observed since it ended. */
+  /**
+   * Records a workload's measured usage, or undefined if the measurement failed. Call `observe` after the
+   * measurement ends and before this.
+   */
   finish(id: string, used: number | undefined): void {
     const account = this.#accounts.get(id);
     if (account?.measuring === undefined) return;
@@ -120,21 +166,27 @@ export class DiskGuard {
     if (used === undefined) return;
     const { free, atMs } = this.#now!;
     const lost = since.free - free;
-    // A workload that is much larger than the loss at its first measurement had these files before, for example in its volumes.
+    // If the first measurement is much larger than the drop in free space, the workload already had these
+    // files, for example in its volumes.
     const growth = used - (account.used ?? (used <= 2 * lost ? 0 : used));
     const rate = growth / Math.max(1, atMs - since.atMs);
     const origin = this.headroom >= 0 ? { free, used } : account.origin ?? { free, used };
-    // On a disk that another program has filled, any block is a large share of the last loss.
+    // Require a minimum growth. On a disk that another program has filled, even one block is a large share of
+    // the latest drop.
     const minGrowth = MIN_GROWTH * this.#reserve;
     const isCause = growth >= minGrowth ||
       used - origin.used >= Math.max(minGrowth, MIN_BLAME * (origin.free - free));
     const isFilling = this.#isLow && growth > 0 && lost > 0 && isCause && this.#isThreat(rate);
     const blame = isFilling ? Math.min(1, growth / lost) : undefined;
-    // The level at the start, because the measurement may have missed what was written meanwhile.
+    // Use the reading from the start of the measurement, which may have missed data that was written while it
+    // ran.
     this.#accounts.set(id, { since: measuring, used, rate, origin, blame });
   }
 
-  /** Returns the ids of the workloads to stop: the one with the largest share of the loss, and those with at least half as much. */
+  /**
+   * Returns the ids of the workloads to stop: the one with the largest share of the drop in free space, and
+   * any with at least half that share.
+   */
   judge(): string[] {
     if (!this.#isLow) return [];
     const accounts = [...this.#accounts];
@@ -157,7 +209,10 @@ export class DiskGuard {
     return free <= rate * HORIZON_MS || free <= NEARLY_NONE * this.#reserve;
   }
 
-  /** Returns a workload's share of the loss. If its measurement takes long, that is estimated from its earlier rate. */
+  /**
+   * Returns a workload's share of the drop in free space. If its measurement is taking long, estimates the
+   * share from its earlier growth rate.
+   */
   #shareOf(id: string, { since, measuring, rate, blame }: Account): number {
     const { atMs } = this.#now!;
     if (blame !== undefined || measuring === undefined || atMs - measuring.atMs < PATIENCE_MS) {
