@@ -39,7 +39,7 @@ export interface ResolvedRuntime {
   /** Name of the runtime in containerd, such as `io.containerd.runc.v2`. */
   name: string;
   options?: Any;
-  /** The virtual machine that the container's process starts; absent unless the runtime is `vm`. */
+  /** The virtual machine that the container runs in; absent unless the runtime is `vm`. */
   vm?: ResolvedVm;
   /** Whether containers can have user namespaces. False for shims with their own kernel, which do not need them. */
   hasUserNamespaces: boolean;
@@ -71,7 +71,7 @@ const PROGRAM_TIMEOUT_MS = 10_000;
 const KNOWN_RUNTIMES: readonly { name: string; program?: string }[] = [
   { name: DEFAULT_RUNTIME, program: "runc" },
   { name: CRUN_RUNTIME, program: "crun" },
-  { name: GVISOR_RUNTIME }, // resolving it runs its program
+  { name: GVISOR_RUNTIME }, // `resolve` already runs the program
 ];
 
 /** Resolves OCI runtimes by name: checks their requirements and writes the files that their shims need. */
@@ -108,13 +108,18 @@ export class RuntimeCatalog {
     };
   }
 
-  /** Throws like {@linkcode resolve}, but builds nothing for a virtual machine. */
+  /**
+   * Checks a runtime's requirements, and throws like {@linkcode resolve}. Does not build the boot files of a
+   * virtual machine.
+   */
   async check(selection: RuntimeSelection): Promise<void> {
     if (selection.name === VM_RUNTIME) await this.#options.vmHost.check(parseVmSelection(selection.options));
     else await this.resolve(selection);
   }
 
-  /** Returns the path of the default runtime's program. Throws `precondition` if it or its shim is missing. */
+  /**
+   * Returns the path of the default OCI runtime. Throws `precondition` if the runtime or its shim is missing.
+   */
   defaultProgram(): string {
     this.#program(DEFAULT_RUNTIME, shimProgram(RUNC_SHIM));
     return this.#program(DEFAULT_RUNTIME, "runc");
@@ -237,9 +242,10 @@ export class RuntimeCatalog {
 }
 
 /**
- * Returns a wrapper script for crun, which cannot create processes while both cgroup versions are mounted. The script unmounts v2 in a
- * private mount namespace. That takes milliseconds, so it is omitted for `start`, which only releases the created process. The
- * shim passes three options with their values before the command.
+ * Returns a wrapper script for crun, which cannot create processes while both cgroup versions are mounted.
+ * The script unmounts v2 in a private mount namespace. That takes milliseconds, so it is skipped for `start`,
+ * which only releases the created process. The command is the seventh argument, because the shim first passes
+ * three options with values.
  */
 function hybridCrun(crun: string): string {
   const program = shellWord(crun);

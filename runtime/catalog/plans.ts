@@ -92,7 +92,7 @@ function shim(
 
 function other(selection: RuntimeSelection): RuntimePlan {
   const { name, options } = selection;
-  // containerd also accepts a path, but a caller must not choose a program that runs as root.
+  // Reject paths. containerd would accept one, but a caller must not choose a program that runs as root.
   if (name.length > 128 || !/^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)+$/.test(name)) {
     throw invalidRuntime(
       name,
@@ -110,7 +110,8 @@ function other(selection: RuntimeSelection): RuntimePlan {
   if (!typeUrl || !path?.startsWith("/") || path.includes("\0")) {
     throw invalidRuntime(name, "type_url and config_path (an absolute path) must be given together");
   }
-  // A configuration names programs that run as root, so it must not be a file that a workload has written.
+  // Allow only /etc. A shim's configuration names programs that run as root, so it must not be a file that a
+  // workload has written.
   if (!path.startsWith("/etc/") || path.includes("/../")) {
     throw invalidRuntime(
       name,

@@ -3,16 +3,19 @@ import { readCounters } from "../container/lost_processes.ts";
 import { valueOf } from "../container/usage.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 
-/** The memory of a cgroup and its descendants, bytes. */
+/** The memory usage of a cgroup and its descendants, in bytes. */
 export interface CgroupMemory {
-  /** All but the caches that the kernel can reclaim. Shared memory and tmpfs count. */
+  /** All memory except for the caches that the kernel can reclaim. Shared memory and tmpfs count as used. */
   usedBytes: number;
   anonymousBytes: number;
-  /** Cached files that the kernel can reclaim only after it has written them. */
+  /** Dirty page cache, which the kernel can reclaim only after writing it. */
   dirtyBytes: number;
 }
 
-/** The memory controller of a cgroup, with either version of cgroups. One that does not exist has no limit and uses nothing. */
+/**
+ * The memory controller of a cgroup, for cgroups v1 and v2. A cgroup that does not exist has no limit and
+ * uses no memory.
+ */
 export class MemoryCgroup {
   private constructor(readonly dir: string, readonly isUnified: boolean) {}
 
@@ -31,13 +34,16 @@ export class MemoryCgroup {
     return readCounters(`${this.dir}/memory.${name}`);
   }
 
-  /** Returns the limit; Infinity for none, which cgroups v1 show as almost 2⁶³. */
+  /**
+   * Returns the memory limit in bytes, or Infinity if there is none. cgroups v1 report no limit as almost
+   * 2⁶³.
+   */
   limitBytes(): number {
     const bytes = parseInt(this.read(this.#limitName));
     return Number.isSafeInteger(bytes) ? bytes : Infinity;
   }
 
-  /** Sets the limit, and waits until the kernel has reclaimed what exceeds it. Throws Deno's errors. */
+  /** Sets the memory limit, and waits until the kernel has reclaimed any excess. Throws Deno's errors. */
   async setLimit(bytes: number): Promise<void> {
     const none = this.isUnified ? "max" : "-1";
     const text = bytes === Infinity ? none : `${Math.floor(bytes)}`;
@@ -45,8 +51,8 @@ export class MemoryCgroup {
   }
 
   /**
-   * Measures the cgroup. cgroups v1 do not tell how much of its kernel memory is cache, so all counts as such up to `kernelCacheBytes`,
-   * the machine's reclaimable kernel memory.
+   * Measures the cgroup's memory. cgroups v1 do not report how much kernel memory is cache. So all kernel
+   * memory counts as cache, up to `kernelCacheBytes`, the machine's reclaimable kernel memory.
    */
   measure(kernelCacheBytes = Infinity): CgroupMemory {
     const stat = this.read("stat");
@@ -68,7 +74,10 @@ export class MemoryCgroup {
     };
   }
 
-  /** Returns how often its processes and those of its descendants have had to read a mapped page, such as their code, from a disk. */
+  /**
+   * Returns the number of major page faults in the cgroup and its descendants: how often a process had to
+   * read a mapped page, such as its code, from disk.
+   */
   majorFaults(): number {
     return valueOf(this.read("stat"), this.isUnified ? "pgmajfault" : "total_pgmajfault");
   }

@@ -3,14 +3,19 @@ import { BACKUP_CGROUP } from "../lib/mounts.ts";
 import type { Command } from "../volumes/sandbox.ts";
 import { MemoryCgroup } from "./cgroup.ts";
 
-/** Runs a command in the cgroup `$0`. There systemd no longer ends it with the agent, so the kernel must. */
+/**
+ * Shell script that runs a command in the cgroup `$0`. systemd does not stop the command there when the agent
+ * exits, so `--pdeathsig` makes the kernel kill it.
+ */
 const ENTER = /* sh */ 'mkdir -p "$0" && echo 0 >"$0/cgroup.procs" && exec setpriv --pdeathsig KILL "$@"';
 
 /**
- * Returns a command that the kernel ends before any workload when memory is full. Otherwise it would inherit the agent's protection.
+ * Wraps a command so that the kernel kills it before any workload when memory runs out. Otherwise, the
+ * command would inherit the agent's protection from the OOM killer.
  *
- * It runs under the common limit of the containers of the containerd `namespace`, if one has run. Outside, it would lower that limit, and
- * a container would die in its place.
+ * The command runs under the shared memory limit of the containers in the containerd `namespace`, if that
+ * cgroup exists. Outside of the cgroup, the command would lower that limit, and a container would be killed
+ * instead.
  */
 export function firstToDie({ program, args }: Command, namespace: string | undefined): Command {
   const parent = namespace !== undefined && Deno.uid() === 0 && MemoryCgroup.top().child(namespace).dir;

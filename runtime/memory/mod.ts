@@ -1,11 +1,14 @@
 /**
- * The memory of a node's containers as a whole: how much is left for them, their common limit, and why the kernel has killed one.
+ * The memory of a node's containers as a whole: how much is left for them, their shared limit, and why the
+ * kernel has killed a container.
  *
- * Before the kernel of a full machine kills a process, it evicts the code of all programs, which then hardly run. A limit on the
- * containers' parent cgroup makes it kill one of them earlier. The agent, the proxy and the storage daemons are outside of that cgroup.
+ * Before the kernel of a full machine kills a process, it evicts the code of all programs, which then hardly
+ * run. A limit on the containers' parent cgroup makes the kernel kill a container earlier. The agent, the
+ * proxy and the storage daemons are outside of that cgroup.
  *
- * That limit can only kill containers. So it does not make way for large programs beside them, such as a build. If the machine runs out of
- * memory beside such a program, the kernel chooses among all processes, as it does with Docker.
+ * That limit can only kill containers, so it is not lowered for large programs outside of them, such as a
+ * build. If the machine runs out of memory while such a program runs, the kernel chooses among all processes,
+ * as it does with Docker.
  */
 
 import { existsSync } from "node:fs";
@@ -21,22 +24,40 @@ import { type CgroupMemory, MemoryCgroup } from "./cgroup.ts";
 import { otherProgramsBytes } from "./other_programs.ts";
 
 const MIB = 2 ** 20;
-/** Memory that the containers leave for the code of all other programs. */
+/** Memory that the containers must leave free for the code of all other programs. */
 const CODE_BYTES = 64 * MIB;
-/** Memory of other programs that does not count as free even with swap, so that the node's daemons are not pushed there. */
+/**
+ * Amount of other programs' memory that never counts as swappable, so that the node's daemons are not pushed
+ * into swap.
+ */
 const RESIDENT_BYTES = 256 * MIB;
-/** Distance that a falling limit keeps from the containers' use, for their own code and for what they allocate meanwhile. */
+/**
+ * When the containers' shared limit is lowered, it stays at least this far above their usage. The margin is
+ * for their code, and for what they allocate in the meantime.
+ */
 const MARGIN_BYTES = 32 * MIB;
-/** Other programs count as large from this share of the containers' memory. Below it, the containers are what fills the machine. */
+/**
+ * Programs outside of containers count as large if they use at least this fraction of the containers' memory.
+ * Below that, the containers are what fills the machine.
+ */
 const LARGE_SHARE = 0.25;
-/** Free memory above which other programs are not measured, because that takes a look at every process. */
+/**
+ * With at least this much free memory, other programs are not measured, because that requires reading every
+ * process's status.
+ */
 const PLENTY_BYTES = 1024 * MIB;
-/** Smallest change of the limit that is written. */
+/** Smallest change of the containers' shared memory limit that is applied. */
 const STEP_BYTES = 4 * MIB;
 const INTERVAL_MS = 2_000;
-/** Room for cached files below which containers that must read their code again count as thrashing. A falling limit leaves more. */
+/**
+ * Containers count as thrashing if they have less than this left for cached files, and keep reading their
+ * code from disk. Lowering the limit always leaves more than this.
+ */
 const MIN_CACHE_BYTES = MARGIN_BYTES / 2;
-/** Enters the cgroup `$ARGV[0]` once its own code is loaded, and fills `$ARGV[1]` bytes of memory there. */
+/**
+ * Perl script that joins the cgroup `$ARGV[0]` after its own code is loaded, and then allocates and fills
+ * `$ARGV[1]` bytes of memory.
+ */
 const ALLOCATE = `my ($dir, $bytes) = @ARGV;
 mkdir $dir;
 open(my $zeros, "<", "/dev/zero") or die "$!\\n";
@@ -46,7 +67,10 @@ const ALLOCATE_TIMEOUT_MS = 60_000;
 
 /** The memory of all containers of a node. */
 export interface ContainersMemory extends CgroupMemory {
-  /** What they can take in addition. Negative if the code of other programs is short of memory. */
+  /**
+   * How much more memory the containers can use, in bytes. Negative if too little is left for the code of
+   * other programs.
+   */
   freeBytes: number;
 }
 
@@ -56,10 +80,13 @@ export class NodeMemory implements MemoryGauge {
   readonly #containers: MemoryCgroup;
   readonly #procDir: string;
   readonly #zfsFile: string | undefined;
-  /** The containers' major page faults at the latest {@linkcode endThrashing}; Infinity if they had room then. */
+  /**
+   * The containers' count of major page faults at the last call of {@linkcode endThrashing}. Infinity if the
+   * containers were not at their limit then.
+   */
   #majorFaults = Infinity;
 
-  /** `root` is the directory with `proc` and `sys`; for tests. */
+  /** `root` is the directory that contains `proc` and `sys`; for tests. */
   constructor(private readonly namespace: string, root = "") {
     this.#top = MemoryCgroup.top(root + CGROUP_ROOT);
     this.#containers = this.#top.child(namespace);
@@ -76,7 +103,7 @@ export class NodeMemory implements MemoryGauge {
     return this.#containers.child(id).measure().usedBytes;
   }
 
-  /** Reads the kernel's counters. Throws Deno's errors. */
+  /** Measures the containers' used and free memory from the kernel's counters. Throws Deno's errors. */
   measure(): ContainersMemory {
     const bytesOf = this.#readMeminfo();
     const kernelCacheBytes = bytesOf("SReclaimable");
@@ -90,13 +117,14 @@ export class NodeMemory implements MemoryGauge {
   }
 
   /**
-   * Sets the containers' limit to the sum of what they use, what is free, and what large programs beside them use. The limit never falls
-   * so far that this would kill a process. Throws Deno's errors.
+   * Sets the containers' shared limit to the sum of their usage, the free memory, and the usage of large
+   * programs outside of containers. The limit is never lowered so far that the kernel would kill a process.
+   * Throws Deno's errors.
    */
   async adjustLimit(): Promise<void> {
     const { usedBytes, dirtyBytes, freeBytes } = this.measure();
     const limitBytes = this.#containers.limitBytes();
-    // The margin never raises the limit, or a slow leak would push it up step by step.
+    // The margin must never raise the limit, or a slow leak would push the limit up step by step.
     const leastBytes = Math.min(limitBytes, usedBytes + dirtyBytes + MARGIN_BYTES);
     const othersBytes = freeBytes < PLENTY_BYTES ? otherProgramsBytes(this.#procDir, this.namespace) : 0;
     const largeProgramsBytes = othersBytes >= LARGE_SHARE * usedBytes ? othersBytes : 0;
@@ -105,11 +133,13 @@ export class NodeMemory implements MemoryGauge {
   }
 
   /**
-   * Makes the kernel kill a process if the containers have been thrashing at their limit since the previous call.
+   * Makes the kernel kill a process if the containers have been thrashing at their limit since the previous
+   * call. Throws if the helper process fails.
    *
-   * The kernel kills only when it can reclaim nothing. But a program whose code is evicted all the time hardly allocates any more, so all
-   * containers can stall for minutes just short of that point. A helper, whose code is cached outside of the limit, therefore allocates the
-   * rest. The kernel still chooses the victim, and kills none if it finds the memory elsewhere. Throws if the helper fails.
+   * The kernel kills only when it can reclaim nothing. But a program whose code is constantly evicted hardly
+   * allocates any more, so all containers can stall for minutes just short of that point. A helper process,
+   * whose code is cached outside of the limit, therefore allocates the remaining memory. The kernel still
+   * chooses the victim, and kills nothing if it finds the memory elsewhere.
    */
   async endThrashing(signal?: AbortSignal): Promise<void> {
     const containers = this.#containers;
@@ -128,7 +158,10 @@ export class NodeMemory implements MemoryGauge {
     }
   }
 
-  /** Keeps adjusting and enforcing the limit. Disposal lifts it, because a limit that no agent raises could kill on a machine with free memory. */
+  /**
+   * Keeps adjusting and enforcing the containers' shared memory limit. Disposal removes the limit, because
+   * without an agent to raise it, it could kill containers on a machine with free memory.
+   */
   limitContainers(log: Log): AsyncDisposable {
     const closing = new AbortController();
     let lastReason: string | undefined;
@@ -155,7 +188,7 @@ export class NodeMemory implements MemoryGauge {
   }
 
   async #setLimit(bytes: number): Promise<void> {
-    // The first container creates the cgroup.
+    // The cgroup is missing until the first container is created.
     await this.#containers.setLimit(bytes).catch(ignoreMissing);
   }
 
@@ -165,7 +198,7 @@ export class NodeMemory implements MemoryGauge {
     return (name) => 1024 * sumOf(text, new RegExp(`^${name}: +(\\d+)`, "gm"));
   }
 
-  /** Returns the cache that ZFS gives up on demand, which `MemAvailable` omits. */
+  /** Returns the size of the cache that ZFS releases on demand, which `MemAvailable` omits. */
   #zfsCacheBytes(): number {
     if (this.#zfsFile === undefined) return 0;
     const stats = Deno.readTextFileSync(this.#zfsFile);

@@ -3,15 +3,18 @@ import { Channel } from "../lib/channel.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { OomKills } from "./oom_kills.ts";
 
-/** Interval at which the guests' reports are read, milliseconds. It also limits the events that a guest can cause. */
+/**
+ * How often the guests' out-of-memory counts are read, in milliseconds. This also limits the rate of events
+ * that a guest can cause.
+ */
 const INTERVAL_MS = 5_000;
 
 /** Exit code after SIGKILL. */
 const KILLED = 137;
 
 /**
- * An event of containerd. Its `oom` is only a hint. With cgroups v1 it precedes the kill, comes for all containers if their parent cgroup
- * is full, and for none if the machine is.
+ * An event as containerd reports it. The event `oom` is only a hint. With cgroups v1, it precedes the kill,
+ * is sent for all containers if their parent cgroup is full, and is not sent at all if the machine is full.
  */
 export type ReportedEvent = Exclude<ContainerEvent, { type: "oom" }> | { type: "oom"; id: string };
 
@@ -22,8 +25,8 @@ interface OomSources {
 }
 
 /**
- * Yields the events of `source`, with `oom` events for the processes that the node's kernel or a guest has killed. The event for a
- * container's first process precedes its `exit`.
+ * Yields the events of `source`, with `oom` events for the processes that the host's kernel or a guest has
+ * killed. The `oom` event for a container's main process precedes the `exit` event.
  */
 export async function* withOomKills(
   source: (signal: AbortSignal) => AsyncIterable<ReportedEvent>,
@@ -32,7 +35,10 @@ export async function* withOomKills(
   const events = new Channel<ContainerEvent>("the events of containers");
   const count = () => new Map(vms.owners().map((id) => [id, vms.oomKills(id)]));
   let known = count();
-  /** Containers with a hint, and how many more times their cgroups are read. The first time may be just after the hint. */
+  /**
+   * Containers for which containerd has reported `oom`, each with how many more times its cgroup will be
+   * checked. Several checks are needed, because the first may come before the kill.
+   */
   const suspects = new Map<string, number>();
   const examine = (id: string) => {
     const cause = cgroups.take(id);
@@ -63,7 +69,7 @@ export async function* withOomKills(
         continue;
       }
       const kills = event.type === "exit" ? vms.oomKills(event.id) : 0;
-      // Regardless of `known`, which may be that of the previous run.
+      // Do not compare with `known`, which may still hold the count of the container's previous run.
       if (event.type === "exit" && event.exitCode === KILLED && kills > 0) {
         known.set(event.id, kills);
         events.push({ type: "oom", id: event.id, cause: "limit" });

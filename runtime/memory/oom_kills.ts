@@ -3,16 +3,25 @@ import { valueOf } from "../container/usage.ts";
 import type { OomCause } from "../engine.ts";
 import type { MemoryCgroup } from "./cgroup.ts";
 
-/** Maximum number of containers whose kills are remembered; beyond it, those of the oldest are forgotten. */
+/**
+ * Maximum number of containers whose out-of-memory kills are remembered. Beyond that, the oldest entries are
+ * forgotten.
+ */
 const MAX_KNOWN = 4_096;
-/** Size of the largest allocation for which the kernel kills, with pages of 64 KiB. A cgroup's peak can stay that far below its limit. */
+/**
+ * Size of the largest allocation that can trigger an out-of-memory kill, assuming pages of 64 KiB. A cgroup's
+ * peak usage can stay this far below its limit.
+ */
 const ALLOCATION_BYTES = 512 << 10;
 
 interface Counters {
-  /** Tells the runs of a container apart, each of which has a new cgroup. */
+  /**
+   * Inode of the cgroup's directory. It distinguishes the runs of a container, because each run has a new
+   * cgroup.
+   */
   inode: number;
   kills: number;
-  /** How often the container's own limit has left it without memory; only with cgroups v2. */
+  /** How often the container has run out of memory because of its own limit. Only with cgroups v2. */
   ownOoms: number;
 }
 
@@ -22,7 +31,10 @@ export class OomKills {
 
   constructor(private readonly containers: MemoryCgroup) {}
 
-  /** Returns the cause if a process of the container was killed since the last call. Its task must still exist. */
+  /**
+   * Returns the cause if the kernel has killed a process of the container for lack of memory since the last
+   * call. The container's task must still exist.
+   */
   take(id: string): OomCause | undefined {
     const cgroup = this.containers.child(id);
     const inode = statSync(cgroup.dir, { throwIfNoEntry: false })?.ino ?? 0;
@@ -37,7 +49,11 @@ export class OomKills {
     return isOwn ? "limit" : "node";
   }
 
-  /** cgroups v1 count no causes. A peak at the limit may stem from cached files, so the others must also have left that much room. */
+  /**
+   * Estimates whether a container has reached its own limit, because cgroups v1 do not record the cause of a
+   * kill. A peak at the limit may come from cached files, so the other containers must also have left that
+   * much memory free.
+   */
   #hasFilledLimit(cgroup: MemoryCgroup): boolean {
     const othersBytes = this.containers.measure().usedBytes - cgroup.measure().usedBytes;
     const peakBytes = Number(cgroup.read("max_usage_in_bytes")) + ALLOCATION_BYTES;

@@ -7,40 +7,43 @@ import { fileIdentity } from "./boot_files.ts";
 import type { VmState } from "./state.ts";
 
 /**
- * Maximum number of files in the volumes and folders of a virtual machine that is suspended. Each wake checks all for changes.
- * With more files, it is stopped instead.
+ * Maximum number of files in the volumes and bind mounts of a virtual machine that can be suspended. Each
+ * wake-up checks all files for changes. A virtual machine with more files is stopped instead.
  */
 export const MAX_WATCHED_FILES = 100_000;
 
-/** Interval at which the answer to an order is checked, milliseconds. */
+/** How often to check for the supervisor's answer to a suspend or resume order, in milliseconds. */
 const POLL_MS = 10;
 
-/** What a container gets anew at each start: files in memory, and environment variables as `KEY=value`. */
+/**
+ * The inputs that a container gets again at each start: in-memory files, and environment variables as
+ * `KEY=value`.
+ */
 export interface StartInputs {
   files?: readonly RamFile[];
   env?: readonly string[];
 }
 
-/** What a virtual machine was started with. */
+/** What a virtual machine was started with. It can resume only if none of this has changed. */
 export interface Origin {
-  /** Why it cannot be suspended; absent if it can. */
+  /** Why the virtual machine cannot be suspended; absent if it can. */
   obstacle?: string;
-  /** Size of the guest's RAM. */
+  /** Size of the guest's RAM, in bytes. */
   memoryBytes?: number;
-  /** Identities of the files of the VMM and virtiofsd, by path. */
+  /** Fingerprints of the executables of the VMM and virtiofsd, by path. */
   programs: Record<string, string | undefined>;
-  /** Hashes of its {@linkcode StartInputs}. */
+  /** Hashes of the virtual machine's {@linkcode StartInputs}. */
   inputs: string[];
 }
 
 export interface OrderOptions {
-  /** Process id of the supervisor on the node. */
+  /** Host pid of the supervisor script. */
   pid: number;
   timeoutMs: number;
   signal?: AbortSignal;
 }
 
-/** Returns the origin of a virtual machine that starts now. */
+/** Returns the record of the programs and inputs of a virtual machine that starts now. */
 export function originOf(programs: readonly string[], inputs: StartInputs): Origin {
   return {
     programs: Object.fromEntries(programs.map((path) => [path, fileIdentity(path) ?? ""])),
@@ -48,7 +51,10 @@ export function originOf(programs: readonly string[], inputs: StartInputs): Orig
   };
 }
 
-/** Returns why a virtual machine must boot instead of resuming, if it would now start with `inputs`; undefined if nothing has changed. */
+/**
+ * Returns the reason why a virtual machine must boot instead of resuming, given the current `inputs`. Returns
+ * undefined if nothing has changed since it started.
+ */
 export function changeSince(origin: Origin, inputs: StartInputs = {}): string | undefined {
   if (Object.entries(origin.programs).some(([path, identity]) => fileIdentity(path) !== identity)) {
     return "QEMU or virtiofsd has changed";
@@ -56,10 +62,16 @@ export function changeSince(origin: Origin, inputs: StartInputs = {}): string | 
   return hashesOf(inputs).every((hash) => origin.inputs.includes(hash)) ? undefined : "a secret has changed";
 }
 
-/** The agent's side of suspend.sh, for one virtual machine. It has no state of its own, so the next agent continues. */
+/**
+ * The agent's side of suspend.sh, for one virtual machine. All state is in files, so the next agent can
+ * continue.
+ */
 export class Suspension {
   readonly #state: VmState;
-  /** Beside the supervisor's folder, which cannot reach it. */
+  /**
+   * File with the record of how the virtual machine was started. It is outside the supervisor's directory, so
+   * that the supervisor cannot modify it.
+   */
   readonly #originPath: string;
 
   constructor(state: VmState) {
@@ -73,17 +85,23 @@ export class Suspension {
     Deno.writeTextFileSync(this.#originPath, JSON.stringify(origin), { mode: 0o600 });
   }
 
-  /** Whether the guest does not run although its task does: from the beginning of a suspension until it has resumed. */
+  /**
+   * Whether the guest is not running although its task is. True from the start of a suspension until the
+   * guest has resumed.
+   */
   get isSuspended(): boolean {
     return (this.#state.suspension()?.state ?? "awake") !== "awake";
   }
 
-  /** Size of the guest's RAM; zero if it is unknown. */
+  /** Size of the guest's RAM in bytes, or zero if it is unknown. */
   get memoryBytes(): number {
     return this.#origin().memoryBytes ?? 0;
   }
 
-  /** Suspends the guest to a file of less than `roomBytes`. Returns undefined, or why it has not. Idempotent. */
+  /**
+   * Suspends the guest to a file within the given size limit. Returns undefined on success, and otherwise the
+   * reason why the guest was not suspended. Idempotent.
+   */
   async suspend(
     { roomBytes, ...options }: OrderOptions & { roomBytes: number },
   ): Promise<string | undefined> {
@@ -93,7 +111,10 @@ export class Suspension {
       await this.#order(["suspend", `${freeMiB}`], { ...options, wanted: "suspended" });
   }
 
-  /** Resumes the guest. Returns undefined, or why its memory is lost. Idempotent. */
+  /**
+   * Resumes the guest. Returns undefined on success, and otherwise the reason why the saved memory is lost.
+   * Idempotent.
+   */
   async resume(options: OrderOptions & StartInputs): Promise<string | undefined> {
     return changeSince(this.#origin(), options) ??
       await this.#order(["resume"], { ...options, wanted: "awake" });
@@ -126,7 +147,10 @@ export class Suspension {
   }
 }
 
-/** Writes a line to a supervisor's queue of events. Its container can replace that file, but not its folder, which is a mount point. */
+/**
+ * Writes a line to a supervisor's event FIFO. The VMM's container could replace that file, so its type is
+ * checked. The directory is a mount point and cannot be replaced.
+ */
 function sendEvent(pid: number, line: string): void {
   const { O_WRONLY, O_NONBLOCK, O_NOFOLLOW } = constants;
   const fd = openSync(`/proc/${pid}/root/run/events`, O_WRONLY | O_NONBLOCK | O_NOFOLLOW);

@@ -4,7 +4,10 @@ import type { ContainerSpec } from "../engine.ts";
 import { runtimeSite } from "../testing/runtime_site.ts";
 import type { VmSettings } from "./selection.ts";
 
-/** Opens a real runtime that can boot virtual machines, under emulation if necessary. Containers can mount `folder`. `programs` precedes the PATH. */
+/**
+ * Opens a real runtime that can boot virtual machines, under emulation if necessary. Containers can mount the
+ * returned test directory. `programs` is prepended to the PATH.
+ */
 export async function vmBench({ programs, ...settings }: Partial<VmSettings> & { programs?: string } = {}) {
   await using stack = new AsyncDisposableStack();
   const site = stack.use(await runtimeSite());
@@ -27,7 +30,7 @@ export async function vmBench({ programs, ...settings }: Partial<VmSettings> & {
     id: () => `v${crypto.randomUUID().slice(0, 8)}`,
     spec: (id: string, options: Partial<ContainerSpec> = {}) =>
       testSpec(id, { runtime: { name: "vm", options: {} }, ...options }),
-    /** Returns the pid of a container's process on the node whose name begins like this. */
+    /** Returns the host pid of the container's process whose name begins with `name`. */
     pidOf(id: string, name: string): number {
       const cgroup = Deno.readDirSync("/sys/fs/cgroup").some((entry) => entry.name === "pids") ? "pids/" : "";
       const pids = Deno.readTextFileSync(`/sys/fs/cgroup/${cgroup}${site.namespace}/${id}/cgroup.procs`);
