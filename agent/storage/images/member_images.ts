@@ -20,9 +20,15 @@ import { usesImage } from "../../spec/mounted_images.ts";
  * the members that run the image.
  */
 const MAX_ASKED = 32;
-/** Number of each group that are queried at once. If all were, a deploy to many nodes would connect each of them to each other. */
+/**
+ * Number of members from each candidate group that are queried at first. If all were queried, a deploy to
+ * many nodes would connect every node to every other.
+ */
 const FIRST_ASKED = 3;
-/** Stall timeout of a download from another node, milliseconds. The download then resumes from the next source. */
+/**
+ * Stall timeout of a download from another node, in milliseconds. The download then resumes from the next
+ * source.
+ */
 const MAX_SILENCE_MS = 6_000;
 
 export interface MemberImagesOptions {
@@ -31,7 +37,9 @@ export interface MemberImagesOptions {
   imageRecords: Pick<ImageRecords, "list">;
   network: Pick<PeerNetwork, "client" | "streams">;
   fetchers: Fetchers;
-  /** Stall timeout of a download from another node; {@linkcode MAX_SILENCE_MS} by default. */
+  /**
+   * Stall timeout of a download from another node, in milliseconds. Defaults to {@linkcode MAX_SILENCE_MS}.
+   */
   maxSilenceMs?: number;
   log: Log;
 }
@@ -45,11 +53,12 @@ export class MemberImages implements ImageMembers {
   }
 
   /**
-   * Finds members that have blobs of an image. Queries those on which it was loaded, a few that run it, and the few that rank highest
-   * for it by rendezvous hashing. Further members are queried only once a blob is needed that these cannot provide.
+   * Finds members that have blobs of an image. Queries the members on which the image was loaded, a few that
+   * run it, and the few that rank highest for it by rendezvous hashing. Further members are queried only when
+   * these cannot provide a needed blob.
    *
-   * If several nodes start to download the image at the same time, the highest-ranked member that responds selects the node that
-   * pulls from the registry.
+   * If several nodes start to download the image at the same time, the highest-ranked member that responds
+   * selects the node that pulls from the registry.
    */
   async find(image: string, digests: readonly string[], options: FindOptions): Promise<MemberBlobs> {
     const { nodeId, fetchers } = this.#options;
@@ -65,7 +74,8 @@ export class MemberImages implements ImageMembers {
     };
     const { first, further } = this.#candidates(image);
     const earlier = (await Promise.all(first.map(ask))).find((nodes) => nodes !== undefined) ?? [];
-    // A node that is only slow must not cause calls to all others, which would make it slower still.
+    // Query further members in growing waves. A node that is merely slow must not trigger calls to all other
+    // nodes, which would slow it down even more.
     const waves = growingWaves(further).map((ids) => {
       let answers: Promise<unknown> | undefined;
       return () => answers ??= Promise.all(ids.map(ask));
@@ -95,11 +105,15 @@ export class MemberImages implements ImageMembers {
     };
   }
 
-  /** Returns the ids of the members to query for an image. `first` begins with the highest-ranked ones, in their order. */
+  /**
+   * Returns the ids of the members to query for an image. `first` begins with the highest-ranked members, in
+   * rank order.
+   */
   #candidates(image: string): { first: string[]; further: string[] } {
     const { nodeId, core, imageRecords } = this.#options;
     const ranked = core.lockManagers(`image/${image}`, MAX_ASKED);
-    // Each node has an order of its own, but the same for all searches of a pull, which thus share their connections.
+    // The order differs between nodes, but is the same for all searches of one pull, so that those searches
+    // reuse their connections.
     const running = new Rendezvous(new Set(runningOn(core, image))).first(`${nodeId}/${image}`, MAX_ASKED);
     const loaders = imageRecords.list().filter(({ digest }) => digest === image).map(({ nodeId }) => nodeId)
       .filter((id) => core.lifeOf(id) === "live").slice(0, FIRST_ASKED);
@@ -122,7 +136,10 @@ export class MemberImages implements ImageMembers {
     }
   }
 
-  /** Reads a blob from one node after the other. Adds those to `failed` that fail for another reason than lacking it. */
+  /**
+   * Reads a blob, trying one node after another. Adds a node to `failed` if it fails for a reason other than
+   * not having the blob.
+   */
   async *#read(
     nodes: AsyncIterable<string>,
     { digest, failed }: { digest: string; failed: Set<string> },
@@ -130,7 +147,8 @@ export class MemberImages implements ImageMembers {
   ): AsyncIterable<Uint8Array> {
     let position = offset;
     for await (const node of nodes) {
-      // A distribution tree keeps dead nodes, and a replica that fails over would wait for each of them.
+      // Skip nodes that are not live. A distribution tree keeps dead nodes, and a replica that fails over
+      // would otherwise wait for each of them.
       if (this.#options.core.lifeOf(node) !== "live") continue;
       try {
         for await (const chunk of this.#readFrom(node, { digest, offset: position, repository, signal })) {
@@ -176,7 +194,10 @@ export class MemberImages implements ImageMembers {
   }
 }
 
-/** Returns the ids of other reachable nodes that run an image. One that is starting a workload may be looking for it itself. */
+/**
+ * Returns the ids of other reachable nodes that run an image. Skips workloads that are still starting,
+ * because their node may itself be looking for the image.
+ */
 function runningOn(core: Pick<ClusterCore, "list">, image: string): string[] {
   return core.list().filter(({ isSelf, isLive, workload }) =>
     !isSelf && isLive && workload.status !== "starting" && usesImage(workload.sourceRequest, image)

@@ -1,7 +1,7 @@
 /**
- * Images in the cluster: which nodes have one, and how it gets from there to here.
- * Nodes pull from each other (member_images.ts, blob_service.ts), keep spare copies for failovers (spare_images.ts, await_images.ts), and delete
- * the unused ones (image_garbage.ts).
+ * Distributes images within the cluster. Nodes pull images from each other (member_images.ts,
+ * blob_service.ts), keep spare copies for failovers (spare_images.ts, await_images.ts), and delete unused
+ * images (image_garbage.ts).
  */
 
 import { fromBinary } from "@bufbuild/protobuf";
@@ -141,7 +141,8 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     recordKinds: {
       image({ key, value }) {
         const { name, digest } = fromBinary(ImageRecordSchema, value);
-        // The key decides which name it applies to.
+        // The record's key determines which image name it applies to, so the name in the value must match the
+        // key.
         if (imageKeyOf(name) !== key) throw new Error("it names another image than its key");
         return { subject: `image/${name}`, detail: digest };
       },

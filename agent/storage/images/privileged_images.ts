@@ -12,10 +12,12 @@ export interface ImageNames {
 }
 
 /**
- * Gives a request with host privileges the digest that its image's name has now: that of a loaded image, of this node's image, or
- * the registry's. Returns other requests unchanged. Throws `RuntimeError` if the name cannot be resolved.
+ * Pins a request with host privileges to the digest that its image name currently resolves to: that of a
+ * loaded image, of this node's image, or of the registry. Returns other requests unchanged. Throws
+ * `RuntimeError` if the name cannot be resolved.
  *
- * Call it only within the call that chooses the image, because the role `operate` can change what a name means at any later time.
+ * Call this only during the API call that chooses the image, because a client with the role `operate` can
+ * point the name to another image at any later time.
  */
 export async function pinIfPrivileged(
   request: VmSpawnRequest,

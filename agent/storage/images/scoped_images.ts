@@ -1,5 +1,6 @@
 /**
- * What a token with a scope can do with images: load those that it has built for its applications. See docs/explanations/security.md.
+ * Image operations for tokens with a scope, which may only load the images that they have built for their own
+ * applications. See docs/explanations/security.md.
  *
  * @module
  */
@@ -15,11 +16,11 @@ import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
 /**
- * Maximum number of names of built images in one scope. The newest image of a name stays for at least a day. At the limit, a token with
- * that scope gets `resource_exhausted` for another name.
+ * Maximum number of built image names in one scope. The newest image with each name is kept for at least a
+ * day. At the limit, a token with that scope gets `resource_exhausted` for a new name.
  */
 export const MAX_SCOPE_IMAGES = 128;
-/** Interval at which a load checks the disk, milliseconds. */
+/** How often the free disk space is checked while an image is being loaded, in milliseconds. */
 const CHECK_MS = 100;
 
 type ImageScope = Pick<Scope, "name" | "covers">;
@@ -34,7 +35,7 @@ export interface ScopedImagesOptions {
   reclaim: Reclaim;
 }
 
-/** Image operations for clients with a scope. They neither use nor reveal the images of others. */
+/** Image operations for clients with a scope. They neither use nor reveal images outside the scope. */
 export class ScopedImages {
   readonly #options: ScopedImagesOptions;
 
@@ -42,7 +43,10 @@ export class ScopedImages {
     this.#options = options;
   }
 
-  /** Returns those of the digests that are layers of the scope's images on this node. An archive can omit them. */
+  /**
+   * Returns the subset of `digests` that are layers of the scope's images on this node. A client can omit
+   * these from an archive that it uploads.
+   */
   async findBlobs(
     digests: readonly string[],
     { scope, signal }: { scope: ImageScope; signal: AbortSignal },
@@ -52,8 +56,9 @@ export class ScopedImages {
   }
 
   /**
-   * Loads the only image of an archive under `name`, whatever names the archive has. Throws `denied` unless that is the name of a build in
-   * the scope, and `exhausted` if there are too many of these, or as soon as the disk is down to its reserve.
+   * Loads the single image in an archive under `name`, ignoring the names in the archive. Throws `denied`
+   * unless `name` is a built image's name within the scope. Throws `exhausted` if the scope has too many
+   * images, or as soon as the free disk space falls to the reserve.
    */
   async load(
     archive: AsyncIterable<Uint8Array>,
@@ -67,7 +72,8 @@ export class ScopedImages {
     const end = new AbortController();
     using both = new AbortScope([options.signal, end.signal]);
     const { signal } = both;
-    // The size of an archive does not tell that of its files.
+    // Watch the disk during the load, because an archive's size does not reveal the size of its unpacked
+    // files.
     const watch = async () => {
       for (;;) await sleep(CHECK_MS, signal).then(() => this.#requireReserve(name));
     };
@@ -87,7 +93,10 @@ export class ScopedImages {
     return await this.#options.images.layersOf?.(names, signal) ?? new Map();
   }
 
-  /** A name beyond the cluster's limit would evict that of another application. */
+  /**
+   * Throws `exhausted` if no further image name is allowed. Beyond the cluster's limit, a new name would push
+   * out another application's.
+   */
   #requireCapacityForName(name: string, scope: ImageScope): void {
     const all = this.#options.imageRecords.list();
     const own = ownNames(all, scope);
@@ -114,7 +123,10 @@ export class ScopedImages {
   }
 }
 
-/** Returns the canonical form of a name. Throws `denied` unless it is that of an image which is built for an application in the scope. */
+/**
+ * Returns the canonical form of an image name. Throws `denied` unless it names an image that is built for an
+ * application in the scope.
+ */
 export function requireBuiltImage(text: string, scope: ImageScope): string {
   const reference = text === "" ? undefined : parseReference(text);
   const [application, service] = reference?.repository.split("/") ?? [];

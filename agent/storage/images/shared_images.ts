@@ -28,8 +28,8 @@ export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "re
   }
 
   /**
-   * Pulls the registry's version of an image. If that fails, pulls the version that was last loaded from an archive on any node.
-   * `requiresRegistry` is as in `PullImageRequest`.
+   * Pulls the registry's version of an image. If that fails, pulls the version that was last loaded from an
+   * archive on any node. With `requiresRegistry`, throws if the registry cannot resolve the name.
    */
   async pull(
     reference: string,

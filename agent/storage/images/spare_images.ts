@@ -19,23 +19,29 @@ import { mountedImages } from "../../spec/mounted_images.ts";
 
 /** Number of nodes that keep a spare copy of an image. */
 export const IMAGE_HOLDERS = 3;
-/** Interval at which a node looks for images that it must keep, milliseconds. */
+/** How often a node looks for spare images that it must keep, in milliseconds. */
 export const SPARE_INTERVAL_MS = 3_000;
-/** Interval at which a node checks that it still has such an image, and maximum backoff after failed downloads, milliseconds. */
+/**
+ * How often a node checks that it still has a spare image, in milliseconds. Also the maximum backoff after
+ * failed downloads.
+ */
 export const SPARE_AGAIN_MS = 300_000;
 
 export interface SpareImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "list" | "nodes">;
   schedules: { list(): readonly { request: VmSpawnRequest }[] };
-  /** `hasCopies` reports whether an application has asked to survive the loss of a node. */
+  /**
+   * `hasCopies` returns whether an application has requested several copies of its volumes, and so must
+   * survive the loss of a node.
+   */
   apps: { hasCopies(application: string): boolean };
   images: Pick<Images, "ensure">;
   imageRecords: Pick<ImageRecords, "get" | "list">;
   volumeRecords: Pick<VolumeRecords, "registers">;
   /** Returns the signatures that this node's policy requires of an image. */
   signatureRules: (imageRef: string) => readonly SignatureRule[];
-  /** Returns the time of a monotonic clock, milliseconds. */
+  /** Returns the time of a monotonic clock, in milliseconds. */
   steadyMs: () => number;
   signal: AbortSignal;
   log: Log;
@@ -45,23 +51,30 @@ export interface SpareImagesOptions {
 interface Needed {
   imageRef: string;
   digest: string;
-  /** Id of a node that can run it. */
+  /** Id of a node that can run the image, which determines the required CPU architecture. */
   nodeId: string;
-  /** Whether this node may start it after a failover, so that it needs the signatures too. */
+  /** Whether this node may start the image after a failover, and therefore needs its signatures too. */
   startsHere?: boolean;
 }
 
 /**
- * Keeps spare copies of loaded images, which no registry has, and of the images of applications with copies, whose registry may refuse
- * them by then. So workloads and schedules can start after the node with their image has failed.
- * The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
- * any other one asks for this image. Signatures come only from the registry, so all nodes keep a pulled image that needs one.
+ * Keeps spare copies of images, so that workloads and schedules can start after the node with their image has
+ * failed. This applies to loaded images, which no registry has, and to the images of applications with
+ * mirrored volumes, whose registry may be unavailable by then.
  *
- * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a failover needs no registry.
+ * The live nodes that rank highest for an image by rendezvous hashing download it. Every other node asks them
+ * when it looks for that image. Signatures come only from the registry, so all nodes keep a pulled image that
+ * requires one.
+ *
+ * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a
+ * failover needs no registry.
  */
 export class SpareImages {
   readonly #options: SpareImagesOptions;
-  /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by `versionName`. */
+  /**
+   * For each image that this node keeps: the time of the next check, and the number of consecutive failed
+   * downloads. Keyed by `versionName`.
+   */
   readonly #kept = new Map<string, { dueMs: number; failures: number }>();
   #isFetching = false;
 
@@ -126,7 +139,7 @@ export class SpareImages {
       if (!requestedVolumes(request).some((name) => mirrored.has(name))) continue;
       if (!mayStartElsewhere(workload, true)) continue;
       const { imageRef, imageDigest: digest } = request;
-      // Not the key of a spare copy, which lacks the signatures.
+      // Use a different key than for a spare copy, which is downloaded without the signatures.
       needed.set(`mirror ${versionName(imageRef, digest)}`, { imageRef, digest, nodeId, startsHere: true });
       addMounted(needed, { request, nodeId });
     }
@@ -145,7 +158,10 @@ export class SpareImages {
     }));
   }
 
-  /** Returns the images that get spare copies, of workloads and schedules that can start without their node, by `versionName`. */
+  /**
+   * Returns the images that need spare copies, by `versionName`. They belong to workloads and schedules that
+   * can start on another node.
+   */
   #needed(): Map<string, Needed> {
     const { core, schedules, apps, imageRecords } = this.#options;
     const needed = new Map<string, Needed>();
@@ -159,14 +175,15 @@ export class SpareImages {
       ) continue;
       addMounted(needed, { request, nodeId });
       const { imageRef, imageDigest } = request;
-      // The nodes with the mirrors of a workload keep its image.
+      // A workload with mirrors needs no spare copies, because the nodes with its mirrors keep its image.
       const isProtected = !workload.mirrored && request.replica !== undefined &&
         apps.hasCopies(request.replica.application);
       const key = `${imageRef} ${imageDigest} ${isProtected}`;
       if (imageDigest === "" || (!isProtected && latest.size === 0) || seen.has(key)) continue;
       seen.add(key);
       const version = versionName(imageRef, imageDigest);
-      // A workload keeps its version of an image, also after a later one was loaded under the same name.
+      // Keep the version that the workload runs, even if a newer one has since been loaded under the same
+      // name.
       if (latest.has(version) || imageRecords.get(imageRef)) {
         needed.set(version, { imageRef, digest: imageDigest, nodeId });
       } else if (isProtected) {
@@ -194,9 +211,9 @@ function addMounted(
 }
 
 /**
- * Returns a function that gives the ids of the live nodes that keep spare copies of an image. Only those with the architecture of the node that
- * runs it can store it. If that node is unknown, the architecture of the node `fallbackId` is assumed. With `isEverywhere`, it
- * gives all that can store it.
+ * Returns a function that returns the ids of the live nodes that keep spare copies of an image. Only nodes
+ * with the same CPU architecture as the node that runs the image qualify. If that node is unknown, the
+ * architecture of the node `fallbackId` is used. With `isEverywhere`, all qualifying nodes are returned.
  */
 export function keepersOf(
   all: readonly NodeSummary[],
@@ -215,11 +232,15 @@ export function keepersOf(
       ?.first(`image/${digest}`, isEverywhere ? nodes.length : IMAGE_HOLDERS) ?? [];
 }
 
-/** Reports whether a workload can start elsewhere after its node has failed: by itself, or when `node lost` restores its volumes. */
+/**
+ * Returns whether a workload can start on another node after its node has failed, either automatically or
+ * when `node lost` restores its volumes.
+ */
 function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): boolean {
   const request = workload.sourceRequest!;
   if (hasEnded(workload) || !isPortable(request)) return false;
-  // `start` replaces a stopped replica of a lost node, and `node lost` continues any workload with its volumes.
+  // Stopped replicas and workloads with volumes count too: `start` replaces a stopped replica of a lost node,
+  // and `node lost` restarts any workload that has volumes.
   const respawns = isRespawning || requestedVolumes(request).length > 0;
   const failover = failoverOf(workload, { status: "running", respawns });
   return failover.failsOver || (failover.reason === "no-mirror" && request.backup !== undefined);

@@ -1,6 +1,7 @@
 /**
- * Covered folders: the paths of this machine at which root has agreed to see the live files of volumes. {@linkcode ManagedDirectories} follows that
- * consent, and publishes this node as the home. reconciler.ts decides about each path, and runtime/managed_directories has the mounts.
+ * Managed directories: paths on this machine at which root has agreed to mount the live files of volumes.
+ * {@linkcode ManagedDirectories} maintains those mounts, and publishes this node as the home node.
+ * reconciler.ts decides what to do for each path, and runtime/managed_directories performs the mounts.
  */
 
 import {
@@ -36,9 +37,12 @@ import { PlainCopy } from "../../../runtime/managed_directories/plain_copy.ts";
 import { shutOutShells } from "../../../runtime/managed_directories/stale_shells.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
-/** Interval of reconciling while a cover is not live, and otherwise; milliseconds. */
+/**
+ * Interval between reconciliations, in milliseconds: `WAITING_MS` while a managed directory's volume is not
+ * mounted, and `STEADY_MS` otherwise.
+ */
 const [WAITING_MS, STEADY_MS] = [1_000, 5_000];
-/** Time for which the agent's stop waits for a cover whose volume stalls, milliseconds. */
+/** How long a stopping agent waits for a managed directory whose volume is stalled, in milliseconds. */
 const CLOSE_MS = 2_000;
 /** How long a restore waits for a managed directory to be mounted again, in milliseconds. */
 const REMOUNT_MS = 30_000;
@@ -49,7 +53,7 @@ export interface ManagedDirectoriesOptions extends Omit<ReconcilerOptions, "stor
   homes: HomeNodeRecords;
 }
 
-/** The covered folders of this node. Their mounts outlast the agent. */
+/** The managed directories of this node. Their mounts stay in place when the agent exits. */
 export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   readonly clientApis = [clientApi(CoverService, {
     methods: {
@@ -69,13 +73,16 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   readonly #store: ManagedDirectoryStore;
   readonly #mounts: ManagedMounts;
   readonly #reconciler: Reconciler;
-  /** By volume, so that one that stalls delays no other. Inspections go by the id of their cover. */
+  /**
+   * Locks by volume name, so that a stalled volume does not delay the others. Inspections lock the id of
+   * their managed directory instead.
+   */
   readonly #turns = new KeyedLock();
   readonly #publishing = new SharedRuns(() => this.#publish());
   readonly #closing = new AbortController();
-  /** Why the latest reconciling has failed, by the id of the cover. */
+  /** Why the latest reconciliation failed, by the id of the managed directory. */
   readonly #problems = new Map<string, string>();
-  /** Result of the latest {@linkcode #read}. */
+  /** The managed directories that the latest call of {@linkcode #read} found. */
   #known: readonly ManagedDirectory[] = [];
   #woken = new AbortController();
   #running: Promise<void> | undefined;
@@ -87,7 +94,10 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     this.#reconciler = new Reconciler({ ...options, store, mounts, signal: this.#closing.signal });
   }
 
-  /** Finds the live mounts of an earlier agent. Call it before the leases are taken over. */
+  /**
+   * Finds the live mounts that a previous agent has left. Call this before the volumes' leases are taken
+   * over.
+   */
   async load(): Promise<void> {
     for (const managed of await this.#read()) {
       if (mountsOfManagedDirectory(managed).live !== undefined) {
@@ -162,7 +172,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     for (const managed of await this.#read()) {
       if (managed.volume !== name || mountsOfManagedDirectory(managed).live === undefined) continue;
       if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
-      // The copy takes along what is written meanwhile, and the folder's owner and mode.
+      // The copy includes whatever is written while it runs, and the directory's owner and mode.
       using copy = await PlainCopy.open({ ...managed, path: locationOf(managed) }, this.#store);
       await copy.begin(signal);
       await copy.finish(signal);
@@ -172,7 +182,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   async shutOutShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
-    // An image is shut down when it is unmounted.
+    // A disk image needs no action here, because its file system is shut down when it is unmounted.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
     await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(shutOutShells).catch((error) =>
       this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {
@@ -198,7 +208,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     this.#woken.abort();
     await this.#running;
     using patience = new AbortScope([], { timeoutMs: CLOSE_MS });
-    await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // a turn may hang on its volume
+    await untilAborted(this.#turns.idle(), patience.signal).catch(() => {}); // give up after the timeout, because a reconciliation may hang on a stalled volume
   }
 
   async #run(): Promise<void> {
@@ -226,7 +236,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
 
   async #settle({ application, awaitsInspection }: SettleCoversRequest) {
     const own = async () => (await this.#read()).filter((each) => each.application === application);
-    // A node that takes over from another home covers only after it has published that.
+    // Run two passes, because a node that replaces another home node mounts the directories only after it has
+    // published that it is the home node.
     for (let pass = 0; pass < 2; pass++) {
       await allDone((await own()).map((managed) => this.#reconcile(managed)));
       if (awaitsInspection) await allDone((await own()).map((managed) => this.#inspect(managed)));
@@ -247,7 +258,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     return { ...directory, state, warning: warnings.filter(Boolean).join("\n") };
   }
 
-  /** Never throws. */
+  /** Reconciles the mounts of one managed directory. Records any error instead of throwing it. */
   async #reconcile(managed: ManagedDirectory): Promise<void> {
     const { signal } = this.#closing;
     try {
@@ -258,7 +269,10 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     }
   }
 
-  /** Never throws. */
+  /**
+   * Inspects the old directory that a managed directory has replaced, for late changes. Logs any error
+   * instead of throwing it.
+   */
   async #inspect({ id, path }: ManagedDirectory): Promise<void> {
     const { signal } = this.#closing;
     await this.#turns.run(id, () => this.#reconciler.inspect(id), { signal }).catch((error) => {
@@ -281,7 +295,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     const byApplication = Map.groupBy(taken, ({ application }) => application);
     for (const [application, managedDirectories] of byApplication) {
       const folders = await Promise.all(managedDirectories.map(async (managed) => {
-        // Screens invite the user to delete the original, which until its inspection would count as an edit.
+        // Publish the old directory's path only after its inspection. The CLI invites the user to delete that
+        // directory, which before the inspection would count as an edit.
         const directory = await this.#describe({
           ...managed,
           original: managed.lateChanges && managed.original,
@@ -330,7 +345,10 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 }
 
-/** Returns a warning if programs that were in a folder when it was renamed aside still work there. */
+/**
+ * Returns a warning if programs that were using a directory when it was set aside are still using the old
+ * directory.
+ */
 async function oldDirectoryWarning(
   { path, original }: { path: string; original: string },
 ): Promise<string | undefined> {

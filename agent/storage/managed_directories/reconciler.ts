@@ -31,29 +31,38 @@ export interface ReconcilerOptions {
   homes: Pick<HomeNodeRecords, "of">;
   manager: Pick<WorkloadManager, "list">;
   apps: {
-    /** Reports whether a deployment has succeeded that mounts this volume. */
+    /** Returns whether a deployment that mounts this volume has succeeded. */
     servesWith(application: string, directory: { volume: string }): boolean;
   };
   log: Log;
   signal: AbortSignal;
 }
 
-/** Makes the mounts of one cover at a time agree with where its volume is. */
+/** Updates the mounts of one managed directory at a time to match where its volume currently is. */
 export class Reconciler {
-  /** Volumes of the covers that are covered, or are about to be, by their ids. The watchdog uncovers them when their lease ends. */
+  /**
+   * The volume name of each managed directory that is mounted or about to be, by the directory's id. The
+   * watchdog unmounts a directory when its volume's lease ends.
+   */
   readonly leased = new Map<string, string>();
   readonly #options: ReconcilerOptions;
-  /** Originals that are mount points, and so have no path any more, until their inspection; by the ids of their covers. */
+  /**
+   * Open handles of old directories that are mount points, and so are no longer reachable by path. Kept until
+   * their inspection, by the id of the managed directory.
+   */
   readonly #oldDirectories = new Map<string, ForeignFile>();
   readonly #bans = new Set<{ names: readonly string[] }>();
-  /** Number of bans so far. What was learned about a volume before one of them may be outdated. */
+  /**
+   * Number of calls of {@linkcode ban} so far. Anything learned about a volume before such a call may be
+   * outdated.
+   */
   #banCount = 0;
 
   constructor(options: ReconcilerOptions) {
     this.#options = options;
   }
 
-  /** Keeps the covers of these volumes from being covered, until disposal. */
+  /** Prevents these volumes from being mounted at their managed directories, until the result is disposed. */
   ban(names: readonly string[]): Disposable {
     const ban = { names };
     this.#bans.add(ban);
@@ -61,14 +70,18 @@ export class Reconciler {
     return { [Symbol.dispose]: () => void this.#bans.delete(ban) };
   }
 
-  /** Takes the next steps for a cover, unless root's command is changing it. Throws why it cannot be live on this node. */
+  /**
+   * Takes the next steps for a managed directory, unless a command of root is changing it. Throws the reason
+   * if its volume cannot be mounted on this node.
+   */
   async reconcile(id: string): Promise<void> {
     const { store, mounts, apps } = this.#options;
     using lock = await store.tryLock(id);
     const transitions = new ManagedDirectoryTransitions(mounts);
     let managed = lock && await transitions.recover(id);
     if (managed === undefined) return;
-    // An agent that was started by hand could run no program once its working directory has gone.
+    // Leave the directory first. An agent that was started by hand inside it could not run any program once
+    // its working directory is gone.
     if (isWithin(workingDirectoryPath() ?? "/", locationOf(managed))) Deno.chdir("/");
     if (!managed.isTaken) {
       if (!managed.isAsked && !apps.servesWith(managed.application, managed)) return;
@@ -98,13 +111,16 @@ export class Reconciler {
     if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(managed, volume);
   }
 
-  /** See {@linkcode inspectOldDirectory}. */
+  /** Checks a managed directory's old directory for late changes. See {@linkcode inspectOldDirectory}. */
   async inspect(id: string): Promise<void> {
     await inspectOldDirectory(id, { ...this.#options, below: this.#oldDirectories.get(id) });
     if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOldDirectory(id);
   }
 
-  /** Lets the file system below a cover be unmounted. No inspection may be running. */
+  /**
+   * Closes the handle of an old directory, so that the file system below the managed directory can be
+   * unmounted. No inspection may be running.
+   */
   closeOldDirectory(id: string): void {
     this.#oldDirectories.get(id)?.[Symbol.dispose]();
     this.#oldDirectories.delete(id);
@@ -125,7 +141,10 @@ export class Reconciler {
     mounts.setUnbindable(mountsOfManagedDirectory(managed).live!, this.#barsDocker);
   }
 
-  /** Returns the volume of a cover if this node is its home, and has its current copy. */
+  /**
+   * Returns the volume of a managed directory if this node is the home node and has the volume's current
+   * copy.
+   */
   async #heldVolume({ application, volume: name }: ManagedDirectory): Promise<StoredVolume | undefined> {
     const { nodeId, homes, volumes: { store, copies } } = this.#options;
     const volume = await store.get(name);
@@ -142,7 +161,10 @@ export class Reconciler {
       manager.list().some(({ hold }) => hold?.volumes.includes(name));
   }
 
-  /** Whether a habitual `docker compose up` must be kept from starting a second database on the live files. */
+  /**
+   * Whether Docker must be blocked from mounting managed directories, so that a habitual `docker compose up`
+   * cannot start a second database on the live files.
+   */
   get #barsDocker(): boolean {
     const dirs = [...helperEnvironment().PATH.split(":"), "/snap/bin"];
     return ["docker", "dockerd"].some((name) => findProgram(name, dirs)) &&
@@ -150,7 +172,10 @@ export class Reconciler {
   }
 }
 
-/** Reports whether a live mount still shows the folder at `source`, which a restore may have replaced. Touches no file. */
+/**
+ * Returns whether a live mount still shows the directory at `source`, which a restore may have replaced. Uses
+ * only the mount table, without accessing any file.
+ */
 function isCurrent(
   live: HostMount,
   { source, table }: { source: string; table: readonly HostMount[] },

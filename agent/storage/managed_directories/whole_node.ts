@@ -1,4 +1,7 @@
-/** What the commands about a whole node need from its covered folders. None of it needs the agent. */
+/**
+ * Operations on all managed directories of a node, for the commands that affect a whole node. None of them
+ * needs the agent.
+ */
 
 import { exists } from "../../../runtime/lib/files.ts";
 import { ManagedDirectoryTransitions } from "../../../runtime/managed_directories/transitions.ts";
@@ -9,7 +12,10 @@ import { ManagedMounts } from "../../../runtime/managed_directories/mod.ts";
 
 export { blockAtBoot, endLeftJobs } from "../../../runtime/managed_directories/systemd.ts";
 
-/** Returns why a node must keep its agent and its data directory, with the ways out; undefined if no folder is covered there. */
+/**
+ * Returns why a node must keep its agent and its data directory, with possible remedies. Returns undefined if
+ * the node has no managed directories.
+ */
 export async function managedDirectoriesBlocker(dataDir: string): Promise<string | undefined> {
   const taken = (await new ManagedDirectoryStore(dataDir).list()).filter(({ isTaken, original }) =>
     isTaken || original
@@ -21,7 +27,7 @@ export async function managedDirectoriesBlocker(dataDir: string): Promise<string
   }; without the project or an agent, ${RELEASE_DIRECTORIES}`;
 }
 
-/** Ends all covered folders, and leaves their data in the volumes. Yields a sentence for each. */
+/** Releases all managed directories, and leaves their data in the volumes. Yields a message for each. */
 export async function* releaseManagedDirectories(dataDir: string): AsyncGenerator<string> {
   const store = new ManagedDirectoryStore(dataDir);
   const transitions = new ManagedDirectoryTransitions(new ManagedMounts(dataDir));

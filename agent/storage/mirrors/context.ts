@@ -16,11 +16,11 @@ import type { EligibleNodes } from "./eligible_nodes.ts";
 import type { MirrorSpread } from "./mirror_spread.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 
-/** What the parts of this folder share. */
+/** The dependencies that the components for mirrored volumes share. */
 export interface MirrorContext {
   nodeId: string;
   store: VolumeStore;
-  /** The directories of the volumes that this node holds. */
+  /** The directories of the volumes for which this node is the primary. */
   directories: VolumeCopies;
   operations: VolumeOperations;
   registers: Registers;
@@ -37,11 +37,14 @@ export interface MirrorContext {
   >;
   apps: ServiceDependencies & VolumeWriters;
   takeoverQueue: TakeoverQueue;
-  /** Moves a workload with its group to another node. */
+  /** Moves a workload, together with its group, to another node. */
   moveAway: (id: string) => Promise<void>;
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
   evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
-  /** Reports whether a node has given up a workload that passes `isUser`, or has none left and could start none. */
+  /**
+   * Returns whether a node has evicted a workload that passes `isUser`, or has no such workload left and
+   * could not start one.
+   */
   hasEvicted: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
   /** Emits a message to `hypercore events`. */
   note: (text: string) => void;

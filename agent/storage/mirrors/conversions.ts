@@ -16,9 +16,9 @@ import type { VolumeMount } from "./volume_mount.ts";
 /** Runs `work` while the volume's workloads are stopped. */
 type Pause = (work: () => Promise<void>) => Promise<void>;
 
-/** The pause of a volume that no process has. */
+/** The `Pause` for a volume that no process is using, which runs the work directly. */
 const UNUSED: Pause = (work) => work();
-/** Interval at which a conversion checks that its new image still takes writes, milliseconds. */
+/** How often a conversion checks that its new disk image still accepts writes, in milliseconds. */
 const FLUSH_CHECK_MS = 5_000;
 
 /**
@@ -26,13 +26,16 @@ const FLUSH_CHECK_MS = 5_000;
  * while the workloads run, and the last changes while they are stopped. One change of the register then commits the conversion.
  */
 export class Conversions {
-  /** Why the latest conversion to a disk image has failed; undefined if it has not. */
+  /** Why the latest conversion to a disk image failed. Undefined if it did not fail. */
   problem: string | undefined;
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
   readonly #sizing: Sizing;
   readonly #turn = new Semaphore(1);
-  /** Number of running calls that stop the workloads. They wait for starting workloads, so a start must not wait for them. */
+  /**
+   * Number of running calls that stop the volume's workloads. These calls wait for starting workloads, so a
+   * start must not wait for them in turn.
+   */
   #interrupting = 0;
   /** Workloads that may have passed {@linkcode remountUnused}. Their processes can run before they report a container. */
   readonly #admitted = new WeakSet<Workload>();
@@ -52,7 +55,8 @@ export class Conversions {
     const { sizeBytes = 0 } = value.mirroring ?? {};
     if (hasImage(value) !== wantsImage(value.mirroring)) return true;
     if (!mount.isOpen) return false;
-    // The image grows before its file system, so its size does not show that a resize is complete.
+    // Check the file system's size. The image grows before its file system does, so the image's size does not
+    // show that a resize is complete.
     const state = await mount.copy.holder.fileSystem();
     return state !== undefined && !state.isDamaged && state.filledBytes < sizeBytes;
   }
@@ -64,14 +68,16 @@ export class Conversions {
     await this.convert();
   }
 
-  /** Converts a volume that may be in use. Its workloads restart. */
+  /** Converts a volume that may be in use. Its workloads are restarted. */
   convert(): Promise<void> {
     return this.#interrupt(() => this.#convert((work) => this.#withoutUsers(work)));
   }
 
   /**
-   * Mounts a volume again that has got a second writer, because ext4 cannot change the data mode of a mount. Its workloads restart, so
-   * this waits for the end of their rollout. It leaves a mount of 0.4.0 to {@linkcode remountUnused}, because an upgrade restarts nothing.
+   * Remounts a volume that has gained a second writer, because ext4 cannot change the data mode of an
+   * existing mount. This restarts the volume's workloads, so it does nothing until their rollout has
+   * finished. A mount made by version 0.4.0 is left to {@linkcode remountUnused}, because an upgrade must not
+   * restart anything.
    */
   async remountIfShared(): Promise<void> {
     const { apps, note } = this.#context;
@@ -86,7 +92,10 @@ export class Conversions {
     });
   }
 
-  /** Mounts the volume again before a workload is created, if its data mode does not suffice and no workload can have its files open. */
+  /**
+   * Remounts the volume before a workload is created, if its data mode is insufficient and no workload can
+   * have its files open.
+   */
   async remountUnused(): Promise<void> {
     const { manager, directories } = this.#context;
     const { name } = this.#mount;
@@ -107,7 +116,10 @@ export class Conversions {
     }
   }
 
-  /** Returns the mode of the present mount if a new mount would give more guarantees; undefined otherwise. */
+  /**
+   * Returns the data mode of the current mount if a new mount would give stronger guarantees. Otherwise
+   * returns undefined.
+   */
   async insufficientMode(): Promise<"ordered" | "of-0.4.0" | undefined> {
     const mount = this.#mount;
     const state = mount.isOpen ? await mount.copy.holder.fileSystem() : undefined;
@@ -117,23 +129,28 @@ export class Conversions {
     return state.dataMode === undefined ? "of-0.4.0" : "ordered";
   }
 
-  /** Converts a volume before its only workload starts, unless {@linkcode convert} is already running. An empty one gets room for `expectedBytes`. */
+  /**
+   * Converts a volume before its only workload starts, unless {@linkcode convert} is already running. An
+   * empty volume is sized for `expectedBytes`.
+   */
   async convertUnused(expectedBytes = 0): Promise<void> {
     this.#expectedBytes = expectedBytes;
     if (this.#interrupting === 0) await this.#turn.run(() => this.#convert(UNUSED));
   }
 
-  /** Resolves once no {@linkcode convertUnused} is in progress, during which no process may start. */
+  /**
+   * Resolves once no {@linkcode convertUnused} is in progress. No process may start during such a conversion.
+   */
   async settled(): Promise<void> {
     if (this.#interrupting === 0) await this.idle();
   }
 
-  /** Resolves once the conversions that have begun are over. */
+  /** Resolves once all conversions that have begun are finished. */
   idle(signal?: AbortSignal): Promise<void> {
     return this.#turn.run(() => Promise.resolve(), signal);
   }
 
-  /** Runs `work`, which stops the workloads, in its turn. */
+  /** Runs `work`, which stops the volume's workloads, after any earlier conversion has finished. */
   async #interrupt(work: () => Promise<void>): Promise<void> {
     this.#interrupting++;
     try {
@@ -197,10 +214,12 @@ export class Conversions {
       using operation = operations.begin(name, { kind: "conversion", totalBytes: dataBytes });
       using copy = holder.copyFiles("in", dir, { onProgress: operation.report });
       if (pause !== UNUSED) {
-        // The unmount after this pass spares the one in the pause from dropping all files from the kernel's cache.
+        // Unmounting after this pass drops the files from the kernel's cache, so that the unmount during the
+        // pause is fast.
         await this.#fillImage(copy.prepare);
         await holder.mount([]);
-        // Without a majority, the workloads could not start again.
+        // Verify that the register can be changed before pausing. Without a majority of voters, the workloads
+        // could not start again.
         await mount.change(amend(primary, {}));
       }
       using _sealed = await directories.covers?.seal([name]);
@@ -221,7 +240,7 @@ export class Conversions {
     }
   }
 
-  /** Runs a pass into the new image, and leaves that unmounted. */
+  /** Runs one copy pass into the new disk image, and leaves the image unmounted. */
   async #fillImage(pass: (signal: AbortSignal) => Promise<void>): Promise<void> {
     const { store, signal } = this.#context;
     const { name, directory, copy: { holder } } = this.#mount;
@@ -231,13 +250,14 @@ export class Conversions {
       return void await holder.unmount();
     }
     if (await holder.fileSystem() === undefined) await holder.mount([]);
-    // Nothing else supervises this mount, whose writes would wait for ever.
+    // Flush periodically to detect a stall. Nothing else supervises this mount, whose writes would otherwise
+    // hang forever.
     const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => holder.flush(signal) };
     await guarded(pass, { checks: [this.#spaceCheck, flush], unblock: () => holder.abort(), signal });
     if (!await holder.unmount()) throw failure("its copy cannot be written");
   }
 
-  /** Ends a conversion before it takes the disk's reserve from the workloads. */
+  /** A periodic check that aborts a conversion before it uses up the disk reserve that the workloads need. */
   get #spaceCheck() {
     const check = async () => {
       await this.#context.files.reclaim(0);

@@ -10,9 +10,15 @@ import type { VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 import { randomId } from "../volumes/vote_store.ts";
 
-/** Directory of the files, beside the volumes. No valid name of a volume begins with a dot. */
+/**
+ * Directory with the files of the volume copies, next to the volumes. It cannot collide with a volume,
+ * because no valid volume name begins with a dot.
+ */
 const DIR = ".mirrors";
-/** Name of a file: the ids of the volume and the copy, and the generation and epoch for which it was made. */
+/**
+ * Pattern of a copy's file name: the volume id, the copy id, and the generation and epoch for which the copy
+ * was made.
+ */
 const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
 /** Prefix of the ids under which the block store knows the images of {@linkcode CopyFiles.openDraft}. */
 const DRAFT = "new-";
@@ -20,18 +26,21 @@ const DRAFT = "new-";
 export interface CopyFilesOptions {
   blocks: BlockStore;
   store: VolumeStore;
-  /** Whether the operator keeps copies away from this node. */
+  /** Whether the operator has excluded this node from storing copies, with the tag `copies=no`. */
   isExcluded: boolean;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
   reclaim?: Reclaim;
 }
 
-/** The files of this node's copies. A file stays where it is when its node becomes the holder, or a mirror. */
+/**
+ * The disk image files of the volume copies on this node. A file stays in place when this node switches
+ * between primary and mirror.
+ */
 export class CopyFiles {
   /** Lock per copy id. It makes a caller's authorization and its access to the copy atomic. */
   readonly lock = new KeyedLock();
-  /** Whether no export may be opened any more. */
+  /** Whether the machine is shutting down, so that no copy may be exported to a primary any more. */
   isShutDown = false;
   readonly #options: CopyFilesOptions;
   readonly #dir: string;
@@ -42,7 +51,10 @@ export class CopyFiles {
     this.#dir = `${options.store.dir}/${DIR}`;
   }
 
-  /** Finds the files on the disk, and unmounts the images that an earlier agent was filling. */
+  /**
+   * Finds the copies' files on the disk, and unmounts the draft images that a previous agent was still
+   * writing.
+   */
   static async open(options: CopyFilesOptions): Promise<CopyFiles> {
     const files = new CopyFiles(options);
     const { blocks } = options;
@@ -66,14 +78,17 @@ export class CopyFiles {
     return file !== undefined && await exists(this.#path(file));
   }
 
-  /** Returns a copy. Throws `not-found`. */
+  /** Returns the copy with this id. Throws `not-found` if this node has no file for it. */
   get(id: string): BlockCopy {
     const file = this.#files.get(id);
     if (file === undefined) throw missingFile(id);
     return this.#options.blocks.copy(id, this.#path(file));
   }
 
-  /** Deletes unused images until a copy, or a new one without `id`, can take this much space. That can take minutes. */
+  /**
+   * Deletes unused container images until the copy `id` (or a new copy, without `id`) can grow to this many
+   * bytes. This can take minutes.
+   */
   async reclaim(bytes: number, id = ""): Promise<void> {
     const { reclaim, isExcluded } = this.#options;
     if (id === "" && isExcluded) return;
@@ -91,7 +106,10 @@ export class CopyFiles {
     return await blocks.lacks();
   }
 
-  /** Returns what this node lacks for the copies that it has, as after an upgrade of its packages; undefined if nothing. */
+  /**
+   * Returns what this node is missing in order to serve its existing copies, for example after a package
+   * upgrade. Returns undefined if nothing is missing.
+   */
   async defect(): Promise<string | undefined> {
     return this.#files.size === 0 ? undefined : await this.#options.blocks.defect();
   }
@@ -107,19 +125,23 @@ export class CopyFiles {
     return { name: "ports for mirrors", used, max: EXPORT_PORTS.length, remedy };
   }
 
-  /** Returns why this node has no port for a further mirror; undefined if it has one. */
+  /** Returns an error text if this node has no free port for another mirror, otherwise undefined. */
   async portRefusal(): Promise<string | undefined> {
     if (this.#files.size < EXPORT_PORTS.length) return undefined;
     const { name, used, max, remedy } = await this.portUse();
     return used < max ? undefined : `all ${max} ${name} are in use; ${remedy}`;
   }
 
-  /** Returns the free space of the disk beyond its reserve. */
+  /** Returns the disk's free space in excess of its reserve, in bytes. */
   async freeBytes(): Promise<number> {
     return Math.max(0, (await this.room()).roomBytes);
   }
 
-  /** Returns the disk's reserve, and the space that a copy can take besides that, with the `takenBytes` that it has. That is negative if others use the reserve. */
+  /**
+   * Returns the disk's reserve, the bytes that the copy `id` already occupies (`takenBytes`), and the total
+   * that it may occupy without touching the reserve (`roomBytes`). `roomBytes` can be negative if other files
+   * use the reserve.
+   */
   async room(id = ""): Promise<{ roomBytes: number; reserveBytes: number; takenBytes: number }> {
     const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
@@ -129,7 +151,10 @@ export class CopyFiles {
     return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes, takenBytes };
   }
 
-  /** Returns what deleted files take in the mounted copies that do not give that back, by the ids of these. */
+  /**
+   * Returns the space that deleted files still occupy in mounted copies that do not release it to the disk,
+   * by copy id.
+   */
   async deletedSpace(): Promise<Record<string, DeletedSpace>> {
     const found: Record<string, DeletedSpace> = {};
     for (const { id } of this.#files.values()) {
@@ -143,7 +168,7 @@ export class CopyFiles {
     return await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
   }
 
-  /** Creates a copy. Throws `already-exists`. */
+  /** Creates the file of a copy. Throws `already-exists` if this node already has it. */
   async create(file: VolumeCopy, options: Parameters<BlockCopy["create"]>[0]): Promise<BlockCopy> {
     if (this.#files.has(file.id)) {
       throw new RuntimeError("already-exists", `Cannot create copy "${file.id}": it exists`);
@@ -154,16 +179,23 @@ export class CopyFiles {
     return this.get(file.id);
   }
 
-  /** Returns the image in a volume's directory, which need not exist. Disposal ends its mount and daemons. */
+  /**
+   * Returns the draft disk image in a volume's directory. The file need not exist. Disposing of the result
+   * unmounts it and stops its daemons.
+   */
   openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
     const { blocks } = this.#options;
     const id = DRAFT + randomId().slice(DRAFT.length);
-    // restic fills the holes of files, and not every data path frees that space again.
+    // Skip zeros, because restic fills the holes of sparse files, and not every storage backend frees that
+    // space again.
     const copy = blocks.copy(id, imageIn(dir), { skipsZeros: true });
     return { copy, [Symbol.asyncDispose]: () => blocks.abort(id) };
   }
 
-  /** Makes the image in a volume's directory the file of a copy. Does nothing if there is none. */
+  /**
+   * Turns the draft disk image in a volume's directory into the file of a copy. Does nothing if there is no
+   * draft.
+   */
   adopt(file: VolumeCopy, dir: string): Promise<void> {
     return this.lock.run(file.id, async () => {
       if (!await exists(imageIn(dir)) || await this.has(file.id)) return;
@@ -174,7 +206,10 @@ export class CopyFiles {
     });
   }
 
-  /** Reverses {@linkcode adopt}, if the copy exists. Its daemons end. */
+  /**
+   * Moves a copy's file back into a volume's directory and stops its daemons, reversing {@linkcode adopt}.
+   * Does nothing if the copy does not exist.
+   */
   moveTo(id: string, dir: string): Promise<void> {
     return this.lock.run(id, async () => {
       if (!await this.has(id)) return;
@@ -185,12 +220,12 @@ export class CopyFiles {
     });
   }
 
-  /** Ends the export of a copy, after any call that was admitted before. */
+  /** Closes the export of a copy, after all calls that were admitted earlier have finished. */
   closeExport(id: string): Promise<void> {
     return this.lock.run(id, () => this.get(id).mirror.close());
   }
 
-  /** Ends all exports for good, because the machine shuts down. */
+  /** Closes all exports permanently, because the machine is shutting down. */
   async shutDown(): Promise<void> {
     this.isShutDown = true;
     await allDone(this.list().map(({ id }) => this.closeExport(id)));
@@ -202,7 +237,7 @@ export class CopyFiles {
     await Deno.link(this.#path(file), path);
   }
 
-  /** Ends the daemons of a copy and deletes it, if it exists. */
+  /** Stops the daemons of a copy and deletes its file, if it exists. */
   remove(id: string): Promise<void> {
     return this.lock.run(id, async () => {
       const file = this.#files.get(id);
@@ -214,7 +249,7 @@ export class CopyFiles {
     });
   }
 
-  /** Ends the mount of a copy at once, if it has one. Writes that wait then fail. */
+  /** Aborts the mount of a copy immediately, if it is mounted. Pending writes then fail. */
   async abortMount(id: string): Promise<void> {
     if (this.#files.has(id)) await this.get(id).holder.abort();
     else await this.#options.blocks.abort(id);
@@ -227,12 +262,15 @@ export class CopyFiles {
   }
 }
 
-/** Returns the path at which a volume's directory has its image for as long as no register lists that. */
+/**
+ * Returns the path of the draft disk image in a volume's directory. The image stays there until a register
+ * lists it as a copy.
+ */
 export function imageIn(dir: string): string {
   return `${dir}/image`;
 }
 
-/** Returns the error for a copy that this node should have. */
+/** Returns the error for a copy whose file is missing on this node. */
 export function missingFile(id: string): RuntimeError {
   return new RuntimeError("not-found", `Cannot use copy "${id}": its file is missing`);
 }

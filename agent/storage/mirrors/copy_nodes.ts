@@ -20,9 +20,12 @@ import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 
-/** Maximum number of nodes whose refusals a message names. */
+/** Maximum number of nodes whose reasons for rejecting a copy are listed in an error message. */
 const MAX_REASONS = 3;
-/** Share of its disk's reserve that a catch-up may plan to take: half of what a mirror may, so that it does not fail again at once. */
+/**
+ * Fraction of a disk's reserve that a resync may plan to use. It is half of what a mirror may use, so that
+ * the mirror does not fail again right after the resync.
+ */
 const RESYNC_SHARE = (1 - MIRROR_FLOOR) / 2;
 
 export interface CopyNodesOptions {
@@ -32,7 +35,7 @@ export interface CopyNodesOptions {
   enrolled: Pick<EnrolledNodes, "isDenied">;
 }
 
-/** Chooses the nodes for mirrors, and calls them. */
+/** Chooses the nodes for mirrors, and makes the calls to those nodes. */
 export class CopyNodes {
   readonly #options: CopyNodesOptions;
   readonly #linkChecks = new SingleFlight<number, never>();
@@ -54,13 +57,18 @@ export class CopyNodes {
     return this.#live().some((node) => node.id === nodeId && !conditionsOf(node).includes("disk"));
   }
 
-  /** Probes a node's machine; see {@linkcode measureLoss}. */
+  /**
+   * Measures the fraction of packets that are lost on the way to a node's machine. See {@linkcode
+   * measureLoss}.
+   */
   async loss(nodeId: string, options: ProbeSeries & { signal: AbortSignal }): Promise<number> {
     const address = this.#options.membership.locate(nodeId);
     return address === undefined ? 1 : await measureLoss(address, options);
   }
 
-  /** Reports whether a node's agent answers a call, and a message of full size, before `signal` aborts. */
+  /**
+   * Returns whether a node's agent responds both to a call and to a full-size packet before `signal` aborts.
+   */
   async isResponsive(nodeId: string, signal: AbortSignal): Promise<boolean> {
     const { core, membership, network } = this.#options;
     const address = membership.locate(nodeId);
@@ -85,7 +93,7 @@ export class CopyNodes {
     }
   }
 
-  /** Reports whether `node remove` is emptying a node. */
+  /** Returns whether `node remove` is moving the data off a node. */
   isLeaving(nodeId: string): boolean {
     return this.#options.core.nodes().some((node) => node.id === nodeId && isBeingRemoved(node));
   }
@@ -94,7 +102,10 @@ export class CopyNodes {
     return this.#options.network.client(CopyService, nodeId);
   }
 
-  /** Returns the live nodes that stay, in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Candidate.hasGroup}. */
+  /**
+   * Returns the live nodes that are not being removed, as candidates for a copy, in an order that depends on
+   * `key`. `groupNodes` lists the ids of the nodes for which {@linkcode Candidate.hasGroup} is true.
+   */
   candidates(
     key: string,
     { members = [], groupNodes = [] }: {
@@ -108,13 +119,17 @@ export class CopyNodes {
       const { name, header, member } = live.get(id)!;
       const tags = { ...member?.tags, ...header?.tags };
       const kind = exclusion({ id, name, tags, cordoned: header?.cordoned ?? false })?.kind;
-      // A cordon is for maintenance, which is not worth a copy of all data.
+      // Only a violated constraint makes a node lose its copy. A cordon is temporary maintenance, which is
+      // not worth copying all data.
       const eligible = { isEligible: kind === undefined, isIneligible: kind === "constraint" };
       return { id, name, zone: tags.zone, ...eligible, hasGroup: groupNodes.includes(id) };
     });
   }
 
-  /** Returns the first `count` of these nodes that can store a copy with this much data. Throws `precondition` if too few can. */
+  /**
+   * Returns the first `count` candidates that can store a copy of `neededBytes`. Throws `precondition` if too
+   * few can.
+   */
   async choose(
     candidates: readonly Candidate[],
     { count, neededBytes }: { count: number; neededBytes: number },
@@ -132,13 +147,16 @@ export class CopyNodes {
     throw new RuntimeError("precondition", `too few other nodes can store a copy${why}`);
   }
 
-  /** Returns why a node cannot store a new copy with this much data; empty if it can. */
+  /** Returns why a node cannot store a new copy of `neededBytes`, or "" if it can. */
   async refusal(nodeId: string, neededBytes: number): Promise<string> {
     if (!this.canStore(nodeId)) return "it cannot write to its disk";
     return await this.#probe({ nodeId }, { neededBytes }).then(({ refusal }) => refusal, reasonOf);
   }
 
-  /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. Unused images make way for `neededBytes`. */
+  /**
+   * Returns how many bytes the copy `id` (or a new copy, without `id`) can occupy on its node. The node
+   * deletes unused images if it has less than `neededBytes`.
+   */
   async room(
     { neededBytes, ...copy }: { id?: string; nodeId: string; neededBytes?: number },
     signal: AbortSignal,
@@ -146,19 +164,25 @@ export class CopyNodes {
     return (await this.#probe(copy, { neededBytes, signal })).roomBytes;
   }
 
-  /** Throws `exhausted` unless a copy's disk has room for a catch-up to this much data. One in sync needs only the room with which it stays so. */
+  /**
+   * Throws `exhausted` unless a copy's disk has space for a resync of `dataBytes`. A copy that is in sync
+   * needs only enough space to stay in sync.
+   */
   async requireSpace(
     { id, nodeId, isInSync }: MirrorCopy,
     { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
   ): Promise<void> {
-    // A mount waits for the answer of a copy in sync.
+    // Do not have images deleted for an in-sync copy, because a mount is waiting for this response.
     const neededBytes = isInSync ? 0 : dataBytes;
     const { roomBytes = Infinity, reserveBytes } = await this.#probe({ id, nodeId }, { neededBytes, signal });
     if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : RESYNC_SHARE) * reserveBytes) return;
     throw new RuntimeError("exhausted", "its disk is too full for its copy; free space there, or add a node");
   }
 
-  /** Asks a node for its room. Only one that has answered, and has too little, gets the time to delete unused images. */
+  /**
+   * Asks a node for its free space. Only if it responds and has too little is it asked again, with time to
+   * delete unused images.
+   */
   async #probe(
     { id: copyId, nodeId }: { id?: string; nodeId: string },
     { neededBytes = 0, signal }: { neededBytes?: number; signal?: AbortSignal },
@@ -169,7 +193,10 @@ export class CopyNodes {
     return await this.client(nodeId).probe({ ...request, reclaims: true }, { signal, timeoutMs: RECLAIM_MS });
   }
 
-  /** Returns the client through which the data path calls a mirror. `register` must be a chosen value that names this node as the holder. */
+  /**
+   * Returns the client through which the primary's storage layer calls a mirror. `register` must be a
+   * committed value that names this node as the primary.
+   */
   peer({ id, nodeId, nodeName }: MirrorCopy, register: Register): Peer {
     const copy = { id, register };
     const client = () => {

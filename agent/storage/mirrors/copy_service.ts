@@ -22,7 +22,10 @@ import type { Takeovers } from "./takeovers.ts";
 import type { Witness } from "./witness.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
-/** Returns the service for the other nodes that have copies. Exports listen on the IP address that `host` returns. */
+/**
+ * Returns the service that other nodes call to manage this node's copies. Exports listen on the IP address
+ * that `host` returns.
+ */
 export function copyService(
   { registers, files, directories, manager }: MirrorContext,
   { held, takeovers, witness, host }: {
@@ -32,7 +35,10 @@ export function copyService(
     host: () => string;
   },
 ): ServiceImpl<typeof CopyService> {
-  /** Persists the caller's register value, which fences off earlier holders, also after a restart. Returns the latest known value. */
+  /**
+   * Persists the caller's register value, which fences off earlier primaries even after a restart. Returns
+   * the latest known value.
+   */
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
     const base = copy?.register && plain(copy.register);
     if (!isRegister(base)) throw new RuntimeError("invalid", "Cannot use a copy: its register is malformed");
@@ -70,14 +76,16 @@ export function copyService(
       throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
     }
   };
-  /** Flushes volumes, and resolves once the caller has all their data. Throws if that stalls. */
+  /**
+   * Flushes volumes, and resolves once the calling node's copies have all their data. Throws if that stalls.
+   */
   const prepareMove = async (
     names: readonly string[],
     { call, role }: { call: HandlerContext; role: "destination" | "successor" },
   ) => {
     const movePeer = callerOf(call).nodeId;
     const { signal } = call;
-    // The first volume may be ready hours before the last.
+    // Keep all copies pinned until the end, because the first volume may be ready hours before the last.
     using pins = new DisposableStack();
     await Promise.all(
       names.map((name) => held.require(name)).map(async ({ mount, repairs }) => {
@@ -104,7 +112,7 @@ export function copyService(
     },
     async create(copy, call) {
       const value = await learn(copy);
-      // After a late call, the file would wait for an epoch that may never come.
+      // Reject a call from an earlier epoch. Its file would wait forever for an epoch that may never come.
       const canBeAdded = hasImage(value) && isSameEpoch(value, copy.register!);
       const isWanted = canBeAdded || stagedOf(value).some(({ id }) => id === copy.id);
       if (value.holder !== callerOf(call).nodeId || !isWanted) throw outdated(value);
@@ -122,9 +130,10 @@ export function copyService(
       blocks: await withMirror(copy, call, (mirror) => mirror.listData(range)),
     }),
     async checksums({ copy, first, count, blocks }, call) {
-      // The mirror refuses the empty list that an excessive count leaves.
+      // An excessive count leaves the list empty, which the mirror then rejects.
       if (count > 0 && count <= MAX_CHECKSUM_BLOCKS) blocks = blocksOf({ first, count });
-      // Read without the lock, for which a takeover and the holder's other calls would wait.
+      // Compute the checksums outside the lock, so that a takeover and the primary's other calls need not
+      // wait.
       const mirror = await withMirror(copy, call, (mirror) => Promise.resolve(mirror));
       const checksums = await mirror.checksums(blocks, call.signal);
       return { checksums: checksums as Uint8Array<ArrayBuffer> };
@@ -138,7 +147,8 @@ export function copyService(
       return {};
     },
     async judge({ register }, call) {
-      // Not stored, because a node with a full disk must still answer.
+      // Do not persist the register value here, because a node with a full disk must still be able to
+      // respond.
       const given = register && plain(register);
       if (!isRegister(given)) {
         throw new RuntimeError("invalid", "Cannot assess the copies of a volume: its register is malformed");
@@ -162,14 +172,18 @@ export function copyService(
       const check = () => requireHold(names, movePeer);
       check();
       await prepareMove(names, { call, role: "successor" });
-      // The hold can end during the flush, and the workloads then run again.
+      // Check the hold again when closing, because it can expire during the flush, and the workloads then run
+      // again.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};
     },
   };
 }
 
-/** Throws `precondition` for a copy that must not be overwritten. `file_maintenance.ts` sets it aside, and the holder then asks for a new one. */
+/**
+ * Throws `precondition` for a diverged or disputed copy, which must not be overwritten. `file_maintenance.ts`
+ * sets such a copy aside, and the primary then requests a new one.
+ */
 async function refuseDiverged(mirror: Mirror, { id, value }: { id: string; value: Register }): Promise<void> {
   const isKept = isDisputed(value, id) && !mirrorsInSync(value).some((copy) => copy.id === id);
   if (!isKept && !hasDiverged((await mirror.inspect()).stamp, value)) return;

@@ -1,5 +1,5 @@
 /**
- * Which nodes have the copies of a volume, and which copy is wrong if they differ.
+ * Decides which nodes store the copies of a volume, and which copy is wrong if they differ.
  *
  * @module
  */
@@ -8,8 +8,8 @@ import type { MirrorCopy, Register } from "../../volumes/core/register.ts";
 import { removeCopy } from "./steps.ts";
 
 /**
- * Maximum number of copies that a register lists, with those that are being replaced. At the limit, one that stays away is
- * given up first.
+ * Maximum number of copies that a register lists, including those that are being replaced. At the limit, a
+ * copy that has long been unreachable is discarded first.
  */
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;
 
@@ -17,39 +17,50 @@ export const MAX_LISTED_COPIES = MAX_COPIES + 2;
 export interface Candidate {
   id: string;
   name: string;
-  /** Its tag `zone`. */
+  /** The value of the node's `zone` tag. */
   zone?: string;
-  /** Whether the volume's workloads could run there now. */
+  /** Whether the volume's workloads could run on this node now. */
   isEligible: boolean;
-  /** Whether it has been ineligible for so long that an eligible node should get its copy. */
+  /** Whether the node has been ineligible for so long that its copy should move to an eligible node. */
   isIneligible?: boolean;
-  /** Whether it is the home of the group, or has a copy of the volume that this one follows; see {@linkcode leaderOf}. */
+  /**
+   * Whether the node is the group's home node, or has a copy of the group's leading volume; see {@linkcode
+   * leaderOf}.
+   */
   hasGroup: boolean;
 }
 
-/** The primary's view of nodes and copies, from which it plans their placement. */
+/** The primary's view of the nodes and copies, from which it plans where to place the copies. */
 export interface PlacementView {
-  /** In an order that is the same for all volumes of a group. */
+  /** The candidate nodes, in an order that is the same for all volumes of a group. */
   candidates: readonly Candidate[];
-  /** Ids of the copies that cannot return: their node was revoked or has lost the file, or they are disputed and behind. */
+  /**
+   * Ids of the copies that can never be used again: their node was revoked or has lost the file, or they are
+   * disputed and out of sync.
+   */
   gone: readonly string[];
-  /** Ids of the copies that have failed to catch up for a long time. */
+  /** Ids of the copies that have failed to resync for a long time. */
   overdue: readonly string[];
-  /** Ids of the copies whose node is being removed. That node is no candidate. */
+  /** Ids of the copies whose node is being removed. Such a node is not a candidate. */
   leaving?: readonly string[];
-  /** Id of a node that needs a copy for a move. */
+  /** Id of a node that needs a copy because the volume is moving there. */
   movePeer?: string;
   /** Sorts otherwise equal candidates for a new copy, best first. */
   forNewCopy?: (candidates: readonly Candidate[]) => Candidate[];
 }
 
-/** A change of the list of copies. The first of `candidates` that agrees gets the new one. */
+/**
+ * A change to a volume's list of copies. For `add`, the first of `candidates` that agrees gets the new copy.
+ */
 export type CopyChange = { kind: "add"; candidates: Candidate[]; replacesIneligible?: boolean } | {
   kind: "remove";
   id: string;
 };
 
-/** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
+/**
+ * Returns the next change to a volume's copies, or undefined if none is due. A copy that may still come back
+ * is kept until its replacement is in sync.
+ */
 export function nextChange(
   value: Register,
   { candidates, gone, overdue, leaving = [], movePeer, forNewCopy }: PlacementView,
@@ -108,8 +119,9 @@ export function nextChange(
 }
 
 /**
- * Returns the volume whose mirrors the others of its group follow, because a group fails over only to a node with all its volumes. It is
- * the first one with the most of its wanted mirrors on live nodes, so a new volume follows the older ones, whatever its name.
+ * Returns the leading volume of a group. The other volumes place their mirrors on the same nodes, because a
+ * group can fail over only to a node that has all its volumes. The leader is the first volume with the most
+ * wanted mirrors on live nodes, so a new volume follows the older ones regardless of its name.
  */
 export function leaderOf(
   volumes: readonly Register[],
@@ -124,8 +136,9 @@ export function leaderOf(
 }
 
 /**
- * Evaluates a comparison by majority. `differences` has the blocks in which each mirror differs from the primary, by mirror id. A
- * mirror is `outvoted` if another one agrees with the primary in all these blocks. `undecided` counts the remaining differing blocks.
+ * Evaluates a comparison of copies by majority. `differences` has the blocks in which each mirror differs
+ * from the primary, by mirror id. A mirror is `outvoted` if another mirror agrees with the primary in all
+ * those blocks. `undecided` counts the remaining differing blocks.
  */
 export function verdictOf(
   differences: ReadonlyMap<string, readonly number[]>,

@@ -1,29 +1,44 @@
 /**
- * The record of damage. After an error of the file system or a comparison with differences, a mirror is *disputed*: it may have intact
- * blocks that the primary's copy lacks, or the reverse. Neither is then copied over the other. A disputed mirror serves for as long as
- * it is in sync. Afterwards its file is set aside, and a new copy replaces it. See docs/explanations/mirrors.md.
+ * Tracks damage in a volume's register. After a file system error, or a comparison that finds differences, a
+ * mirror is *disputed*: it may have intact blocks that the primary's copy lacks, or the reverse. Neither copy
+ * is then overwritten with the other.
+ *
+ * A disputed mirror stays in service as long as it is in sync. Afterwards its file is set aside, and a new
+ * copy replaces it. See docs/explanations/mirrors.md.
  *
  * @module
  */
 import { copiesOf } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
-/** Number of disputed copies that a register remembers. It includes removed ones, because their nodes may be away. */
+/**
+ * Maximum number of disputed copies that a register remembers. Removed copies are included, because their
+ * nodes may be down.
+ */
 const MAX_DISPUTED = 32;
 
 type Fields = Pick<Mirroring, "disputed" | "hasError" | "errorCount">;
 
-/** Reports whether a copy and the primary's must not overwrite each other. */
+/**
+ * Returns whether a copy may differ from the primary's copy because of damage, so that neither may overwrite
+ * the other.
+ */
 export function isDisputed({ mirroring }: Register, id: string): boolean {
   return mirroring?.disputed?.includes(id) ?? false;
 }
 
-/** Reports whether the primary's error has followed another one. It may then be in all copies, so a further hand-over could circle. */
+/**
+ * Returns whether the primary's file system error follows an earlier one. The damage may then be in all
+ * copies, so handing the volume over again could go in circles.
+ */
 export function hasRepeatedError({ mirroring }: Register): boolean {
   return mirroring?.hasError === true && mirroring.errorCount! > 1;
 }
 
-/** Reports whether an error on record still protects all mirrors. Its mark in the superblock reaches them too, and must not count twice. */
+/**
+ * Returns whether a recorded file system error still marks all mirrors as disputed. The error flag in the
+ * superblock is replicated to the mirrors too, and must not be counted as a new error.
+ */
 export function isErrorOnRecord(value: Register): boolean {
   const { hasError = false, errorCount = 0 } = value.mirroring!;
   const mirrors = copiesOf(value).filter(({ id }) => id !== value.copyId);
@@ -40,12 +55,15 @@ export function afterError(value: Register): Fields {
   };
 }
 
-/** Returns the fields after the copies `ids`, one of which is the primary now, have continued with the data of the mirror among them. */
+/**
+ * Returns the updated dispute fields after the copies `ids`, which include the new primary, have continued
+ * with a mirror's data.
+ */
 export function afterSwitch(value: Register, ids: readonly string[]): Fields {
   return ids.some((id) => isDisputed(value, id)) ? { ...disputeAllBut(value, ids), hasError: false } : {};
 }
 
-/** Returns the fields that record the comparison of one mirror. */
+/** Returns the updated dispute fields after one mirror has been compared with the primary. */
 export function afterComparison(value: Register, { id, isEqual }: { id: string; isEqual: boolean }): Fields {
   if (value.mirroring!.hasError) return {};
   return dispute(value, isEqual ? { cleared: [id] } : { added: [id] });
