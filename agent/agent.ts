@@ -17,7 +17,7 @@ import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { enableListenerMigration, raiseKernelLimits } from "../runtime/kernel_limits.ts";
-import { findFloatingTraces, hasContainers, removeSubnet } from "../runtime/traces.ts";
+import { findFloatingLeftovers, hasContainers, removeSubnet } from "../runtime/host_leftovers.ts";
 import { loadToken, TOKEN_FILE } from "./api/token.ts";
 import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
@@ -275,7 +275,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
   try {
-    for (const address of await findFloatingTraces(config.entry?.addresses ?? [])) await address.remove();
+    for (const address of await findFloatingLeftovers(config.entry?.addresses ?? [])) await address.remove();
     await stopProxies(config.stateDir);
     await endProcesses(config, { log });
   } finally {

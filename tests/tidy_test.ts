@@ -23,7 +23,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/network/interface_names.ts",
     "runtime/network/probe/listening_sockets.ts",
     "runtime/network/probe/machine_ports.ts",
-    "runtime/traces.ts",
+    "runtime/host_leftovers.ts",
     "runtime/vm/host.ts",
     "runtime/vm/selection.ts",
     "runtime/volumes/generated_names.ts",

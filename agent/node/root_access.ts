@@ -36,7 +36,7 @@ import { ManagedMounts } from "../../runtime/managed_directories/mod.ts";
 export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
 export type { DeclaredPath, Destination, ManagedDirectory };
 export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
-export { type IdMaps, privateView } from "../../runtime/userns/private_view.ts";
+export { type IdMaps, mountAtPrivatePath } from "../../runtime/userns/private_mount.ts";
 export { packFiles, volumeSize } from "../../runtime/volumes/file_tools.ts";
 
 /**

@@ -12,7 +12,7 @@ import type { ContainerNetwork } from "../network/mod.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
 import { filesInMemory, type PreparedMounts } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
-import { endLostProcesses } from "./lost_processes.ts";
+import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { enterNetwork, inheritedNames, ownAddress } from "./network_modes.ts";
 import {
   containerInfo,
@@ -353,14 +353,14 @@ export class Creation {
     const pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, stdio);
     if (!this.#runtime.vm) this.#context.io.connect(id, pid);
-    if (this.#spec.diskBytes !== undefined) await this.#context.ownDisks.holdSpare(id);
+    if (this.#spec.diskBytes !== undefined) await this.#context.ownDisks.reserveSpareSpace(id);
   }
 
   async #endTask(): Promise<void> {
     const { id } = this.#spec;
     await endTask(this.#context, id, { stopSignal: this.#record.stopSignal, graceMs: 0 });
     // If containerd was killed in the meantime, the shim that it started is orphaned and must be killed here.
-    await endLostProcesses(this.#context, id);
+    await killOrphanedProcesses(this.#context, id);
   }
 
   async #start(signal: AbortSignal): Promise<void> {

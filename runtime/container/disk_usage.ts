@@ -10,7 +10,7 @@ import { mountsOf } from "../volumes/container_mounts.ts";
 import { imageUsage, treeUsage } from "../volumes/file_tools.ts";
 import { VOLUMES_DIR } from "../volumes/mod.ts";
 import { type EngineContext, snapshotKey } from "./context.ts";
-import { cgroupHierarchies, readIfThere } from "./lost_processes.ts";
+import { cgroupHierarchies, readIfThere } from "./orphaned_processes.ts";
 import { decodeJson, type EngineRecord } from "./record.ts";
 import { originalSpec } from "./task_namespace.ts";
 

@@ -6,7 +6,7 @@ import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
 import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
-import { readIfThere } from "./lost_processes.ts";
+import { readIfThere } from "./orphaned_processes.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 
 /** The watchdog's script without its comments, because it appears in the list of processes. */

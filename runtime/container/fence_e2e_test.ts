@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { TestDisk } from "../../tests/support/disk.ts";
 import { until } from "../../tests/support/until.ts";
 import { type Deadline, WatchdogFence } from "./fence.ts";
-import { removeCgroup } from "./lost_processes.ts";
+import { removeCgroup } from "./orphaned_processes.ts";
 
 Deno.test("the watchdog kills the processes of a container at its deadline, and no others", async () => {
   await using stack = new AsyncDisposableStack();

@@ -9,7 +9,7 @@ import type { Log } from "../lib/log.ts";
 import { TRIAL_ID } from "../network/contract.ts";
 import { type EngineContext, listContainers } from "./context.ts";
 import { removeKeptDisks } from "./kept_disks.ts";
-import { endLostProcesses, processOwners } from "./lost_processes.ts";
+import { killOrphanedProcesses, processOwners } from "./orphaned_processes.ts";
 import { decodeRecord } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { PROBE_ID } from "./runtime_check.ts";
@@ -77,7 +77,7 @@ export async function collectGarbage(
     for (const id of await processOwners(context)) {
       await exclusively(id, async () => {
         context.log.warn("killing orphaned processes that containerd no longer tracks", { id });
-        await endLostProcesses(context, id);
+        await killOrphanedProcesses(context, id);
       });
     }
   });

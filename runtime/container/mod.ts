@@ -53,7 +53,7 @@ import { Creation } from "./create.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
-import { areApart } from "./network_modes.ts";
+import { inDifferentNetworkNamespaces } from "./network_modes.ts";
 import { PauseCleanupProcesses } from "./pause_cleanup.ts";
 import { pauseTask } from "./pause_task.ts";
 import { processAgeMs } from "./processes.ts";
@@ -72,7 +72,7 @@ import { changeSources, replacedMounts } from "./mount_sources.ts";
 import { restartContainer } from "./restart.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
 import { runTrial } from "./trial.ts";
-import { KeptFiles, measureContainers } from "./usage.ts";
+import { measureContainers, OpenFileCache } from "./usage.ts";
 
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;
@@ -95,7 +95,7 @@ export class ContainerdEngine implements ContainerEngine {
   readonly #metrics: TaskMetrics;
   readonly #disk: NodeDisks;
   /** Open cgroup files, from which the resource usage of running containers is read. */
-  readonly #counters = new KeptFiles();
+  readonly #counters = new OpenFileCache();
   readonly #mutex = new KeyedLock();
   readonly #stopped = new AbortController();
   readonly #leftovers: Leftovers;
@@ -293,7 +293,7 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean> {
-    return areApart([a.pid, b.pid]);
+    return inDifferentNetworkNamespaces([a.pid, b.pid]);
   }
 
   async metrics(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {

@@ -13,7 +13,7 @@ import { parseMountTable, readMountTable } from "../volumes/mount_table.ts";
 import { isKernelPath } from "../volumes/names.ts";
 import { findReplacedMounts, type ReplacedMount, type RequestedMount } from "../volumes/replaced_sources.ts";
 import { type EngineContext, findTask } from "./context.ts";
-import { readIfThere } from "./lost_processes.ts";
+import { readIfThere } from "./orphaned_processes.ts";
 import { isProcessOf, processAgeMs } from "./processes.ts";
 import {
   decodeJson,

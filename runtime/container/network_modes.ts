@@ -61,7 +61,7 @@ export async function inheritedNames(
 }
 
 /** Returns whether two processes are in different network namespaces. Returns false if either has exited. */
-export async function areApart(pids: readonly [number, number]): Promise<boolean> {
+export async function inDifferentNetworkNamespaces(pids: readonly [number, number]): Promise<boolean> {
   const [a, b] = await Promise.all(
     pids.map((pid) => Deno.readLink(`/proc/${pid}/ns/net`).catch(ignoreMissing)),
   );

@@ -38,7 +38,7 @@ const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ${EXT
  * the inode tables later, which makes the loop device punch holes into the image.
  */
 const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
-/** Number and size in bytes of the files that {@linkcode OwnDisks.holdSpare} writes. */
+/** Number and size in bytes of the files that {@linkcode OwnDisks.reserveSpareSpace} writes. */
 const [SPARE_FILES, SPARE_FILE_BYTES] = [8, 32 << 10];
 
 /** Result of {@linkcode OwnDisks.open}. */
@@ -103,7 +103,7 @@ export class OwnDisks {
    * Occupies a few blocks and inodes until the next {@linkcode open}, because overlayfs cannot be mounted on a full file system. Call it
    * between the creation of a task and its start.
    */
-  async holdSpare(id: string): Promise<void> {
+  async reserveSpareSpace(id: string): Promise<void> {
     try {
       for (const path of sparePaths(this.#path(id))) {
         await Deno.writeFile(path, new Uint8Array(SPARE_FILE_BYTES), { mode: 0o600 });

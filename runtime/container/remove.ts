@@ -7,7 +7,7 @@ import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { keepDisk } from "./kept_disks.ts";
-import { endLostProcesses } from "./lost_processes.ts";
+import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import {
   decodeLabels,
   decodeRecord,
@@ -39,7 +39,8 @@ export async function removeContainer(
     await work();
   };
   const container = await retryWhileUnavailable(
-    async () => await findContainer(context, id, signal) ?? await standInFor(context, id, signal),
+    async () =>
+      await findContainer(context, id, signal) ?? await createPlaceholderRecord(context, id, signal),
     { signal, absenceMs },
   );
   let detaching: Promise<void> | undefined;
@@ -89,7 +90,7 @@ export async function removeContainer(
         io.release(id, { keepLog: true, labels }),
         specs.release(id),
         context.vms.release(id),
-        endLostProcesses(context, id),
+        killOrphanedProcesses(context, id),
       ])),
   ]);
   if (container === undefined) return;
@@ -134,7 +135,7 @@ export async function retireContainer(
  * Creates a placeholder container record for an orphaned task, because containerd can stop only tasks that
  * have a record. Returns undefined if there is no task.
  */
-async function standInFor(
+async function createPlaceholderRecord(
   context: EngineContext,
   id: string,
   signal?: AbortSignal,

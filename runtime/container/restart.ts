@@ -10,7 +10,7 @@ import type { ContainerNetwork } from "../network/mod.ts";
 import { mergeEnv, type SpecMount } from "../oci/spec.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
-import { endLostProcesses } from "./lost_processes.ts";
+import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { enterNetwork, ownAddress } from "./network_modes.ts";
 import {
   decodeJson,
@@ -180,7 +180,7 @@ class Restart {
     const beforeDelete = ({ pid }: Process) => this.#context.metrics.keepLast(id, pid);
     await endTask(this.#context, id, { process, stopSignal, graceMs: 0, beforeDelete, signal });
     // Orphaned processes, which containerd no longer manages, would write to the same layer.
-    if (process === undefined) await endLostProcesses(this.#context, id, { isOurs: true });
+    if (process === undefined) await killOrphanedProcesses(this.#context, id, { isOurs: true });
   }
 
   async #findSnapshot(signal: AbortSignal): Promise<void> {
@@ -291,7 +291,7 @@ class Restart {
     const { hasShortSlices, diskBytes } = this.#record.options;
     const pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, this.#stdio);
-    if (diskBytes !== undefined) await this.#context.ownDisks.holdSpare(this.#container.id);
+    if (diskBytes !== undefined) await this.#context.ownDisks.reserveSpareSpace(this.#container.id);
   }
 
   async #start(signal: AbortSignal): Promise<void> {

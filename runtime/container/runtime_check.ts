@@ -9,7 +9,7 @@ import { inUserNamespace } from "../oci/user_namespace.ts";
 import { FIRST_HOST_ID, IDS_PER_CONTAINER } from "../userns/id_ranges.ts";
 import type { UserNamespaces } from "../userns/mod.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { endLostProcesses, type ProcessOwner } from "./lost_processes.ts";
+import { killOrphanedProcesses, type ProcessOwner } from "./orphaned_processes.ts";
 import { TASK_TIMEOUT_MS } from "./task.ts";
 
 /**
@@ -235,7 +235,7 @@ export class ProbeContainer {
    */
   async #clear(): Promise<void> {
     this.#options.userNamespaces.release(PROBE_ID);
-    await endLostProcesses(this.#options, PROBE_ID, { isOurs: true });
+    await killOrphanedProcesses(this.#options, PROBE_ID, { isOurs: true });
   }
 }
 

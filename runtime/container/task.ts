@@ -11,7 +11,7 @@ import { isUncertain, RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
-import { endLostProcesses } from "./lost_processes.ts";
+import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { isProcessOf } from "./processes.ts";
 
 /** Timeout of calls that start a runtime, in milliseconds. It is long because some sandboxes start slowly. */
@@ -65,11 +65,11 @@ export async function createTask(
   } catch (error) {
     const bundle = leftoverBundle(error, { namespace: client.namespace, id });
     if (bundle === undefined) {
-      if (mayBeOfRuntime(error)) await context.onRuntimeFailure?.();
+      if (isRuntimeFailure(error)) await context.onRuntimeFailure?.();
       throw error;
     }
     log.warn("removing a directory that an earlier run of this container left behind", { id, bundle });
-    await endLostProcesses(context, id, { isOurs: true });
+    await killOrphanedProcesses(context, id, { isOurs: true });
     await removeBundle(bundle);
     return await create();
   }
@@ -122,7 +122,7 @@ export async function endTask(context: TaskContext, id: string, options: EndTask
       const process = known ?? await findTask(context, id, options.signal);
       if (process?.status === Status.UNKNOWN) {
         context.log.warn("the shim of a container hangs, killing it with the container", { id });
-        await endLostProcesses(context, id, { isOurs: true });
+        await killOrphanedProcesses(context, id, { isOurs: true });
       } else if (process !== undefined) {
         wasStarted &&= process.status !== Status.CREATED;
         if (isAlive(process)) await stopProcess(context, id, { ...options, process, killAtMs });
@@ -162,7 +162,7 @@ async function resumeForStop(
  * Returns whether the error is a failure of the OCI runtime, other than a command that is missing from the
  * image.
  */
-function mayBeOfRuntime(error: unknown): boolean {
+function isRuntimeFailure(error: unknown): boolean {
   return error instanceof RuntimeError && error.message.includes("OCI runtime") &&
     !error.message.includes('exec: "');
 }

@@ -9,7 +9,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import { checkUserIds, inUserNamespace } from "../oci/user_namespace.ts";
-import { planDirectoryMounts, planLayerMounts } from "../userns/second_mounts.ts";
+import { planDirectoryMounts, planLayerMounts } from "../userns/id_mapped_mounts.ts";
 import type { EngineContext } from "./context.ts";
 import { ENGINE_PREFIX } from "./record.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";

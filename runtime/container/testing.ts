@@ -25,7 +25,7 @@ import { ContainerMounts } from "../volumes/container_mounts.ts";
 import { DirectoryMounts } from "../volumes/directory_mounts.ts";
 import { VolumeStore } from "../volumes/mod.ts";
 import { type EngineContext, type Images, listContainers } from "./context.ts";
-import { shimSocket } from "./lost_processes.ts";
+import { shimSocket } from "./orphaned_processes.ts";
 import { ContainerdEngine } from "./mod.ts";
 import { OwnDisks } from "./own_disks.ts";
 import { Allowlist } from "../allowlist.ts";

@@ -4,7 +4,7 @@ import { ContainerSchema } from "../../proto/gen/containerd/services/containers/
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { leftoverBundle } from "./task.ts";
-import { cgroupHierarchies, parseShim } from "./lost_processes.ts";
+import { cgroupHierarchies, parseShim } from "./orphaned_processes.ts";
 import {
   decodeLabels,
   decodeRecord,

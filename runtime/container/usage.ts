@@ -21,7 +21,7 @@ type CgroupUsage = Omit<ContainerUsage, "clockUs" | "networkInBytes" | "networkO
  */
 export async function measureContainers(
   containers: readonly Pick<ContainerInfo, "id" | "pid">[],
-  { namespace, files, root = CGROUP_ROOT }: { namespace: string; files: KeptFiles; root?: string },
+  { namespace, files, root = CGROUP_ROOT }: { namespace: string; files: OpenFileCache; root?: string },
 ): Promise<Map<string, ContainerUsage>> {
   const measured = new Map<string, ContainerUsage>();
   const read = textOrNone(files, `${root}/cgroup.controllers`) === "" ? legacyUsage : unifiedUsage;
@@ -39,7 +39,7 @@ export async function measureContainers(
   return measured;
 }
 
-function legacyUsage(files: KeptFiles, root: string, path: string): CgroupUsage {
+function legacyUsage(files: OpenFileCache, root: string, path: string): CgroupUsage {
   const read = (controller: string, file: string) =>
     files.read(`${root}/${controller}/${path}/${controller}.${file}`);
   const cached = sumOf(read("memory", "stat"), /^total_(?:in)?active_file (\d+)$/gm);
@@ -53,7 +53,7 @@ function legacyUsage(files: KeptFiles, root: string, path: string): CgroupUsage 
   };
 }
 
-function unifiedUsage(files: KeptFiles, root: string, path: string): CgroupUsage {
+function unifiedUsage(files: OpenFileCache, root: string, path: string): CgroupUsage {
   const read = (file: string) => files.read(`${root}/${path}/${file}`);
   const cached = sumOf(read("memory.stat"), /^(?:in)?active_file (\d+)$/gm);
   const disk = textOrNone(files, `${root}/${path}/io.stat`); // the file is missing if the io controller is disabled
@@ -88,7 +88,7 @@ export function sumOf(text: string, pattern: RegExp): number {
   return [...text.matchAll(pattern)].reduce((sum, [, value]) => sum + Number(value), 0);
 }
 
-function textOrNone(files: KeptFiles, path: string): string {
+function textOrNone(files: OpenFileCache, path: string): string {
   try {
     return files.read(path);
   } catch {
@@ -100,7 +100,7 @@ function textOrNone(files: KeptFiles, path: string): string {
  * Reads small kernel files that are polled, such as cgroup counters. Keeps them open between reads, because opening a
  * file takes longer than reading it. Disposal closes them.
  */
-export class KeptFiles implements Disposable {
+export class OpenFileCache implements Disposable {
   /** Open files by path, with the time of their last read. */
   readonly #open = new Map<string, { file: Deno.FsFile; readMs: number }>();
   readonly #buffer = new Uint8Array(BUFFER_BYTES);

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { KeptFiles, measureContainers } from "./usage.ts";
+import { measureContainers, OpenFileCache } from "./usage.ts";
 
 Deno.test("the unified cgroup hierarchy is measured, without containers that have ended", async () => {
   const root = await Deno.makeTempDir({ prefix: "hc-usage-" });
@@ -15,7 +15,7 @@ Deno.test("the unified cgroup hierarchy is measured, without containers that hav
   await Deno.mkdir(`${root}/ns/a`, { recursive: true });
   for (const [name, text] of Object.entries(files)) await Deno.writeTextFile(`${root}/ns/a/${name}`, text);
   const containers = ["a", "gone"].map((id) => ({ id, pid: Deno.pid }));
-  using counters = new KeptFiles();
+  using counters = new OpenFileCache();
   const measure = () => measureContainers(containers, { namespace: "ns", files: counters, root });
   await measure();
   await Deno.writeTextFile(`${root}/ns/a/pids.current`, "8\n");

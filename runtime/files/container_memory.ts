@@ -5,7 +5,7 @@
 
 import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
-import { readIfThere } from "../container/lost_processes.ts";
+import { readIfThere } from "../container/orphaned_processes.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 

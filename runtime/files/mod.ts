@@ -14,7 +14,7 @@ import type { ProcessSpec } from "../io/process_spec.ts";
 import { AbortScope } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
-import { openEndedRoot } from "./ended_root.ts";
+import { openStoppedRoot } from "./stopped_root.ts";
 import type { ContainerRoot, FileAccess, FilePart, FileUpload } from "./file_access.ts";
 import { PathError } from "./foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
@@ -220,7 +220,7 @@ export class ContainerFiles implements FileAccess {
           ...folders.split(mount),
         })),
       };
-      return { ...await openEndedRoot(parts), writesToNode: false, owner: ownerOf(spec) };
+      return { ...await openStoppedRoot(parts), writesToNode: false, owner: ownerOf(spec) };
     } catch (error) {
       const message = `Cannot copy files of container "${id}": ${reasonOf(error)}`;
       throw new RuntimeError("precondition", message, { cause: error });

@@ -5,7 +5,7 @@ import type { Log } from "../lib/log.ts";
 import { mountsOfManagedDirectory } from "./layers.ts";
 import { forgetLastPass, lastPassMs, listEdits, summarizeEdits } from "./late_edits.ts";
 import type { ManagedMounts } from "./mod.ts";
-import { shutOutShells } from "./stale_shells.ts";
+import { evictShells } from "./stale_shells.ts";
 import { DISK_ENTRIES } from "../volumes/names.ts";
 
 interface Inspecting {
@@ -47,7 +47,7 @@ export async function inspectOldDirectory(id: string, inspecting: Inspecting): P
   if (original !== undefined) {
     using _lock = await store.lock(id);
     if (!await exists(original)) return; // the old directory was moved back to its path
-    await shutOutShells(original).catch((error) =>
+    await evictShells(original).catch((error) =>
       log.warn("cannot block access to the old directory that a managed directory has replaced", {
         path,
         reason: reasonOf(error),

@@ -90,7 +90,7 @@ export function liveMountsIn(
  * Returns whether a live mount stays unbindable in a new mount namespace, which is where a container runtime
  * creates its bind mounts. Some kernels drop the flag in a new namespace.
  */
-export async function barsContainers(managed: ManagedDirectory): Promise<boolean> {
+export async function isUnbindableInNewNamespace(managed: ManagedDirectory): Promise<boolean> {
   const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];
   const { stdout } = await runCommand({
     program: "unshare",

@@ -63,7 +63,7 @@ export class ManagedMounts {
     }
     using parent = openWithoutLinks(dirname(path));
     using bare = parent.open(basename(path));
-    if (!isMountPoint && (hasDiskAt(path) || !isBare(bare))) {
+    if (!isMountPoint && (hasDiskAt(path) || !isEmpty(bare))) {
       throw refusal(managed, "other files are at that path now; unmount them, or move them away");
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
@@ -214,7 +214,7 @@ export class ManagedMounts {
 }
 
 /** Returns whether a directory is empty. */
-export function isBare({ path }: ForeignFile): boolean {
+export function isEmpty({ path }: ForeignFile): boolean {
   return readdirSync(path).length === 0;
 }
 

@@ -8,9 +8,9 @@ import { MIN_COPY_BYTES } from "../mirror/contract.ts";
 import { copyNodes } from "../mirror/testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../mirror/testing/store_node.ts";
 import { managedMounts, parseMountTable } from "../volumes/mount_table.ts";
-import { copyInto, disarm } from "../volumes/setuid_files.ts";
+import { copyInto, removeSetuidAndDevices } from "../volumes/setuid_files.ts";
 import { ManagedDirectoryConsent } from "./consent.ts";
-import { barsContainers, leadsTo, mountsOfManagedDirectory } from "./layers.ts";
+import { isUnbindableInNewNamespace, leadsTo, mountsOfManagedDirectory } from "./layers.ts";
 import { blockManagedDirectories, ManagedDirectoryTransitions, type Remains } from "./transitions.ts";
 import { ManagedMounts } from "./mod.ts";
 import { ManagedDirectoryStore } from "./store.ts";
@@ -66,7 +66,7 @@ Deno.test("a covered path is live or fails, and its original leaves the project"
     path,
     store.dataDir,
   );
-  assert.equal(await barsContainers(cover), asRunc !== "");
+  assert.equal(await isUnbindableInNewNamespace(cover), asRunc !== "");
   // As after a boot.
   mounts.unblock(cover);
   assert.match(await shell('busybox touch "$1/new"', path), /not permitted/);
@@ -174,7 +174,7 @@ Deno.test("a released folder loses setuid bits and devices, but not setgid folde
     'cd "$1"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
     site.volume,
   );
-  await disarm(site.volume);
+  await removeSetuidAndDevices(site.volume);
   assert.equal(
     await shell('cd "$1"; stat -c "%n %a" . *', site.volume),
     ". 2775\nphoto 755\nwhiteout 0",

@@ -4,12 +4,12 @@ import { diskLevelOf, formatSize } from "../disk_level.ts";
 import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, isEmptyDirectory, removeAll, syncDirectory } from "../lib/files.ts";
-import { type IdMaps, privateView } from "../userns/private_view.ts";
+import { type IdMaps, mountAtPrivatePath } from "../userns/private_mount.ts";
 import { unpackFiles, volumeSize } from "../volumes/file_tools.ts";
 import { LiveCopy } from "../volumes/live_copy.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { DISK_ENTRIES, nameWithTime } from "../volumes/names.ts";
-import { disarm } from "../volumes/setuid_files.ts";
+import { removeSetuidAndDevices } from "../volumes/setuid_files.ts";
 import { UnsyncedChanges } from "../volumes/sync_changes.ts";
 import { ManagedMounts } from "./mod.ts";
 import type { Entry } from "./mount_calls.ts";
@@ -124,8 +124,8 @@ export class PlainCopy implements Disposable {
 
   async begin(signal: AbortSignal): Promise<void> {
     const files = this.#held.use(await this.#mounts.openFiles(this.destination));
-    const isDisarmed = !this.destination.isPrivate;
-    const options = { target: await this.#mountDraft(), isDisarmed };
+    const omitsSetuidAndDevices = !this.destination.isPrivate;
+    const options = { target: await this.#mountDraft(), omitsSetuidAndDevices };
     this.#live = { files, copy: this.#held.use(new LiveCopy(files, options)) };
     await this.#live.copy.begin(signal);
     await this.#checked();
@@ -160,7 +160,7 @@ export class PlainCopy implements Disposable {
     for (const name of await readdir(files)) await removeAll(`${files}/${name}`);
     const { isPrivate } = this.destination;
     await unpackFiles(files, archive, signal, isPrivate ? [] : ["--xattrs-exclude=security.capability"]);
-    if (!isPrivate) await disarm(files, signal);
+    if (!isPrivate) await removeSetuidAndDevices(files, signal);
     await unsynced.sync(signal);
     await this.#checked();
   }
@@ -253,7 +253,7 @@ export class PlainCopy implements Disposable {
     const { idMaps } = this.destination;
     using files = this.#draft.openOrCreate(FILES);
     if (idMaps !== undefined) await Deno.chown(files.path, idMaps.uid[0].outside, idMaps.gid[0].outside);
-    return this.#held.use(await privateView(files, { idMaps, isReadOnly: false })).path;
+    return this.#held.use(await mountAtPrivatePath(files, { idMaps, isReadOnly: false })).path;
   }
 
   async #missingBytes(signal: AbortSignal): Promise<number> {

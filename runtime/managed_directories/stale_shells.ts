@@ -17,15 +17,15 @@ import script from "./renew_directories.pl" with { type: "text" };
  * ancestors. All files are moved to the new directories, which changes their ctime. Only root may have write
  * access to the parent of `tree`. Throws if a directory cannot be replaced.
  */
-export async function shutOutShells(tree: string): Promise<void> {
+export async function evictShells(tree: string): Promise<void> {
   using files = openWithoutLinks(tree);
   const paths = new Set(await enteredDirectories(files));
   for (const path of paths) paths.add(dirname(path));
   await renew(tree, [...paths]);
 }
 
-/** Moves files back into a tree if {@linkcode shutOutShells} crashed while it was moving them. */
-export function mendTree(tree: string): Promise<void> {
+/** Moves files back into a tree if {@linkcode evictShells} crashed while it was moving them. */
+export function repairTree(tree: string): Promise<void> {
   return renew(tree, []);
 }
 

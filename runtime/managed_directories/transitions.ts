@@ -6,9 +6,9 @@ import { exists, ignoreMissing, syncDirectory } from "../lib/files.ts";
 import { mountsAt } from "../volumes/mount_table.ts";
 import { isWithin, nameWithTime } from "../volumes/names.ts";
 import { hasDiskAt, mountsOfManagedDirectory } from "./layers.ts";
-import { isBare, ManagedMounts, refusal } from "./mod.ts";
+import { isEmpty, ManagedMounts, refusal } from "./mod.ts";
 import { locationOf, type ManagedDirectory } from "./store.ts";
-import { mendTree } from "./stale_shells.ts";
+import { repairTree } from "./stale_shells.ts";
 
 /**
  * What is left at a path when it stops being a managed directory: the old directory, or nothing. A mount
@@ -119,7 +119,7 @@ export class ManagedDirectoryTransitions {
 
   async #putBack(managed: ManagedDirectory): Promise<void> {
     const oldDirectory = managed.original!;
-    if (await exists(oldDirectory)) await mendTree(oldDirectory);
+    if (await exists(oldDirectory)) await repairTree(oldDirectory);
     await this.#vacate(managed, oldDirectory);
     await Deno.remove(dirname(oldDirectory)).catch(ignoreMissing);
   }
@@ -144,7 +144,7 @@ export class ManagedDirectoryTransitions {
       if (managed.isMountPoint) return bare && mounts.thaw(managed, bare);
       if (bare !== undefined) calls.setImmutable(bare, false);
       if (source !== undefined) calls.rename({ parent: source, name: basename(directory!) }, entry);
-      else if (bare !== undefined && isBare(bare)) calls.removeEmpty(entry);
+      else if (bare !== undefined && isEmpty(bare)) calls.removeEmpty(entry);
     } catch (error) {
       if (failing !== undefined) mounts.block({ ...managed, movedTo: path });
       throw error;

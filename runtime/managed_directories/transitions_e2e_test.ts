@@ -11,7 +11,7 @@ import { lastPassMs, noteLastPass } from "./late_edits.ts";
 import { ManagedMounts } from "./mod.ts";
 import type { ManagedDirectory } from "./store.ts";
 import { PlainCopy } from "./plain_copy.ts";
-import { shutOutShells } from "./stale_shells.ts";
+import { evictShells } from "./stale_shells.ts";
 import { FAILS, OpenShell, shell } from "./testing.ts";
 import { blockManagedDirectories, ManagedDirectoryTransitions } from "./transitions.ts";
 
@@ -161,7 +161,7 @@ Deno.test("shells in a folder and its subfolders fail until they enter it anew",
   assert.equal(await inner.run("cd .; cat rows"), "live");
   // As after a restore.
   site.mounts.uncover(managed);
-  await shutOutShells(site.volume);
+  await evictShells(site.volume);
   await assertShutOut();
   // As after a crash among the renames.
   await shell(

@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { readCounters } from "../container/lost_processes.ts";
+import { readCounters } from "../container/orphaned_processes.ts";
 import { valueOf } from "../container/usage.ts";
 import { CGROUP_ROOT } from "../lib/mounts.ts";
 

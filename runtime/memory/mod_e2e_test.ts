@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
-import { removeCgroup } from "../container/lost_processes.ts";
+import { removeCgroup } from "../container/orphaned_processes.ts";
 import { runCommand } from "../lib/command.ts";
 import { silentLog } from "../lib/log.ts";
 import type { Command } from "../volumes/sandbox.ts";
 import { MemoryCgroup } from "./cgroup.ts";
-import { firstToDie } from "./first_to_die.ts";
+import { withOomKillPriority } from "./oom_priority.ts";
 import { NodeMemory } from "./mod.ts";
 import { OomKills } from "./oom_kills.ts";
 
@@ -57,7 +57,7 @@ Deno.test("a full memory ends the backup, then the culprit, and never the databa
   const kills = new OomKills(all);
   const database = await container("database", 512);
   const leak = await container("leak", 512);
-  const backup = start(firstToDie({ program: "perl", args: ALLOCATOR }, namespace));
+  const backup = start(withOomKillPriority({ program: "perl", args: ALLOCATOR }, namespace));
   assert.deepEqual([await database(35), await backup(25), await leak(45)], [true, true, true]);
   assert.deepEqual([await backup(0), await leak(100), await database(0)], [false, false, true]);
   assert.deepEqual(["database", "leak", "leak"].map((id) => kills.take(id)), [undefined, "node", undefined]);

@@ -1,5 +1,5 @@
 import { readdirSync } from "node:fs";
-import { readCounters } from "../container/lost_processes.ts";
+import { readCounters } from "../container/orphaned_processes.ts";
 import { sumOf } from "../container/usage.ts";
 
 /**

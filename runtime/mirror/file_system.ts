@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { open, statfs } from "node:fs/promises";
 import { basename } from "node:path";
-import { readCounters, readIfThere } from "../container/lost_processes.ts";
+import { readCounters, readIfThere } from "../container/orphaned_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
 import { type ForeignFile, openRoot } from "../files/foreign_trees.ts";
 import { touchAndSync } from "../files/perl_calls.ts";

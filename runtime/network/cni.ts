@@ -1,7 +1,7 @@
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
-import { type AddressRange, addressRanges } from "./resting_addresses.ts";
+import { type AddressRange, addressRanges } from "./freed_addresses.ts";
 import type { Subnet } from "./subnet.ts";
 
 /** Version of the CNI specification; the newest that all plugins of Debian 12 support. */

@@ -58,7 +58,7 @@ import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { PROBE_ID_PREFIX, type ProbeNetwork, probeRules } from "./probe/probe_network.ts";
 import { PortForwarding } from "./published_ports.ts";
 import { resetClients, resetConnections } from "./resets.ts";
-import { addressRanges, RestingAddresses } from "./resting_addresses.ts";
+import { addressRanges, RecentlyFreedAddresses } from "./freed_addresses.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
@@ -141,7 +141,7 @@ export class ContainerNetworks implements Network {
   readonly #records: NetworkRecords;
   readonly #netns: NetnsDriver;
   readonly #cni: CniDriver;
-  readonly #resting: RestingAddresses;
+  readonly #resting: RecentlyFreedAddresses;
   readonly #links: VethLinks;
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
@@ -177,7 +177,7 @@ export class ContainerNetworks implements Network {
     this.#records = new NetworkRecords(`${options.dataDir}/network/records`);
     this.#netns = new NetnsDriver({ mounts: options.mounts });
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
-    this.#resting = new RestingAddresses(() => this.#usable);
+    this.#resting = new RecentlyFreedAddresses(() => this.#usable);
     this.#isolation = new Isolation({
       subnet: this.#subnet,
       virtualNetwork,

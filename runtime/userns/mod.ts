@@ -10,7 +10,7 @@ import { directories } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { IDS_PER_CONTAINER } from "./id_ranges.ts";
 import type { MountCalls, OpenNamespace } from "./mount_calls.ts";
-import type { SecondMount } from "./second_mounts.ts";
+import type { IdMappedMount } from "./id_mapped_mounts.ts";
 
 /**
  * Name of the directory in which {@linkcode UserNamespaces.enable} makes a test mount. No container can have
@@ -117,7 +117,7 @@ export class UserNamespaces {
   async mount(
     id: string,
     { mounts, ids, netnsPath }: {
-      mounts: readonly SecondMount[];
+      mounts: readonly IdMappedMount[];
       ids: Promise<OpenNamespace>;
       netnsPath: string;
     },
@@ -160,7 +160,7 @@ export class UserNamespaces {
     return directories(this.#dir);
   }
 
-  #mount(mounts: readonly SecondMount[], ids: OpenNamespace): void {
+  #mount(mounts: readonly IdMappedMount[], ids: OpenNamespace): void {
     for (const mount of mounts) this.#calls.mountMapped(mount, ids);
   }
 }

@@ -2,7 +2,7 @@ import { basename, dirname } from "node:path";
 import { cString, lastErrno, libc, libcAsync } from "../deno/c_library.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import type { SecondMount } from "./second_mounts.ts";
+import type { IdMappedMount } from "./id_mapped_mounts.ts";
 
 /** Numbers of system calls, which are the same on every architecture. */
 const [SYS_OPEN_TREE, SYS_MOVE_MOUNT, SYS_MOUNT_SETATTR] = [428n, 429n, 442n];
@@ -160,7 +160,7 @@ export class MountCalls {
    * Creates an ID-mapped bind mount of a directory. The mount translates file owners: an id on the disk refers to the user or group
    * with this id in the user namespace `users`.
    */
-  mountMapped(mount: SecondMount, users: OpenNamespace): void {
+  mountMapped(mount: IdMappedMount, users: OpenNamespace): void {
     this.#mountTree(mount, users);
   }
 
@@ -170,7 +170,7 @@ export class MountCalls {
    */
   mountCopy(
     source: Pick<ForeignFile, "path">,
-    mount: Pick<SecondMount, "target" | "isReadOnly" | "propagation">,
+    mount: Pick<IdMappedMount, "target" | "isReadOnly" | "propagation">,
   ): void {
     this.#mountTree({ ...mount, source: source.path, isRecursive: true });
   }
@@ -220,7 +220,7 @@ export class MountCalls {
 
   #mapOwners(
     tree: number,
-    { source, isRecursive, isMappingOptional, users }: SecondMount & { users: OpenNamespace },
+    { source, isRecursive, isMappingOptional, users }: IdMappedMount & { users: OpenNamespace },
   ): void {
     const mapping = { set: MOUNT_ATTR_IDMAP, users };
     if (this.#setAttributes(tree, { ...mapping, isRecursive })) return;
@@ -230,7 +230,7 @@ export class MountCalls {
     this.#setAttributes(tree, mapping);
   }
 
-  #mountTree(mount: SecondMount, users?: OpenNamespace): void {
+  #mountTree(mount: IdMappedMount, users?: OpenNamespace): void {
     const { source, target, isReadOnly, isRecursive } = mount;
     const { syscallOfMounts, close } = libc;
     const flags = BigInt(OPEN_TREE_CLONE | O_CLOEXEC) | (isRecursive ? AT_RECURSIVE : 0n);

@@ -26,7 +26,7 @@ async function compared(entries: string[], options: Times & { maxChanges?: numbe
   try {
     await Deno.mkdir(`${dir}/d/e`, { recursive: true });
     for (const file of FILES) await Deno.writeTextFile(`${dir}/${file}`, "");
-    await changes.distrust(dir, { signal });
+    await changes.markForComparison(dir, { signal });
     return FILES.filter((file) => Deno.statSync(`${dir}/${file}`).mtime!.getTime() < 1_000);
   } finally {
     await Deno.remove(dir, { recursive: true });

@@ -4,7 +4,7 @@ import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../file
 import { withoutSetuid } from "../oci/setuid_filter.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
-import { propagationOf } from "../userns/second_mounts.ts";
+import { propagationOf } from "../userns/id_mapped_mounts.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";
 import { isWithin, volumePart } from "./names.ts";
 import {
@@ -25,7 +25,7 @@ import {
   needsManagedMount,
   readMountTable,
 } from "./mount_table.ts";
-import { partBehind } from "./foreign_managed_mounts.ts";
+import { backingVolumePart } from "./foreign_managed_mounts.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { applicationByLabels } from "./application_label.ts";
@@ -248,7 +248,7 @@ export class DirectoryMounts {
    */
   #openLive(managed: ManagedMount, path: string): ForeignFile {
     const volumesDir = Deno.realPathSync(this.#options.volumesDir);
-    const { dataPath, subpath } = partBehind(managed, { table: readMountTable(), volumesDir });
+    const { dataPath, subpath } = backingVolumePart(managed, { table: readMountTable(), volumesDir });
     using data = openRoot(dataPath);
     return data.open(posix.join(subpath, posix.relative(managed.path, path)));
   }

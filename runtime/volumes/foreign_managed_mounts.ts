@@ -9,7 +9,7 @@ import { isWithin, volumePart } from "./names.ts";
  * Returns the error for a container that mounts a managed directory whose files are currently not on this
  * node.
  */
-export function awayError({ path }: ManagedMount): RuntimeError {
+export function filesUnavailableError({ path }: ManagedMount): RuntimeError {
   const reason =
     'this managed directory is not available on this node now; "hypercore check" shows where its files are';
   return new RuntimeError("unavailable", `Cannot mount "${path}": ${reason}`);
@@ -17,9 +17,9 @@ export function awayError({ path }: ManagedMount): RuntimeError {
 
 /**
  * Returns the location of a managed directory's files in `volumesDir`. Unlike the directory's live mount,
- * this location can be bind-mounted. Throws {@linkcode awayError}.
+ * this location can be bind-mounted. Throws {@linkcode filesUnavailableError}.
  */
-export function partBehind(
+export function backingVolumePart(
   managed: ManagedMount,
   { table, volumesDir }: { table: readonly HostMount[]; volumesDir: string },
 ): { dataPath: string; subpath: string } {
@@ -28,6 +28,6 @@ export function partBehind(
     .flatMap(({ path, root }) =>
       volumePart(posix.join(path, posix.relative(root, live!.root)), volumesDir) ?? []
     );
-  if (part === undefined) throw awayError(managed);
+  if (part === undefined) throw filesUnavailableError(managed);
   return part;
 }

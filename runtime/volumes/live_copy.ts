@@ -34,8 +34,8 @@ const FIND_LINKS =
 const OVERLAY_WORK = "work";
 /** Exit codes of rsync that are expected while the source is still being written. */
 const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
-/** Options of rsync for {@linkcode LiveCopyOptions.isDisarmed}. */
-const DISARMED = ["--no-devices", "--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
+/** Options of rsync for {@linkcode LiveCopyOptions.omitsSetuidAndDevices}. */
+const WITHOUT_SETUID_AND_DEVICES = ["--no-devices", "--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
 
 /** An operation that copies files that are in use, in the three steps of {@linkcode LiveCopy}. */
 export interface StagedCopy extends Disposable {
@@ -55,7 +55,7 @@ export interface LiveCopyOptions {
   /** Whether `target` is in a volume's disk image. Not needed if the image is mounted at `target` itself. */
   isInImage?: boolean;
   /** Whether to leave out device files, and to strip setuid bits, setgid bits and capabilities from files. */
-  isDisarmed?: boolean;
+  omitsSetuidAndDevices?: boolean;
   /** Names of top-level entries of the source that are not copied. */
   omitted?: readonly string[];
   /**
@@ -98,7 +98,8 @@ export class LiveCopy implements StagedCopy {
    */
   constructor(
     source: string | ForeignFile,
-    { target, root = target, isInImage = false, isDisarmed, omitted = [], onProgress }: LiveCopyOptions,
+    { target, root = target, isInImage = false, omitsSetuidAndDevices, omitted = [], onProgress }:
+      LiveCopyOptions,
   ) {
     const isPath = typeof source === "string";
     this.#source = isPath
@@ -108,7 +109,10 @@ export class LiveCopy implements StagedCopy {
     this.#target = target;
     this.#root = root;
     this.#isInImage = isInImage;
-    this.#omissions = [...isDisarmed ? DISARMED : [], ...omitted.map((name) => `--exclude=/${name}`)];
+    this.#omissions = [
+      ...omitsSetuidAndDevices ? WITHOUT_SETUID_AND_DEVICES : [],
+      ...omitted.map((name) => `--exclude=/${name}`),
+    ];
     this.#onProgress = onProgress;
   }
 
@@ -211,7 +215,7 @@ export class LiveCopy implements StagedCopy {
       signal,
     });
     await changed.read(list, start).finally(() => list.return(undefined));
-    await changed.distrust(this.#target, { root: this.#root, signal });
+    await changed.markForComparison(this.#target, { root: this.#root, signal });
     let doneBytes = 0;
     const onBytes = (bytes: number) =>
       this.#onProgress?.({ doneBytes: doneBytes = bytes, ...sinceMs > 0 && { totalBytes: 0 } });

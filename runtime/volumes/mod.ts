@@ -26,7 +26,7 @@ export const VOLUMES_DIR = "volumes";
 
 /**
  * Name of the file that marks a received volume as still owned by the sender. The file contains the sender's
- * node id, and is removed after the handover; see `TakenVolumes`.
+ * node id, and is removed after the handover; see `IncomingVolumes`.
  */
 export const TAKEN_FROM_FILE = "taken-from";
 

@@ -13,7 +13,7 @@ import {
   mountsAt,
   needsManagedMount,
 } from "./mount_table.ts";
-import { awayError } from "./foreign_managed_mounts.ts";
+import { filesUnavailableError } from "./foreign_managed_mounts.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
 const LINKS_OF_LOOP = 40;
@@ -218,7 +218,7 @@ export async function requireLiveFiles(paths: readonly string[]): Promise<void> 
   const away = managedMounts().filter(({ live }) => live === undefined);
   const sources = away.length > 0 ? await realPaths(paths) : [];
   const managed = away.find((each) => sources.some((source) => needsManagedMount(source, each)));
-  if (managed !== undefined) throw awayError(managed);
+  if (managed !== undefined) throw filesUnavailableError(managed);
 }
 
 /**

@@ -65,7 +65,9 @@ export async function findReplacedMounts(
   mounts: readonly RequestedMount[],
   task: Task,
 ): Promise<ReplacedMount[]> {
-  const found = await Promise.all(mounts.map((mount) => examine(asOwnerKnowsIt(mount, task.node), task)));
+  const found = await Promise.all(
+    mounts.map((mount) => examine(withManagedDirectoryPath(mount, task.node), task)),
+  );
   return found.filter((each) => each !== undefined);
 }
 
@@ -124,7 +126,7 @@ export function oldSourceOf(
  * If a mount's source is in a volume that backs a managed directory on this node, replaces the source with
  * the corresponding path in that directory.
  */
-function asOwnerKnowsIt(mount: RequestedMount, node: readonly HostMount[]): RequestedMount {
+function withManagedDirectoryPath(mount: RequestedMount, node: readonly HostMount[]): RequestedMount {
   const volume = mount.isInVolume ? visibleMount(mount.source, node) : undefined;
   if (volume === undefined) return mount;
   const file = { device: volume.device, root: rootOf(mount.source, volume) };

@@ -222,7 +222,7 @@ export class FileReceiver {
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
       if (rest === undefined) continue; // the stream ended early; the call or rsync reports the error
-      if (pass !== "attributes") await this.#changes.distrust(this.#path, { signal });
+      if (pass !== "attributes") await this.#changes.markForComparison(this.#path, { signal });
       this.#isMarked = true;
       yield rest;
       yield* { [Symbol.asyncIterator]: () => data };
@@ -368,7 +368,7 @@ export class ChangedFiles {
    * The sender's paths are only looked up, never opened, because they could lead through symbolic links in
    * the copy. Symbolic links in `path` itself cannot lead outside `root`.
    */
-  async distrust(
+  async markForComparison(
     path: string,
     { root = path, signal }: { root?: string; signal: AbortSignal },
   ): Promise<void> {

@@ -45,7 +45,7 @@ const REMOVE_CAPABILITIES = String.raw`for $path (@ARGV) {
  * directory. Directories keep their setgid bit. Devices with the number 0:0 are kept, because they cannot be
  * opened and mark deleted files in an overlay.
  */
-const DISARM = /* sh */ String.raw`find . -ignore_readdir_race \
+const REMOVE_SETUID_AND_DEVICES = /* sh */ String.raw`find . -ignore_readdir_race \
   -type f,d -exec perl -e '${REMOVE_CAPABILITIES}' {} + , \
   -type f -perm /6000 -exec chmod ug-s {} + -o -type d -perm /4000 -exec chmod u-s {}/. \; -o \
   -type b,c -exec sh -ec 'for p; do [ "$(stat -c %t:%T "$p")" = 0:0 ] || rm -f "$p"; done' sh {} +`;
@@ -86,7 +86,13 @@ export async function copyInto(
  * Deletes the device files below a directory of the agent, and clears the setuid bits, setgid bits and
  * capabilities of all files there. Can miss files that are renamed during the walk.
  */
-export async function disarm(dir: string, signal = new AbortController().signal): Promise<void> {
-  await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${DISARM}`, dir], { writable: [dir], signal });
+export async function removeSetuidAndDevices(
+  dir: string,
+  signal = new AbortController().signal,
+): Promise<void> {
+  await using shell = new FileHelper("sh", ["-ec", `cd "$0"\n${REMOVE_SETUID_AND_DEVICES}`, dir], {
+    writable: [dir],
+    signal,
+  });
   await shell.end();
 }

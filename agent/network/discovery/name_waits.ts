@@ -1,4 +1,4 @@
-import { Successors } from "../../../runtime/network/sleep/successors.ts";
+import { NewContainerTracker } from "../../../runtime/network/sleep/successors.ts";
 import type { Wait } from "../../../runtime/network/sleep/switch_gates.ts";
 import type { MemberInstance, NetworkMember } from "../../proxy/names/member.ts";
 import { zoneKey } from "../../proxy/names/member_names.ts";
@@ -10,7 +10,7 @@ import type { DirectoryState } from "../../proxy/names/table.ts";
  * service is temporarily unavailable (docs/explanations/network.md).
  */
 export class NameWaits {
-  readonly #successors = new Successors();
+  readonly #successors = new NewContainerTracker();
 
   /**
    * Returns which connections to hold back in the new state. `deadNodes` are the ids of the nodes whose

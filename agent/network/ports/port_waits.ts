@@ -1,4 +1,4 @@
-import { Successors } from "../../../runtime/network/sleep/successors.ts";
+import { NewContainerTracker } from "../../../runtime/network/sleep/successors.ts";
 import type { Wait } from "../../../runtime/network/sleep/switch_gates.ts";
 import type { Publisher, ServedPort } from "../../cluster/state/routing/route_set.ts";
 import { hostPortsText } from "../../spec/ports.ts";
@@ -14,7 +14,7 @@ export type OpenPort = ServedPort & { hosts: readonly string[] | undefined };
  * service is temporarily unavailable (docs/explanations/network.md).
  */
 export class PortWaits {
-  readonly #successors = new Successors();
+  readonly #successors = new NewContainerTracker();
   #untilMs: ReadonlyMap<string, number> = new Map();
 
   /**

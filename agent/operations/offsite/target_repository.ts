@@ -9,7 +9,7 @@ import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
 import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
-import { firstToDie } from "../../../runtime/memory/first_to_die.ts";
+import { withOomKillPriority } from "../../../runtime/memory/oom_priority.ts";
 import { READ_PARTS } from "../../storage/backups/integrity/schedule.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
 import { snapshotArgument } from "../../storage/backups/repository.ts";
@@ -305,7 +305,7 @@ export class TargetRepository implements AsyncDisposable {
         ? await sparseRestore(confine, this.#features)
         : await confine([]);
       const { code, stdout, signal: endedBy } = await runCommand({
-        ...firstToDie(confined, this.containerdNamespace),
+        ...withOomKillPriority(confined, this.containerdNamespace),
         env: {
           ...outboundEnvironment(),
           ...credentials,

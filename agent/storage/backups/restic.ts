@@ -2,7 +2,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { type CommandRequest, type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
-import { firstToDie } from "../../../runtime/memory/first_to_die.ts";
+import { withOomKillPriority } from "../../../runtime/memory/oom_priority.ts";
 import { digHoles } from "../../../runtime/volumes/holes.ts";
 import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "./limits.ts";
@@ -164,7 +164,7 @@ export class Restic {
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr, signal: endedBy } = await this.#run({
-      ...firstToDie(confined, this.#containerdNamespace),
+      ...withOomKillPriority(confined, this.#containerdNamespace),
       onStdout: options.onStdout,
       env: {
         RESTIC_REPOSITORY: gateway.url,

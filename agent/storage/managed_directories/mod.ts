@@ -16,7 +16,10 @@ import { exists, isEmptyDirectory } from "../../../runtime/lib/files.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { nextTick } from "../../../runtime/lib/ticks.ts";
-import { barsContainers, mountsOfManagedDirectory } from "../../../runtime/managed_directories/layers.ts";
+import {
+  isUnbindableInNewNamespace,
+  mountsOfManagedDirectory,
+} from "../../../runtime/managed_directories/layers.ts";
 import { ManagedMounts } from "../../../runtime/managed_directories/mod.ts";
 import {
   locationOf,
@@ -34,7 +37,7 @@ import type { HomeNodeRecords } from "../volumes/home_node_records.ts";
 import type { ManagedDirectoryVolumes } from "../volumes/managed_directory_volumes.ts";
 import { Reconciler, type ReconcilerOptions } from "./reconciler.ts";
 import { PlainCopy } from "../../../runtime/managed_directories/plain_copy.ts";
-import { shutOutShells } from "../../../runtime/managed_directories/stale_shells.ts";
+import { evictShells } from "../../../runtime/managed_directories/stale_shells.ts";
 import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
 /**
@@ -181,10 +184,10 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     }
   }
 
-  async shutOutShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
+  async evictShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
     // A disk image needs no action here, because its file system is shut down when it is unmounted.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
-    await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(shutOutShells).catch((error) =>
+    await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(evictShells).catch((error) =>
       this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {
         name,
         reason: reasonOf(error),
@@ -252,7 +255,7 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     const directory = await this.#describe(managed);
     const warnings = [
       directory.original !== "" && await oldDirectoryWarning(directory),
-      live?.isUnbindable && !await barsContainers(managed) &&
+      live?.isUnbindable && !await isUnbindableInNewNamespace(managed) &&
       "this kernel cannot keep Docker from mounting managed directories, so do not mount them in Docker's containers",
     ];
     return { ...directory, state, warning: warnings.filter(Boolean).join("\n") };

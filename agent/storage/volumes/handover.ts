@@ -1,6 +1,6 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
-import type { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
+import type { IncomingVolumes } from "../../../runtime/volumes/incoming_volumes.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { VolumeHandover } from "../../workloads/volume_provider.ts";
 import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
@@ -10,7 +10,7 @@ import type { VolumeCopies } from "./volume_copies.ts";
 
 export interface HandoverOptions {
   store: VolumeStore;
-  taken: TakenVolumes;
+  taken: IncomingVolumes;
   copies: VolumeCopies;
   nowMs: () => number;
 }
@@ -96,7 +96,7 @@ export class Handover implements VolumeHandover {
     return volumes.flatMap((each) => each?.copy ? { id: each.copy.volumeId, atMs: each.createdAtMs } : []);
   }
 
-  /** Makes received copies unavailable to workloads; see {@linkcode TakenVolumes.withdraw}. */
+  /** Makes received copies unavailable to workloads; see {@linkcode IncomingVolumes.withdraw}. */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void> {
     const { taken, copies } = this.#options;
     return copies.lockAll(names, async () => {

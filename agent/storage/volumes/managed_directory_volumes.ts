@@ -23,7 +23,7 @@ export interface ManagedDirectoryVolumes {
   /** Makes a plain folder of the path that a volume covers, if it is live here and the user has emptied it. */
   releaseEmpty(name: string): Promise<void>;
   /** Keeps shells that are still inside a volume from reading it, after it was set aside under another name. */
-  shutOutShells(volume: StoredVolume, keptAs: string): Promise<void>;
+  evictShells(volume: StoredVolume, keptAs: string): Promise<void>;
   /** Lets the paths of a volume fail, because this node's copy is outdated. Never throws. */
   uncover(name: string): void;
 }

@@ -12,7 +12,7 @@ import {
   resolveSources,
 } from "../../../runtime/volumes/node_paths.ts";
 import { isAnonymous } from "../../../runtime/volumes/generated_names.ts";
-import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
+import { IncomingVolumes } from "../../../runtime/volumes/incoming_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { previousName, setAsideFrom } from "../../../runtime/volumes/names.ts";
@@ -56,7 +56,7 @@ export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
  */
 export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /** Volumes that are copied to this node while their workloads move here. */
-  readonly taken: TakenVolumes;
+  readonly taken: IncomingVolumes;
   readonly handover: Handover;
   readonly restores: Restores;
   readonly replacements: Replacements;
@@ -88,7 +88,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }, copies);
     this.store = store;
     this.operations = new VolumeOperations(nodeName);
-    this.taken = new TakenVolumes(store);
+    this.taken = new IncomingVolumes(store);
     this.handover = new Handover({ store, taken: this.taken, copies, nowMs });
     this.replacements = new Replacements({ store, copies, requireFree, nowMs, log });
     this.restores = new Restores({ store, copies, requireFree, requireUnused, nowMs });

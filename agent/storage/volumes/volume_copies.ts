@@ -299,7 +299,7 @@ export class VolumeCopies implements AsyncDisposable {
     await this.lock.run(newName, async () => {
       this.covers?.uncover(name);
       await store.rename(name, newName);
-      await this.covers?.shutOutShells(volume, newName);
+      await this.covers?.evictShells(volume, newName);
       log.warn("an outdated copy of a volume is kept under another name", { name, newName });
       this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
       await this.#registerExisting({ ...volume, name: newName }).catch((error) => {

@@ -11,7 +11,7 @@ import { makeDirectory, removeAll, syncDirectory, syncFile } from "../../../runt
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetsInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
-import { findFloatingTraces, findTraces, hasContainers } from "../../../runtime/traces.ts";
+import { findFloatingLeftovers, findHostLeftovers, hasContainers } from "../../../runtime/host_leftovers.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { DEFAULT_API, DEFAULT_DATA_DIR } from "../../options/mod.ts";
@@ -340,8 +340,8 @@ export async function removeTraces(
   const proxies = pid === undefined ? await ProxyChild.all(settings.stateDir) : [];
   const traces = [
     ...proxies.map((proxy) => ({ name: "the proxy's process", remove: () => proxy.stop() })),
-    ...pid === undefined ? await findFloatingTraces(settings.floatingAddresses ?? []) : [],
-    ...isInUse ? [] : await findTraces({ ...settings, ...await subnetsInUse(settings) }),
+    ...pid === undefined ? await findFloatingLeftovers(settings.floatingAddresses ?? []) : [],
+    ...isInUse ? [] : await findHostLeftovers({ ...settings, ...await subnetsInUse(settings) }),
   ];
   for (const { name, remove } of traces) {
     try {

@@ -1,6 +1,6 @@
 import { basename } from "node:path";
 import { openRoot } from "../../files/foreign_trees.ts";
-import { readCounters } from "../../container/lost_processes.ts";
+import { readCounters } from "../../container/orphaned_processes.ts";
 import { TOUCH_ACCESS_TIME } from "../../files/perl_calls.ts";
 import { reasonOf } from "../../lib/errors.ts";
 import { ignoreMissing } from "../../lib/files.ts";

@@ -7,7 +7,7 @@ import { Mutex } from "async-mutex";
 import type { RunCommand } from "../../lib/command.ts";
 import { ipv6Of } from "../ipv6/addresses.ts";
 import type { WriteSysctl } from "../routing.ts";
-import { pastRawChains } from "./raw_chains.ts";
+import { rawBypassChains } from "./raw_chains.ts";
 import {
   contains,
   hasForeignRules,
@@ -68,7 +68,7 @@ export class PolicyRouting {
       const listed = await listRules(this.#commands, flag);
       const { commands, uplinks } = planRules(listed, { own, peers: this.#peers });
       const hasChanged = await this.#commands.batch("ip", commands, flag);
-      const pastRaw = hasForeignRules(listed) ? pastRawChains(subnet, isIpv6 ? "ip6" : "ip") : [];
+      const pastRaw = hasForeignRules(listed) ? rawBypassChains(subnet, isIpv6 ? "ip6" : "ip") : [];
       await table.set([...uplinkChains(uplinks), ...pastRaw]);
       if (uplinks.length > 0 && !isIpv6) await this.#filterByMark(uplinks);
       return hasChanged;

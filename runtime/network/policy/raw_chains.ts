@@ -17,7 +17,7 @@ const DISGUISE = { ip: "0.104.99.0", ip6: "::6863:0:0" };
  * Every packet passes these chains. They are therefore installed only on machines with routing rules, which
  * wg-quick adds together with its filter.
  */
-export function pastRawChains(subnet: Subnet, ip: "ip" | "ip6"): Chain[] {
+export function rawBypassChains(subnet: Subnet, ip: "ip" | "ip6"): Chain[] {
   const rules = [`iifname "${portLoopNames(subnet).exit}" ${ip} daddr set ${ip} daddr ^ ${DISGUISE[ip]}`];
   return [
     { name: "before_raw", hook: "type filter hook prerouting priority raw - 1", rules },

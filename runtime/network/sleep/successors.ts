@@ -13,7 +13,7 @@ export interface ServiceRun {
  * Detects newly started containers of a service that clients already use. Such containers may not be
  * listening yet.
  */
-export class Successors {
+export class NewContainerTracker {
   #awaited: ReadonlySet<string> = new Set();
   #untilMs: ReadonlyMap<string, number> = new Map();
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../../tests/support/host.ts";
 import { until } from "../../../tests/support/until.ts";
 import { removeIfEmpty } from "../../containerd/shim_cgroup.ts";
-import { findTraces } from "../../traces.ts";
+import { findHostLeftovers } from "../../host_leftovers.ts";
 import { TUNNEL_KINDS, type TunnelKind } from "./contract.ts";
 import { TestEnd } from "./testing.ts";
 import { MAX_KEPT_ALIVE } from "./wireguard.ts";
@@ -196,7 +196,7 @@ Deno.test("wireguard-go has its own cgroup, is started again, and ends at uninst
   await reaches(a, b);
 
   await a.restart();
-  const traces = await findTraces({
+  const traces = await findHostLeftovers({
     dataDir: `/${cgroup}`,
     stateDir: `/${cgroup}`,
     containerdNamespace: `${cgroup}-containers`,

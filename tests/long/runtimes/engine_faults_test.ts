@@ -4,7 +4,7 @@ import { Status } from "../../../proto/gen/containerd/v1/types/task_pb.ts";
 import { until } from "../../support/until.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Operation } from "../../../runtime/container/context.ts";
-import { shimSocket } from "../../../runtime/container/lost_processes.ts";
+import { shimSocket } from "../../../runtime/container/orphaned_processes.ts";
 import { assertClean, EngineBench } from "../../../runtime/container/testing.ts";
 import { sharedBench } from "../../support/shared_bench.ts";
 

@@ -1,4 +1,4 @@
-import { packFiles, privateView } from "../../../../agent/node/root_access.ts";
+import { mountAtPrivatePath, packFiles } from "../../../../agent/node/root_access.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -168,7 +168,7 @@ export class Copier implements Disposable {
   async #viewOf({ label, path, idMaps }: Transfer): Promise<string> {
     if (idMaps === undefined) return path;
     using source = openPath({ realPath: path });
-    const view = await privateView(source, { idMaps, isReadOnly: true }).catch((error) => {
+    const view = await mountAtPrivatePath(source, { idMaps, isReadOnly: true }).catch((error) => {
       throw new CommandError(
         `${this.#deployment.action}: ${reasonOf(error)}; ` +
           `pack ${label} with tar in a container, and give it to "hypercore volume import"`,

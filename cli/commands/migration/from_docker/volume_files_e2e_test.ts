@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { ManagedDirectoryStore } from "../../../../runtime/managed_directories/store.ts";
 import { PlainCopy } from "../../../../runtime/managed_directories/plain_copy.ts";
-import { type IdMaps, privateView } from "../../../../runtime/userns/private_view.ts";
+import { type IdMaps, mountAtPrivatePath } from "../../../../runtime/userns/private_mount.ts";
 import { NodeSources } from "../../../../runtime/volumes/node_sources.ts";
 import { describeFiles, writeOddFiles } from "../../../../tests/e2e/support/odd_files.ts";
 import { readFiles } from "../../../compose/testing.ts";
@@ -19,7 +19,7 @@ Deno.test("files of userns-remap get the ids that containers saw, and return wit
     await Deno.mkdir(root, { recursive: true });
     const ranges = "anna:100000:65536\ndockremap:231072:65536\n";
     const idMaps = idMapsOf("/var/lib/docker/231072.231072", { subuid: ranges, subgid: ranges });
-    using view = await privateView({ path: `${dir}/shifted` }, { idMaps, isReadOnly: true });
+    using view = await mountAtPrivatePath({ path: `${dir}/shifted` }, { idMaps, isReadOnly: true });
     const sources = new NodeSources({ dataDir: dir });
     using copy = await sources.copy(view, { target: root });
     await copy.begin(signal);

@@ -5,7 +5,7 @@ import { runCommand } from "./lib/command.ts";
 import { SleepRules } from "./network/sleep/rules.ts";
 import { parseSubnet } from "./network/subnet.ts";
 import { Site, SUBNET } from "./network/testing.ts";
-import { findTraces, hasContainers } from "./traces.ts";
+import { findHostLeftovers, hasContainers } from "./host_leftovers.ts";
 
 async function sh(script: string): Promise<void> {
   const { code, stderr } = await runCommand({ program: "sh", args: ["-ec", script], timeoutMs: 60_000 });
@@ -67,11 +67,15 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
     writeSysctl: host.writeSysctl,
     appArmor,
   };
-  for (const trace of await findTraces(options)) await trace.remove();
+  for (const trace of await findHostLeftovers(options)) await trace.remove();
   let after = "";
   await until(() => `the network is as before:\n${after}`, async () => (after = await network()) === before);
   assert.deepEqual([stateDir, cgroup, guest.netnsPath].filter((path) => existsSync(path)), []);
   assert.equal(await Deno.readTextFile(`${dir}/volume/file`), "kept\n");
-  assert.deepEqual(await findTraces(options), []);
-  assert.deepEqual(await findTraces({ ...options, stateDir: "/run/netns" }), [], "others use this directory");
+  assert.deepEqual(await findHostLeftovers(options), []);
+  assert.deepEqual(
+    await findHostLeftovers({ ...options, stateDir: "/run/netns" }),
+    [],
+    "others use this directory",
+  );
 });

@@ -27,7 +27,7 @@ interface Parts {
  * Opens the files of a stopped container for reading. The files are mounted in a private mount namespace,
  * which is destroyed on disposal or when the agent exits. Throws an Error with the reason.
  */
-export async function openEndedRoot(
+export async function openStoppedRoot(
   { snapshot, mounts }: Parts,
 ): Promise<ContainerRoot> {
   await requireTar();

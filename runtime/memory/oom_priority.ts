@@ -17,7 +17,7 @@ const ENTER = /* sh */ 'mkdir -p "$0" && echo 0 >"$0/cgroup.procs" && exec setpr
  * cgroup exists. Outside of the cgroup, the command would lower that limit, and a container would be killed
  * instead.
  */
-export function firstToDie({ program, args }: Command, namespace: string | undefined): Command {
+export function withOomKillPriority({ program, args }: Command, namespace: string | undefined): Command {
   const parent = namespace !== undefined && Deno.uid() === 0 && MemoryCgroup.top().child(namespace).dir;
   const enter = parent && existsSync(parent) ? ["sh", "-c", ENTER, `${parent}/${BACKUP_CGROUP}`] : [];
   return { program: "choom", args: ["--adjust", "1000", "--", ...enter, program, ...args] };

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { planDirectoryMounts, planLayerMounts } from "./second_mounts.ts";
+import { planDirectoryMounts, planLayerMounts } from "./id_mapped_mounts.ts";
 
 Deno.test("image layers are mounted read-only, and the writable layer by itself", () => {
   const overlay = {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { openEndedRoot } from "./ended_root.ts";
+import { openStoppedRoot } from "./stopped_root.ts";
 
 Deno.test("the root of an ended container has its files", async (t) => {
   await using stack = new AsyncDisposableStack();
@@ -17,13 +17,13 @@ Deno.test("the root of an ended container has its files", async (t) => {
 
   await t.step("those of a volume", async () => {
     const mounts = [{ base: top, subpath: "volume", destination: "/data" }];
-    using root = await openEndedRoot({ snapshot: snapshotOf(layers.slice(0, 2)), mounts });
+    using root = await openStoppedRoot({ snapshot: snapshotOf(layers.slice(0, 2)), mounts });
     const archive = root.pack("/data", { args: ["-cf", "-", "report"], name: "report" });
     assert.match(await new Response(ReadableStream.from(archive)).text(), /the result/);
   });
 
   await t.step("those of an image with many layers", async () => {
-    using root = await openEndedRoot({ snapshot: snapshotOf(layers), mounts: [] });
+    using root = await openStoppedRoot({ snapshot: snapshotOf(layers), mounts: [] });
     for (const index of layers.keys()) assert.equal((await root.stat(`/file-${index}`)).isFile, true);
   });
 });

@@ -19,7 +19,7 @@ export interface AddressRange {
  * Tracks the recently freed addresses of a node's subnets, which new containers should not get. At most half
  * of all addresses are held back.
  */
-export class RestingAddresses {
+export class RecentlyFreedAddresses {
   /** The recently freed addresses, oldest first. */
   #freed: { address: number; atMs: number }[] = [];
 

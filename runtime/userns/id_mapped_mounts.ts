@@ -5,7 +5,7 @@ import type { SnapshotMount } from "../oci/rootfs.ts";
 const DIRECTORIES = /^(lowerdir|upperdir|workdir)=(.+)$/;
 
 /** An ID-mapped bind mount of the directory `source` at `target`. */
-export interface SecondMount {
+export interface IdMappedMount {
   source: string;
   target: string;
   isReadOnly: boolean;
@@ -42,7 +42,7 @@ export function propagationOf(options: readonly string[] = []): Propagation {
 export function planLayerMounts<M extends SnapshotMount>(
   mount: M,
   dir: string,
-): { layers: SecondMount[]; mount: M } {
+): { layers: IdMappedMount[]; mount: M } {
   const writable = { target: `${dir}/writable`, isReadOnly: false };
   if (mount.type !== "overlay") {
     return {
@@ -75,8 +75,8 @@ export function planLayerMounts<M extends SnapshotMount>(
 export function planDirectoryMounts<M extends { source: string; options?: readonly string[] }>(
   mounts: readonly M[],
   dir: string,
-): { directories: SecondMount[]; mounts: M[] } {
-  const directories: SecondMount[] = [];
+): { directories: IdMappedMount[]; mounts: M[] } {
+  const directories: IdMappedMount[] = [];
   const moved = mounts.map((mount) => {
     if (!mount.options?.includes("rbind")) return mount;
     const target = `${dir}/mount-${directories.length}`;

@@ -23,7 +23,7 @@ const KEPT_MS = 7 * 24 * 3_600_000;
  * directory of a complete copy is named after the volume, and contains a file with the sender's id until the
  * handover.
  */
-export class TakenVolumes {
+export class IncomingVolumes {
   readonly #store: VolumeStore;
 
   constructor(store: VolumeStore) {

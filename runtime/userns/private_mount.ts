@@ -12,7 +12,7 @@ export interface IdMaps {
  * `idMaps`, the owners, ACLs and capabilities at the new path show the ids that a user namespace with those
  * maps would see. Throws `failed`, also if the file system does not support ID-mapped mounts.
  */
-export async function privateView(
+export async function mountAtPrivatePath(
   source: Pick<ForeignFile, "path">,
   { idMaps, isReadOnly }: { idMaps?: IdMaps; isReadOnly: boolean },
 ): Promise<{ path: string } & Disposable> {

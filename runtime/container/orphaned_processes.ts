@@ -46,7 +46,7 @@ export async function processOwners(owner: ProcessOwner): Promise<Set<string>> {
  * The cgroup may belong to another program that uses the same path, for example if the containerd namespace is called "docker". A
  * cgroup with processes is therefore removed only if the container has a shim or runtime state, or if the caller sets `isOurs`.
  */
-export async function endLostProcesses(
+export async function killOrphanedProcesses(
   owner: ProcessOwner,
   id: string,
   options: { isOurs?: boolean } = {},

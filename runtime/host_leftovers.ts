@@ -5,7 +5,7 @@
  * @module
  */
 import { existsSync } from "node:fs";
-import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/lost_processes.ts";
+import { cgroupHierarchies, cgroupTree, readIfThere, removeCgroup } from "./container/orphaned_processes.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { RuntimeError } from "./lib/errors.ts";
 import { ignoreMissing } from "./lib/files.ts";
@@ -34,7 +34,7 @@ const OWN_STATE_DIR = /^\/run\/hypercore($|[-/])/;
 /**
  * Something that an agent has left on the machine, such as a network interface, a firewall table or a cgroup.
  */
-export interface Trace {
+export interface HostLeftover {
   /** Kind and name for the user, such as `address 192.168.127.1`. */
   name: string;
   /** Removes the trace from the machine. Throws an Error with the reason. */
@@ -42,7 +42,7 @@ export interface Trace {
 }
 
 /** Settings of the agent whose leftovers are to be found. */
-export interface TraceOptions {
+export interface HostLeftoverOptions {
   dataDir: string;
   stateDir: string;
   containerdNamespace: string;
@@ -72,11 +72,11 @@ export async function hasContainers(containerdNamespace: string): Promise<boolea
  * Returns what an agent has left on the machine, in the order in which to remove it. The agent and its
  * containers must be stopped before the removal.
  */
-export async function findTraces(options: TraceOptions): Promise<Trace[]> {
+export async function findHostLeftovers(options: HostLeftoverOptions): Promise<HostLeftover[]> {
   const { dataDir, stateDir, containerdNamespace, run = runCommand, appArmor = new AppArmor() } = options;
   const must = mustRun(run);
-  const traces = await findNetworkTraces(options);
-  const add = (name: string, remove: Trace["remove"]) => traces.push({ name, remove });
+  const leftovers = await findNetworkLeftovers(options);
+  const add = (name: string, remove: HostLeftover["remove"]) => leftovers.push({ name, remove });
   const copies = new QemuBlockStore({ stateDir, log: silentLog });
   for (const id of await copies.active()) add(`the daemons of the volume copy ${id}`, () => copies.end(id));
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
@@ -91,28 +91,28 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
     const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
     if (OWN_STATE_DIR.test(dir) && !hasData) add(dir, () => removeWithMounts(dir, must));
   }
-  return traces;
+  return leftovers;
 }
 
 /**
  * Returns a trace for each of the floating addresses that a stopped agent has left assigned to this machine.
  */
-export async function findFloatingTraces(addresses: readonly string[]): Promise<Trace[]> {
-  const traces: Trace[] = [];
+export async function findFloatingLeftovers(addresses: readonly string[]): Promise<HostLeftover[]> {
+  const leftovers: HostLeftover[] = [];
   for (const address of addresses) {
     const lan = new LanAddress(address);
     if (await lan.isAssigned()) {
-      traces.push({
+      leftovers.push({
         name: `floating address ${address}`,
         remove: () => lan.remove(),
       });
     }
   }
-  return traces;
+  return leftovers;
 }
 
-type NetworkTraceOptions = Pick<
-  TraceOptions,
+type NetworkLeftoverOptions = Pick<
+  HostLeftoverOptions,
   "dataDir" | "subnet" | "furtherSubnets" | "run" | "writeSysctl"
 >;
 
@@ -120,7 +120,7 @@ type NetworkTraceOptions = Pick<
  * Removes a node's subnets from the machine, including the networks and address leases of the containers. The
  * containers must already be stopped.
  */
-export async function removeSubnet(options: NetworkTraceOptions): Promise<void> {
+export async function removeSubnet(options: NetworkLeftoverOptions): Promise<void> {
   // Delete the links explicitly. A network namespace that is still in use would keep its link, and no
   // firewall table would isolate it any more.
   for (const { hostInterface } of await new NetworkRecords(`${options.dataDir}/network/records`).links()) {
@@ -128,18 +128,18 @@ export async function removeSubnet(options: NetworkTraceOptions): Promise<void> 
       if (!/Cannot find device|No such device/.test(String(error))) throw error;
     });
   }
-  for (const trace of await findNetworkTraces(options)) await trace.remove();
+  for (const leftover of await findNetworkLeftovers(options)) await leftover.remove();
   for (const name of ["ipam", "records"]) {
     await Deno.remove(`${options.dataDir}/network/${name}`, { recursive: true }).catch(ignoreMissing);
   }
 }
 
-async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]> {
+async function findNetworkLeftovers(options: NetworkLeftoverOptions): Promise<HostLeftover[]> {
   const { dataDir, run = runCommand } = options;
   const subnet = { ...parseSubnet(options.subnet), further: options.furtherSubnets };
   const must = mustRun(run);
-  const traces: Trace[] = [];
-  const add = (name: string, remove: Trace["remove"]) => traces.push({ name, remove });
+  const leftovers: HostLeftover[] = [];
+  const add = (name: string, remove: HostLeftover["remove"]) => leftovers.push({ name, remove });
   const succeeds = async (program: string, ...args: string[]) =>
     await must(program, ...args).catch(() => "") !== "";
 
@@ -199,7 +199,7 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
   if (await succeeds("ip", "address", "show", "dev", "lo", "to", gateway)) {
     add(`address ${subnet.gateway}`, () => must("ip", "address", "delete", gateway, "dev", "lo"));
   }
-  return traces;
+  return leftovers;
 }
 
 type MustRun = (program: string, ...args: string[]) => Promise<string>;
