@@ -1,9 +1,17 @@
 /**
- * Operations: what an operator does with the cluster as a whole. admin/ changes its members and keys, loss/ forecasts and handles the
- * loss of a node, offsite/ that of all nodes, removal/ retires a healthy one, alerts/ reports trouble, and monitoring/ the load.
- * connectivity/ tests the network with real packets, and history/ remembers events and incidents. backup_files/ reads
- * single files of backups, and trial/ starts a container for `install` and `check`. settings/ stores the settings that hold on all nodes.
- * purge/ deletes an application with all its data.
+ * The operations subsystem: what an operator does with the cluster as a whole.
+ *
+ * - admin/ changes the members and keys.
+ * - loss/ forecasts and handles the loss of a node.
+ * - offsite/ protects against the loss of all nodes.
+ * - removal/ retires a healthy node.
+ * - alerts/ reports problems, and monitoring/ reports the load.
+ * - connectivity/ tests the network with real packets.
+ * - history/ records events and incidents.
+ * - backup_files/ reads individual files from backups.
+ * - trial/ starts a test container for `install` and `check`.
+ * - settings/ stores the settings that apply to all nodes.
+ * - purge/ deletes an application with all its data.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -41,7 +49,7 @@ export interface OperationsOptions
   engine: ContainerEngine;
   images: Images;
   proxy: Proxy;
-  /** Clock for offsite backups, milliseconds since the epoch. */
+  /** Clock for scheduling offsite backups, in milliseconds since the Unix epoch. */
   scheduleClock: () => number;
   domainNetwork: DomainNetwork;
   cluster: ClusterSubsystem;
@@ -52,7 +60,10 @@ export interface OperationsOptions
   later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
 }
 
-/** Opens the features of this wing. Other wings call only the offsite backups, to restore from them. */
+/**
+ * Opens the features of the operations subsystem. Returns only the offsite backups, which other subsystems
+ * restore from.
+ */
 export function openOperations(node: NodeContext, options: OperationsOptions): { offsite: Offsite } {
   const { config, nodeId, version, stack, log } = node;
   const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
@@ -64,7 +75,8 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     new Settings(node, {
       cluster,
       hasJoined: config.cluster.joins.length > 0 || options.keys.enrolment !== undefined,
-      // An application keeps its domains while it is stopped.
+      // Include the domains in the application records, because an application keeps its domains while it is
+      // stopped.
       domains: () => [
         ...options.network.domains(),
         ...[...desired.apps.names].flatMap((name) => desired.apps.record(name)?.addresses ?? [])

@@ -5,10 +5,13 @@ import type { Snapshot } from "./core/snapshot.ts";
 
 /** Maximum number of domains that one check looks up. */
 const MAX_RESOLVED_DOMAINS = 64;
-/** Timeout of all lookups together, milliseconds. */
+/** Total timeout for all DNS lookups, in milliseconds. */
 const RESOLVE_MS = 3_000;
 
-/** Looks up the domains of the workloads and their routes, except wildcards. One whose lookup fails has no addresses. Never throws. */
+/**
+ * Resolves the domains of the workloads and their routes, except wildcard domains. A domain whose lookup
+ * fails has no addresses. Never throws.
+ */
 export async function resolveDomains(
   { workloads }: Pick<Snapshot, "workloads">,
   { network, signal }: { network: Pick<DomainNetwork, "resolve">; signal: AbortSignal },

@@ -11,7 +11,7 @@ import { SECRET_PREFIX } from "../../spec/secrets.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
-/** The parts of a node that have something that can run out. */
+/** The components of a node that have limited resources. */
 export interface LimitSources {
   manager: Pick<WorkloadManager, "limits" | "usage">;
   subnets: Pick<Subnets, "limits">;
@@ -21,7 +21,7 @@ export interface LimitSources {
   records: Pick<RecordStore, "list">;
 }
 
-/** Returns the use of what can run out on this node and in its cluster. */
+/** Returns the usage of each limited resource on this node and in its cluster. */
 export async function limitUses(sources: LimitSources): Promise<LimitUse[]> {
   const { manager, subnets, copyFiles, apps, schedules, records } = sources;
   const kernel = (await kernelLimitUses(manager.usage.addresses)).map(({ parameter, ...use }) => {

@@ -29,7 +29,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { NodeLoss } from "./node_loss.ts";
 import { type CopyReportsOptions, listCopies } from "./copy_reports.ts";
 
-/** Returns the service of `hypercore check` and `hypercore node lost`. */
+/** Returns the API service for `hypercore check` and `hypercore node lost`. */
 export function lossService(
   { check, list, loss, snapshots, core }: {
     core: Pick<ClusterCore, "list">;
@@ -54,12 +54,13 @@ export function lossService(
     getRebootState: () => rebootState(snapshots.take()),
     planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
     async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
-      // Not limited: there are a few steps for each workload and volume, and none must be dropped.
+      // This queue is unbounded, because there are only a few steps per workload and volume, and none may be
+      // dropped.
       const steps: { text: string }[] = [];
       let [wake, hasEnded] = [() => {}, false];
       const report = (step: { text: string }) => (steps.push(step), wake());
       const work = loss.declare(nodes, { goneIds, report, signal: context.signal, by: clientName(context) });
-      // Its error is thrown below.
+      // Ignore the error here, because `await work` below throws it.
       void work.catch(() => {}).then(() => (hasEnded = true, wake()));
       while (!hasEnded || steps.length > 0) {
         if (steps.length > 0) yield* steps.splice(0);
@@ -70,7 +71,10 @@ export function lossService(
   };
 }
 
-/** Returns what a token with a scope may know of a check: that a firewall is in the way, but not its rules. */
+/**
+ * Redacts a check's response for a scoped token. The token may learn that a firewall blocks traffic, but not
+ * the firewall's rules.
+ */
 export function withoutRules(response: CheckResponse): CheckResponse {
   const hidden = {
     text: "its firewall drops packets that workloads need",
@@ -88,7 +92,7 @@ function responseOf({ findings, ...answers }: Partial<Report> & Pick<Report, "fi
   };
 }
 
-/** Returns undefined for the whole cluster. */
+/** Returns the part of the cluster that a request is about; undefined for the whole cluster. */
 function interestOf(
   application: string,
   { scope, core }: { scope?: Scope; core: Pick<ClusterCore, "list"> },
@@ -101,7 +105,8 @@ function interestOf(
     };
   }
   if (scope === undefined) return undefined;
-  // A workload without a name goes by its id, which a pattern could match by chance.
+  // Match the scope only against real workload names. An unnamed workload is listed by its id, which a
+  // pattern could match by chance.
   const named = new Set(core.list().map(({ workload }) => workload.sourceRequest?.name));
   return {
     hasAllNodes: true,
@@ -110,7 +115,10 @@ function interestOf(
   };
 }
 
-/** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */
+/**
+ * Returns the service through which other nodes probe this node, and make it recover the volumes of lost
+ * nodes.
+ */
 export function lossPeerService(
   options: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & CopyReportsOptions & {
     recordSync: Pick<RecordSync, "catchUpAll">;
@@ -119,7 +127,7 @@ export function lossPeerService(
   return {
     probe: (request) => probeNode(options, request),
     async restoreAbandoned(request, context) {
-      // Only the records lead to the voters of a new generation.
+      // Fetch the caller's records first, because only the records name the volume's new set of voters.
       await options.recordSync.catchUpAll(callerOf(context).nodeId);
       await restoreAbandoned(options, request, context.signal);
       return {};

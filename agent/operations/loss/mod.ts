@@ -1,8 +1,9 @@
 /**
- * What the loss of a node means: the forecast of `hypercore check`, what happens next in an outage, and the plan and steps of `hypercore node lost`.
- * snapshots.ts collects what the cluster knows, and core/ derives forecast and plan from it without I/O.
- * cluster_check.ts and node_loss.ts carry them out, and list/ keeps the findings current for the webhook and the dashboard.
- * The automatic rescheduling after a failure is in agent/cluster/state/core/failover/failover.ts.
+ * Node loss: the forecast of `hypercore check`, what happens next in an outage, and the plan and steps of
+ * `hypercore node lost`. snapshots.ts collects the cluster's state, and core/ derives the forecast and the
+ * plan from it without I/O. cluster_check.ts runs the check, and node_loss.ts carries out the plan. list/
+ * keeps the findings current for the webhook and the dashboard. Automatic rescheduling after a failure is in
+ * agent/cluster/state/core/failover/failover.ts.
  */
 
 import {
@@ -239,7 +240,10 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
   };
 }
 
-/** Rule for the application of a check. Without one, the check is of the whole cluster. */
+/**
+ * Scope rule for the `application` field of a check. Rejects an empty value, which would check the whole
+ * cluster.
+ */
 function checkedApplication(request: { application: string }, scope: Scope): void {
   if (request.application !== "") return ownApplication(request, scope);
   throw new RuntimeError(

@@ -48,17 +48,28 @@ import { StartOrder } from "./start_order.ts";
 import type { Snapshots } from "./snapshots.ts";
 import { addCopyReports, type CopyReportsOptions } from "./copy_reports.ts";
 
-/** Timeout of a call that finds out whether a node is alive, milliseconds. */
+/** Timeout of a call that checks whether a node is alive, in milliseconds. */
 const ANSWER_MS = 4_000;
-/** Timeout of a call for a node's undecided moves, milliseconds. It waits for those that are just failing. */
+/**
+ * Timeout of the call that lists a node's unfinished moves, in milliseconds. The call waits for moves that
+ * are in the process of failing.
+ */
 const MOVES_MS = 45_000;
-/** Maximum number of groups that are restored at once, and of workloads that are started at once. */
+/**
+ * Maximum number of volume groups that are restored concurrently, and of workloads that are started
+ * concurrently.
+ */
 const MAX_GROUPS = 8;
-/** Number of attempts to start a workload. The first can come before its node has learned of the revocation or the restore. */
+/**
+ * Number of attempts to start a workload. The first attempt can fail because the target node has not yet
+ * learned of the revocation or the restore.
+ */
 const MAX_STARTS = 3;
-/** Delay before the next attempt, and interval of polls, milliseconds. */
+/** Delay before the next attempt to start a workload or take a lock, in milliseconds. */
 const RETRY_MS = 1_000;
-/** Maximum number of registers that begin a new generation, and of nodes that are asked for their moves, at once. */
+/**
+ * Concurrency limit for replacing the voters of volumes, and for asking nodes about their unfinished moves.
+ */
 const MAX_AT_ONCE = 64;
 
 export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesOptions, CopyReportsOptions {
@@ -89,27 +100,31 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
 }
 
 export interface DeclareOptions extends OnBehalf {
-  /** Ids of the volumes that the operator has agreed to give up without a backup. */
+  /** Ids of the volumes that the operator has agreed to discard although they have no backup. */
   goneIds: readonly string[];
-  /** Receives each step when it has ended. A failed one does not stop the others. */
+  /** Called for each step when it has finished. A failed step does not stop the others. */
   report: (step: { text: string; failed?: true }) => void;
   signal: AbortSignal;
 }
 
 type StepOptions = Omit<DeclareOptions, "goneIds">;
 
-/** What the groups of one declaration share. */
+/** The state that all volume groups share during one run of `node lost`. */
 interface GroupOptions extends StepOptions {
   note: (text: string) => void;
   order: StartOrder;
-  /** A workload that waits for a dependency holds neither of these, which that dependency may need. */
+  /**
+   * Limits concurrent restores, as `starts` limits concurrent starts. A workload that waits for a dependency
+   * holds neither semaphore, because the dependency may need it.
+   */
   restores: Semaphore;
   starts: Semaphore;
 }
 
 /**
- * Carries out an operator's decision that nodes will not return. Each step leaves in records and registers what the next one needs, so
- * a second run completes an interrupted one, also on another node.
+ * Carries out an operator's decision that some nodes are lost for good. Each step stores what the next step
+ * needs in records and registers, so running the command again, even on another node, completes an
+ * interrupted run.
  */
 export class NodeLoss {
   readonly #options: NodeLossOptions;
@@ -118,12 +133,16 @@ export class NodeLoss {
     this.#options = options;
   }
 
-  /** Returns what {@linkcode declare} would do. Throws like {@linkcode planLoss}, also if any node still reaches one of them. */
+  /**
+   * Returns what {@linkcode declare} would do. Throws like {@linkcode planLoss}, and also if any node can
+   * still reach one of the named nodes.
+   */
   async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
     const { snapshots, recordSync, core, nodeId } = this.#options;
     if (names.length === 0) throw new RuntimeError("invalid", "Cannot declare nodes lost: none is named");
     const witnesses = core.lockManagers("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
-    // The lost nodes may have told their last changes to others only.
+    // Fetch records from other nodes first, because the lost nodes' last changes may not have reached this
+    // node.
     await Promise.all(witnesses.map((id) => recordSync.catchUpAll(id)));
     const before = snapshots.take();
     const snapshot = snapshots.take(await this.#moves(before, signal));
@@ -136,14 +155,18 @@ export class NodeLoss {
     await addCopyReports(snapshot, { ...this.#options, signal });
     snapshot.downApplications = this.#options.inventory.down();
     const plan = planLoss(snapshot, names);
-    // Nobody was asked for the moves of a node whose failure was detected only meanwhile.
+    // Plan again if a node's failure was detected only during planning, because nobody was asked about that
+    // node's moves.
     const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");
     if (wasLive) return await this.plan(names, signal);
     await this.#requireDead(plan, witnesses, signal);
     return plan;
   }
 
-  /** Declares nodes lost. Throws before the first change like {@linkcode plan}, and `precondition` if more data would be gone. */
+  /**
+   * Declares nodes lost. Before making any change, throws like {@linkcode plan}, and throws `precondition` if
+   * more data would be discarded than the operator agreed to.
+   */
   async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
     const { locks, nodeName, events, registers } = this.#options;
     const { goneIds, report, signal, by = "an operator" } = options;
@@ -179,7 +202,7 @@ export class NodeLoss {
       }
       const order = new StartOrder(plan.groups.flatMap(startingIn), this.#options);
       const [restores, starts] = [new Semaphore(MAX_GROUPS), new Semaphore(MAX_GROUPS)];
-      // Groups without volumes first: they are quick.
+      // Start with the groups without volumes, because they are quick.
       await Promise.all(
         plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
           this.#continue(group, { report, signal, by: options.by, note, order, restores, starts })
@@ -191,7 +214,10 @@ export class NodeLoss {
     }
   }
 
-  /** Returns the undecided moves from unreachable nodes, by the id of their receiver. Throws if one that may have any does not answer. */
+  /**
+   * Returns the unfinished moves from unreachable nodes, by the id of the receiving node. Throws if a node
+   * that may have received such a move does not respond.
+   */
   async #moves({ nodes, workloads }: Snapshot, signal: AbortSignal): Promise<Map<string, ReceivedMove[]>> {
     const { network, states, nodeId: selfId } = this.#options;
     const nodeIds = [...nodes.values()].filter(({ life }) => life !== "live").map(({ id }) => id);
@@ -202,7 +228,7 @@ export class NodeLoss {
       if (id === selfId) return await listMoves(this.#options, nodeIds, signal);
       const { moves } = await network.client(LossPeerService, id)
         .listMoves({ nodeIds }, { signal, timeoutMs: MOVES_MS });
-      // A move that has failed meanwhile has removed its workload.
+      // Refresh the node's state, because a move that has failed in the meantime has removed its workload.
       await states.catchUp(id);
       return moves;
     };
@@ -229,7 +255,10 @@ export class NodeLoss {
     signal.throwIfAborted();
   }
 
-  /** Begins a new generation for the volumes that have lost most of their voters. Their holders add the next ones. */
+  /**
+   * Forces a new generation of voters for each volume that has lost the majority of its voters. The volume's
+   * primary adds more voters later.
+   */
   async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: StepOptions): Promise<void> {
     const { registers } = this.#options;
     const changes = new Semaphore(MAX_AT_ONCE);
@@ -250,7 +279,8 @@ export class NodeLoss {
     const spawned = groups.flatMap(({ workloads }) => workloads)
       .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
       .map(({ workload }) => workload);
-    // Members forget the published workloads of a node when it is removed.
+    // Store the spawn requests first, because members forget a node's published workloads when the node is
+    // removed.
     for (const node of nodes) {
       await requestRecords.storeFor(
         node,
@@ -285,7 +315,7 @@ export class NodeLoss {
           `the lost nodes are not locked out of the offsite target yet, and will be once this cluster reaches the target: ${unmarked}`,
       });
     }
-    // Otherwise, the next backups would wait for these nodes.
+    // Remove the lost nodes as backup locations. Otherwise, the next backups would wait for them.
     for (const place of backupRecords.places()) {
       if (nodes.some(({ id }) => id === place.nodeId)) await backupRecords.removePlace(place);
     }
@@ -309,7 +339,8 @@ export class NodeLoss {
       return fail(error);
     }
     for (const { workload: { state, request }, obstacle } of group.workloads) {
-      // A replica stays a part of its application, which reports why it cannot start.
+      // Remove only standalone workloads. A replica stays part of its application, which reports why it
+      // cannot start.
       if (obstacle !== undefined && request.replica === undefined) {
         driver.tombstone({ id: state.id, generation: state.generation });
       }
@@ -329,14 +360,17 @@ export class NodeLoss {
     }
   }
 
-  /** Makes the volumes of a group available on a live node. Adds to `locks` what must be held until its workloads have started. */
+  /**
+   * Makes the volumes of a group available on a live node. Adds to `locks` the locks that must be held until
+   * the group's workloads have started.
+   */
   async #recoverVolumes(
     group: GroupPlan,
     options: GroupOptions & { locks: AsyncDisposableStack },
   ): Promise<void> {
     const { report, note, locks, signal } = options;
     const starting = startingIn(group);
-    // A mirror may be taking over the same volumes.
+    // Take the takeover lock, because an automatic failover may be taking over the same volumes.
     for (const { state, volumes } of starting) {
       if (volumes.length > 0) locks.defer(await this.#lock(`takeover/${state.id}`, signal));
     }
@@ -362,7 +396,10 @@ export class NodeLoss {
     }
   }
 
-  /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if a failover was faster. */
+  /**
+   * Takes a volume away from the lost node, by starting a new epoch in which that node's copy no longer
+   * counts. Returns false if a failover got there first.
+   */
   async #takeAway(volume: VolumePlan): Promise<boolean> {
     const { registers, nodeId } = this.#options;
     const { register, mirror, stamp } = volume;
@@ -372,13 +409,13 @@ export class NodeLoss {
         return promoteOutdated(register, { copy: mirror!, stamp, nowMs: Date.now() })(current);
       }
       if (mirror !== undefined) return promote({ from: register.holder, to: mirror.nodeId })(current);
-      // The plan was made without knowing of that copy.
+      // Change nothing if the volume has gained an in-sync mirror that the plan did not know about.
       if (mirrorsInSync(current).some((copy) => !isInSyncOn(register, copy.nodeId))) return undefined;
       if (isGone(volume)) return { ...remove(current, nodeId)(current)!, discardedAtMs: Date.now() };
       return current.copyId === "" ? undefined : abandon(current);
     };
     const known = registers.records.get(register.id);
-    // Its record is gone if it was removed meanwhile.
+    // The volume's record is gone if the volume was removed in the meantime.
     if (known === undefined) return false;
     const after = await registers.change(known, update);
     if (after.holder === register.holder && hasImage(after)) {
@@ -391,7 +428,10 @@ export class NodeLoss {
     return after.holder === "" || after.holder === register.holder || after.restoredAtMs === stamp?.atMs;
   }
 
-  /** Has the receiver of a workload's undecided move complete or undo it. Its volumes are abandoned. */
+  /**
+   * Makes the receiving node complete or roll back a workload's unfinished move. The volumes must already
+   * have been taken away from the lost node.
+   */
   async #endMove(
     { workload: { move, nodeId }, isMoved = false }: GroupPlan["workloads"][number],
     { report, signal, by }: StepOptions,
@@ -438,7 +478,10 @@ export class NodeLoss {
     }
   }
 
-  /** Returns the id of a node that takes the first of these workloads, and has room for all; this node if there are none. */
+  /**
+   * Returns the id of a node that accepts the first of these workloads and has capacity for all of them.
+   * Returns the local node's id if there are no workloads.
+   */
   async #choose(workloads: readonly WorkloadInfo[], signal: AbortSignal): Promise<string> {
     const { placer, nodeId } = this.#options;
     if (workloads.length === 0) return nodeId;
@@ -463,12 +506,13 @@ export class NodeLoss {
     };
     const runningOn = () => {
       const found = core.find(id);
-      // Neither the instance of an undone move counts, nor the one that a move has left behind.
+      // Ignore the instance of a move that was rolled back, and the instance that a move has left on its
+      // source node.
       const isNew = ({ isLive, workload: instance }: ListedInstance) =>
         isLive && instance.status !== "stopping" && (move === undefined || instance.generation > generation);
       return found.kind === "found" ? found.instances.find(isNew)?.nodeName : undefined;
     };
-    // The failover, or the controller of its application, can be faster.
+    // A failover or the application's controller may already have started the workload.
     let node = runningOn();
     for (let attempt = 1; node === undefined; attempt++) {
       try {
@@ -501,8 +545,8 @@ export interface AbandonedVolumesOptions {
 }
 
 /**
- * Restores volumes of a lost node on this one.
- * Resolves once they can be mounted. Throws `precondition` for a volume of which a copy still counts.
+ * Restores volumes of a lost node on the local node. Resolves once they can be mounted. Throws `precondition`
+ * for a volume that still has a valid copy.
  */
 export async function restoreAbandoned(
   { nodeId, registers, restorer, offsite, volumes }: AbandonedVolumesOptions,
@@ -543,7 +587,9 @@ export interface ReceivedMovesOptions {
   registers: Pick<Registers, "records">;
 }
 
-/** Returns the undecided moves from these nodes to this one that have brought named volumes. */
+/**
+ * Returns the unfinished moves from the given nodes to the local node that have transferred named volumes.
+ */
 export async function listMoves(
   { manager, volumes: { handover } }: ReceivedMovesOptions,
   nodeIds: readonly string[],
@@ -560,8 +606,9 @@ export async function listMoves(
 }
 
 /**
- * Ends a move whose volumes are abandoned. With `isKept`, they and the workload continue on this node; throws `precondition` if they
- * cannot. Otherwise the workload is removed, and the copies are set aside.
+ * Finishes a move whose source node was declared lost. With `isKept`, the volumes and the workload stay on
+ * the local node, and `precondition` is thrown if that is impossible. Otherwise, the workload is removed and
+ * the received copies are set aside.
  */
 export async function endMove(
   { nodeId, manager, volumes: { handover }, registers: { records } }: ReceivedMovesOptions,

@@ -6,7 +6,10 @@ import { isPortable, unpinnedPaths } from "../../spec/directories.ts";
 import { hostPrivileges } from "../../spec/host_privileges.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 
-/** Maximum number of nodes that are asked at once, of workloads in a call, and of those without a mirror there per node. */
+/**
+ * Limits for asking nodes whether they would admit workloads: concurrent calls, workloads per call, and
+ * unmirrored workloads per node.
+ */
 const [MAX_CALLS, PER_CALL, MAX_UNMIRRORED] = [32, 32, 256];
 
 export interface RefusalsOptions {
@@ -15,8 +18,9 @@ export interface RefusalsOptions {
 }
 
 /**
- * Sets {@linkcode WorkloadInfo.refusals}. Each node that has answered a probe is asked about the workloads whose mirrors it has, and
- * about those without mirrors that need more of a node than room. Rejects only if `signal` aborts.
+ * Fills in {@linkcode WorkloadInfo.refusals}. Each node that has responded to a probe is asked whether it
+ * would admit the workloads whose mirrors it has, and the unmirrored workloads that need more from a node
+ * than free capacity. Rejects only if `signal` aborts.
  */
 export async function addRefusals(snapshot: Snapshot, options: RefusalsOptions): Promise<void> {
   const nodes = [...snapshot.nodes.values()];

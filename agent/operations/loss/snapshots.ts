@@ -52,7 +52,7 @@ export interface SnapshotsOptions {
   log: Log;
 }
 
-/** Describes the cluster from this node's records and its view of the members. */
+/** Builds snapshots of the cluster from this node's records and its view of the members. */
 export class Snapshots {
   readonly #options: SnapshotsOptions;
 
@@ -61,8 +61,9 @@ export class Snapshots {
   }
 
   /**
-   * Returns the current state, without calls to other nodes. The times of backups are missing until {@linkcode addBackups}. `moves` has
-   * the undecided moves that nodes have reported, by their id.
+   * Returns a snapshot of the current state, without calls to other nodes. Backup times are missing until
+   * {@linkcode addBackups} is called. `moves` contains the unfinished moves that nodes have reported, by node
+   * id.
    */
   take(moves: ReadonlyMap<string, readonly ReceivedMove[]> = new Map()): Snapshot {
     const { core, volumeRecords, backupRecords } = this.#options;
@@ -77,7 +78,8 @@ export class Snapshots {
       places: (places.get(register.id) ?? []).map(({ nodeId, damage }) => ({ nodeId, damage })),
     }));
     const listed = core.list().map((instance) => {
-      // The instance that a move leaves behind must not hide the one on an unreachable node.
+      // Prefer an instance that is not stopping, so that the instance left behind by a move does not hide the
+      // instance on an unreachable node.
       const found = instance.workload.status === "stopping" ? core.find(instance.workload.id) : undefined;
       const others = found?.kind === "found" ? found.instances : [];
       return others.find(({ workload }) => workload.status !== "stopping") ?? instance;
@@ -103,7 +105,8 @@ export class Snapshots {
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
       const info = { ...describe(state, { whole, nodeId }), formerNodeId: this.#formerNodeId(state) };
-      // Nothing starts a stopped workload when its node is gone, but until then its data is at risk like any other.
+      // Include a stopped workload only if it has data on a live node. Nothing restarts it once its node is
+      // gone, but until then its data is at risk like any other.
       const hasData = info.volumes.length + pinnedDirectories(info.request).length > 0;
       if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
       if (move === undefined) return info;
@@ -131,7 +134,10 @@ export class Snapshots {
     };
   }
 
-  /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */
+  /**
+   * Asks the live nodes that store backups of these volumes for the backup times. Rejects only if `signal`
+   * aborts.
+   */
   async addBackups({ nodes }: Snapshot, volumes: Iterable<VolumeInfo>, signal: AbortSignal): Promise<void> {
     const { backupRecords, repositoryNodes, log } = this.#options;
     const all = [...volumes].flatMap(({ register, places }) =>
@@ -157,7 +163,10 @@ export class Snapshots {
     }));
   }
 
-  /** Returns the unreachable node from which a workload has failed over, if it is starting for the first time since. */
+  /**
+   * Returns the id of the unreachable node from which a workload has failed over, if the workload is in its
+   * first start since that failover.
+   */
   #formerNodeId({ id, status, health, generation, restarts }: WorkloadState): string | undefined {
     if (status !== "starting" && health !== "starting") return undefined;
     const found = this.#options.core.find(id);
@@ -174,7 +183,10 @@ export class Snapshots {
     return revision !== undefined && !desiredReplicas(revision).some((replica) => replica.id === id);
   }
 
-  /** Returns the nodes that gossip or the records of members know, and those of `mentioned` that neither does. */
+  /**
+   * Returns the nodes known from gossip or from the member records, plus any `mentioned` nodes that are known
+   * from neither.
+   */
   #nodes(mentioned: readonly { id: string; name: string }[]): Map<string, NodeInfo> {
     const { core, enrolled } = this.#options;
     const nodes = new Map<string, NodeInfo>();
@@ -207,7 +219,10 @@ export class Snapshots {
     return nodes;
   }
 
-  /** Returns the requests of the replicas that should run, by id. Omits those about which a rollout decides. */
+  /**
+   * Returns the spawn requests of the replicas that should be running, by workload id. Omits replicas whose
+   * fate an ongoing rollout decides.
+   */
   #replicas(): Map<string, VmSpawnRequest> {
     const { apps, core } = this.#options;
     const requests = new Map<string, VmSpawnRequest>();
@@ -221,7 +236,7 @@ export class Snapshots {
         if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
         if (rollout.suspendedIds.includes(id)) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
-        // During a rollback, a new replica may still serve in its place.
+        // During a rollback, a new replica may still be serving in place of this drained replica.
         if (rollout.phase === "failed" && rollout.drainedIds.includes(id)) {
           if (!unavailableIds(release, observe(core.replicas(application), rollout)).includes(id)) continue;
         }
@@ -255,7 +270,8 @@ export class Snapshots {
       const imageDigest = published.imageDigest || (whole?.imageDigest ?? "");
       const request = { ...whole ?? published, replica, imageDigest };
       const names = new Set([...requestedVolumes(published), ...requestedVolumes(request)]);
-      // Only the complete request of a running replica has the volumes that its image declares.
+      // Add the volumes that the replica's image declares. Only the complete request of a running replica
+      // lists them.
       if (replica !== undefined && (nodeId === undefined || (names.size > 0 && state.requestIsCut))) {
         for (const name of ofSlots.get(replica.slotId) ?? []) names.add(name);
       }
@@ -265,7 +281,8 @@ export class Snapshots {
         return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);
       });
       const group = replica && own.length > 0 ? apps.groupOf(replica) : undefined;
-      // Also those of services that do not run, which would otherwise continue on another node, or from another moment.
+      // Include the group's volumes that belong to services that are not running. They would otherwise be
+      // recovered on another node, or from a different point in time.
       const others = group === undefined
         ? []
         : volumes.filter(({ register: { name, holder } }) =>

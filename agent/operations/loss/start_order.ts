@@ -26,7 +26,10 @@ export class StartOrder {
     this.#options = options;
   }
 
-  /** Returns the number of a workload's direct and indirect dependencies. Each of these has fewer, and must start earlier. */
+  /**
+   * Returns the number of a workload's direct and indirect dependencies. Sorting by this number gives a valid
+   * start order, because each dependency has a lower count.
+   */
   rankOf({ request: { replica } }: Starting): number {
     return replica === undefined ? 0 : this.#options.requestRecords.dependenciesOf(replica).length;
   }

@@ -6,7 +6,7 @@ import { MAX_APPLICATIONS } from "../../scheduling/apps/core/limits.ts";
 import { MAX_SCHEDULES } from "../../scheduling/cron/schedule_service.ts";
 import type { LimitUse } from "../../spec/limits.ts";
 
-/** Things of which a cluster has a limited number, with the prefix of their records. */
+/** Resources whose number per cluster is limited, each with the key prefix of its records. */
 const COUNTED = [
   { name: "applications", prefix: "app/", max: MAX_APPLICATIONS, remedy: "remove unused applications" },
   { name: "secrets", prefix: "secret/", max: MAX_SECRETS, remedy: "remove unused secrets" },
@@ -19,7 +19,7 @@ const COUNTED = [
   },
 ];
 
-/** Returns the use of everything in the record store that can run out. */
+/** Returns the usage of each limited resource in the record store. */
 export function storeLimits(records: Pick<Records, "list" | "level">): LimitUse[] {
   const counted = COUNTED.map(({ prefix, ...limit }) => ({ ...limit, used: records.list(prefix).length }));
   const quotas = QUOTA_NAMES.flatMap((quota) => {

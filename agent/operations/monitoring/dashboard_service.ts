@@ -52,7 +52,8 @@ export function dashboardService(
     },
     async readHistory({ ids }, context) {
       const scope = scopeOf(context);
-      // A page requests all its histories in one call, also those of nodes and of workloads that have just ended.
+      // Filter the ids instead of rejecting the call. A page requests all its histories at once, including
+      // those of nodes and of workloads that have just stopped.
       const visible = ids.filter((id) => scope === undefined || scope.includes(id));
       return { series: await metrics.readHistory(visible, context.signal) };
     },
@@ -86,7 +87,7 @@ class ScopedChanges {
   }
 }
 
-/** Interval at which the cluster state is polled for changes while dashboards are open, milliseconds. */
+/** How often the cluster state is polled for changes while dashboards are open, in milliseconds. */
 const COMPARE_MS = 500;
 /** Number of polls without a change after which an empty message tells the browsers that this node is alive. */
 const KEEPALIVE_POLLS = 10;
@@ -97,7 +98,7 @@ interface ClusterChanges {
   workloads: WorkloadView[];
   goneNodes: NodeView[];
   goneWorkloads: WorkloadView[];
-  /** Oldest first. */
+  /** New cluster events, oldest first. */
   events: readonly ClusterEventInit[];
   metrics: readonly NodeMetrics[];
   links: readonly Link[];

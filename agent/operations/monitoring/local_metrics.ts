@@ -13,9 +13,9 @@ import { percentileMs, type Proxy, sumByWorkload, type WorkloadRequests } from "
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
 const MINUTE_MS = 60_000;
-/** Interval between measurements while dashboards are open, milliseconds. */
+/** Interval between measurements while dashboards are open, in milliseconds. */
 export const LIVE_MS = 5_000;
-/** Length of a clock tick, the unit of CPU times in /proc/stat, milliseconds. */
+/** Length of a clock tick, the unit of CPU times in /proc/stat, in milliseconds. */
 const TICK_MS = 10;
 
 export interface LocalMetricsOptions {
@@ -142,7 +142,7 @@ function measureMachine(): Measurement["machine"] {
 
 /** Load counters of a node and its workloads at one point in time. */
 export interface Measurement {
-  /** Time of the measurement on a monotonic clock, milliseconds. */
+  /** Time of the measurement on a monotonic clock, in milliseconds. */
   atMs: number;
   machine: { cpus: number; busyMs: number; memoryBytes: number; usedMemoryBytes: number };
   /** CPU time and memory usage by workload id. */
@@ -208,9 +208,12 @@ function requestsBetween(
   };
 }
 
-/** Length of the load history of workloads and nodes, minutes. */
+/** Length of the load history of workloads and nodes, in minutes. */
 export const HISTORY_MINUTES = 60;
-/** Maximum number of workloads and nodes with a history. Beyond it, the least recently measured one is evicted. */
+/**
+ * Maximum number of workloads and nodes with a load history. If there are more, the least recently measured
+ * is evicted.
+ */
 export const MAX_SERIES = 8_192;
 
 /**

@@ -9,10 +9,10 @@ import { firstValue } from "../../../storage/volumes/core/epochs.ts";
 import type { Register } from "../../../storage/volumes/core/register.ts";
 import type { NodeInfo, Snapshot, VolumeInfo, WorkloadInfo } from "./snapshot.ts";
 
-/** Time of a {@linkcode Scene}, milliseconds since the epoch. */
+/** The current time in test snapshots, in milliseconds since the Unix epoch. */
 export const NOW_MS = 1_800_000_000_000;
 
-/** A snapshot for tests, of the healthy nodes n1, n2, …, whose ids are their names. */
+/** A cluster snapshot for tests. It has the healthy nodes n1, n2, …, whose ids equal their names. */
 export class Scene implements Snapshot {
   readonly nowMs = NOW_MS;
   readonly nodes = new Map<string, NodeInfo>();
@@ -59,7 +59,10 @@ export class Scene implements Snapshot {
     }
   }
 
-  /** Adds a plain volume of n1, with the first three nodes as voters. `backups` has the ages of its backups by node, in minutes. */
+  /**
+   * Adds an unmirrored volume on n1, with the first three nodes as voters. `backups` has the ages of the
+   * volume's backups by node, in minutes.
+   */
   volume(
     name: string,
     backups: Record<string, number[] | undefined> = {},

@@ -16,30 +16,34 @@ const EFFECT = `all clients from the internet appear as ${SNAT_ADDRESS}`;
 
 type Cluster = Pick<Snapshot, "nodes" | "workloads" | "homes">;
 
-/** A floating address, or {@linkcode COMMAND}, and its holder. */
+/** An ingress, which is a floating address or {@linkcode COMMAND}, and the node that currently has it. */
 interface Ingress {
   address: string;
   node: NodeInfo;
 }
 
-/** A service, or a workload of `spawn`, and the cluster around it. */
+/**
+ * A service or a standalone workload, together with the cluster state that is needed to check its published
+ * ports.
+ */
 interface Scene {
   name: string;
-  /** The nodes on which it runs. */
+  /** The nodes on which the service runs. */
   hosts: readonly NodeInfo[];
-  /** One of its replicas. */
+  /** One of the service's replicas. */
   workload: WorkloadInfo;
   cluster: Cluster;
   live: readonly NodeInfo[];
   ways: readonly Ingress[];
 }
 
-/** The text continues "at port 80, ". */
+/** The part of a finding about one published port. `text` is appended to a prefix such as "at port 80, ". */
 type Loss = Pick<Finding, "status" | "text" | "remedy" | "isForecast">;
 
 /**
- * Names the published ports at which visitors lose their address. That is a warning where they are known to arrive, and otherwise a
- * remark, because nothing tells which nodes they use. Also warns of ports that only one machine can open.
+ * Returns findings for the published ports at which a service cannot see the real addresses of clients. The
+ * finding is a warning if clients are known to arrive at an affected node. Otherwise it is only a note,
+ * because it is unknown which nodes clients use. Also warns about ports that only one machine can open.
  */
 export function visitorFindings(cluster: Cluster): Finding[] {
   const { nodes, workloads } = cluster;
@@ -105,7 +109,10 @@ function lossesAt(port: HostPorts, scene: Scene): Loss[] {
   return [...losses, ...ipv6Losses(port, { ...scene, ways })];
 }
 
-/** Returns the node to which a workload returns, whose home that is, and whether something keeps its group there. */
+/**
+ * Returns the home node to which a workload fails back, and the application that has this home node. `isTied`
+ * says whether a workload in the same group cannot leave that node.
+ */
 function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Cluster) {
   for (const { application, nodeId, isLost, groups, project } of homes) {
     const group = groups.find((each) => isInGroup(request, each));
@@ -116,7 +123,10 @@ function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Clu
   }
 }
 
-/** Advises no move away from a home, because that ends the failback, and leaves a covered folder without its files. */
+/**
+ * Returns advice on how to get a service onto the node at which its clients arrive. Never advises a move away
+ * from the home node, because that would disable failback and leave a managed directory without its files.
+ */
 function placementAdvice({ name, hosts, workload, cluster }: Scene, target: NodeInfo): string {
   const home = homeOf(workload, cluster);
   const moveTo = (node: NodeInfo) => `run "hypercore move ${name} --to ${node.name}"`;
@@ -129,7 +139,10 @@ function placementAdvice({ name, hosts, workload, cluster }: Scene, target: Node
     } as root there`;
 }
 
-/** Returns the loss on a service's own nodes, if these must relay its IPv6 visitors. */
+/**
+ * Returns a finding if the nodes that run a service must relay its IPv6 clients over IPv4, which hides their
+ * addresses.
+ */
 function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
   const numbers = hostPortsText({ ...port, hostAddress: undefined });
   const relaying = hosts.filter(({ probe }) => probe?.ipv4OnlyPorts.includes(numbers));
@@ -144,7 +157,7 @@ function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
     : [];
 }
 
-/** Returns the warning about a port on an address that no other node takes over. */
+/** Returns a warning if a port is published on an address that no other node would take over. */
 function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: Scene): Loss[] {
   if (hostAddress === undefined || live.length === 1) return [];
   const node = soleOwner(hostAddress, live);
@@ -157,13 +170,16 @@ function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: Scene):
   }];
 }
 
-/** Several machines can have the same address, each on a bridge of its own. */
+/**
+ * Returns the node that has an address, if there is exactly one. Several machines can have the same address,
+ * each on its own bridge.
+ */
 function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undefined {
   const owners = live.filter(({ probe }) => probe?.addresses.includes(address));
   return owners.length === 1 ? owners[0] : undefined;
 }
 
-/** Returns where the visitors of a port are known to arrive. */
+/** Returns the ingresses at which the clients of a port are known to arrive. */
 function waysTo({ hostAddress }: HostPorts, { live, ways }: Scene): readonly Ingress[] {
   if (hostAddress === undefined) return ways;
   const node = ways.find(({ address }) => address === hostAddress)?.node ?? soleOwner(hostAddress, live);

@@ -13,7 +13,10 @@ import { withOutage } from "./outage_findings.ts";
 import { type Interest, ownFindings } from "./own_findings.ts";
 import type { ProbedFindings } from "./probed_findings.ts";
 
-/** Time that the nodes have to list their backups, in milliseconds. After it, the age of those backups may be reported as unknown. */
+/**
+ * How long the nodes have to list their backups, in milliseconds. After that, the age of those backups may be
+ * reported as unknown.
+ */
 const BACKUPS_TIMEOUT_MS = 2_000;
 
 export interface FindingListOptions {
@@ -23,15 +26,21 @@ export interface FindingListOptions {
   log: Log;
 }
 
-/** What is wrong now, as one node sees it. */
+/** The cluster's current problems, as one node sees them. */
 export interface Assessment {
-  /** The most severe first. */
+  /** The current problems, the most severe first. */
   findings: readonly Finding[];
-  /** Reports whether the absence of an earlier finding means that it is over, and not only that nobody can tell. */
+  /**
+   * Returns whether an earlier finding is really resolved, as opposed to merely missing because it cannot be
+   * checked now.
+   */
   isOver(earlier: Identity & { isProbed: boolean }): boolean;
 }
 
-/** The findings of `hypercore check` for those who keep asking: the webhook and the dashboard. They cause probes at most hourly. */
+/**
+ * The findings of `hypercore check` for consumers that poll: the webhook and the dashboard. Their requests
+ * trigger probes at most once per hour.
+ */
 export class FindingList implements AsyncDisposable {
   readonly #options: FindingListOptions;
   readonly #closing = new AbortController();
@@ -41,7 +50,7 @@ export class FindingList implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Returns what is surely wrong now. Waits for no other node. */
+  /** Returns the confirmed current problems, without waiting for any other node. */
   assess(): Assessment {
     const { probed } = this.#options;
     this.#probeIfDue();
@@ -55,12 +64,18 @@ export class FindingList implements AsyncDisposable {
     };
   }
 
-  /** Answers the three questions for the whole cluster. Waits for no other node, so a service that is failing over counts as down. */
+  /**
+   * Returns the summary for the whole cluster: is everything running, was data lost, how old is the last
+   * backup. Does not wait for other nodes, so a service that is failing over counts as down.
+   */
   answers(): Answers {
     return answersOf(this.#look());
   }
 
-  /** Returns what is wrong now, and what happens next in an outage: in the whole cluster, or as far as it is of `interest`. */
+  /**
+   * Returns the current problems and, during an outage, what happens next. With `interest`, the report is
+   * limited to that part of the cluster.
+   */
   async present(interest: Interest | undefined, signal: AbortSignal): Promise<Report> {
     if (interest === undefined) this.#probeIfDue();
     const { findings, snapshot, applications } = this.#look();
@@ -89,7 +104,10 @@ export class FindingList implements AsyncDisposable {
     await this.#probing;
   }
 
-  /** Adds the times of the backups that are of `interest` to the snapshot, from the nodes that respond in time. */
+  /**
+   * Adds backup times to the snapshot, for the volumes selected by `interest`. Uses only the nodes that
+   * respond in time.
+   */
   async #addBackups(
     snapshot: Snapshot,
     { interest, signal }: { interest: Interest | undefined; signal: AbortSignal },
@@ -104,7 +122,7 @@ export class FindingList implements AsyncDisposable {
   #look(): Look {
     const { check, probed } = this.#options;
     const look = check.look();
-    // An update may interrupt a service for a moment.
+    // Do not report an application that is being updated, because an update may briefly interrupt a service.
     const updating = new Set(
       look.applications.filter((each) => isUpdating(each) && each.troubles.length === 0).map(({ name }) =>
         name
@@ -125,7 +143,10 @@ export class FindingList implements AsyncDisposable {
   }
 }
 
-/** Reports whether an update, a worse finding or a node's absence keeps a finding from being made. */
+/**
+ * Returns whether a finding may be missing only because an update, a more severe finding or an unreachable
+ * node hides it.
+ */
 function isHidden({ topic, subject }: Identity, { snapshot, applications, findings }: Look): boolean {
   if (!["application", "replicas", "rollout"].includes(topic)) return isAway(subject, snapshot);
   return applications.some((each) => each.name === subject && isUpdating(each)) ||
@@ -136,7 +157,7 @@ function isUpdating({ status }: AppState): boolean {
   return status === "rolling out";
 }
 
-/** Reports whether a subject is an absent member, or a workload that no live node reports. */
+/** Returns whether a finding's subject is an unreachable member, or a workload that no live node reports. */
 function isAway(subject: string, { nodes, workloads }: Snapshot): boolean {
   return nodes.values().some(({ name, life }) => name === subject && life !== "live" && life !== "revoked") ||
     workloads.some(({ name, nodeId = "" }) => name === subject && nodes.get(nodeId)?.life !== "live");

@@ -1,17 +1,21 @@
 /**
- * How `hypercore check` and the dashboard group findings: each cause once, with its effects. Also runs in browsers.
+ * Groups findings for `hypercore check` and the dashboard, so that each cause appears once, with its effects.
+ * Also runs in browsers.
  *
  * @module
  */
 import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { groupSimilar, withoutSubject } from "../../../../runtime/lib/wording/repeats.ts";
 
-/** The most severe first. */
+/** Statuses of findings, the most severe first. */
 export const STATUSES = ["critical", "warning", "ok"] as const;
 
 type Status = typeof STATUSES[number];
 
-/** One or more like findings, and those that they cause. `status` is the worst of them all. */
+/**
+ * One or more similar findings, and the findings that they cause. `status` is the worst status among all of
+ * them.
+ */
 export interface Cause {
   status: Status;
   findings: Finding[];
@@ -23,7 +27,8 @@ export function causesOf(findings: readonly Finding[]): Cause[] {
   const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
   const roots = new Set(findings.filter(({ cause }) => cause === "").map(keyOf));
   const byCause = Map.groupBy(findings, ({ cause }) => roots.has(cause) ? cause : "");
-  // A node that holds volumes fails with a worse status than another, but for the same reason.
+  // Group unreachable nodes regardless of status. A node with volumes gets a worse status than one without,
+  // but the reason is the same.
   const kindOf = (each: Finding) => `${each.topic === "unreachable" ? "" : each.status} ${likenessOf(each)}`;
   return groupSimilar(byCause.get("") ?? [], kindOf).map((like) => {
     const effects = like.flatMap((each) => byCause.get(keyOf(each)) ?? []);
@@ -36,7 +41,10 @@ export function worstStatus(findings: readonly Finding[]): Status {
   return STATUSES.find((each) => findings.some(({ status }) => status === each)) ?? "ok";
 }
 
-/** Returns the words that a finding shares with like ones about other subjects. */
+/**
+ * Returns a finding's text and remedy without its subject, so that they can be shared with similar findings
+ * about other subjects.
+ */
 export function sharedOf(finding: Finding): { text: string; remedy: string } {
   const { text, remedy } = finding.summary ?? finding;
   return { text: withoutSubject(text, finding.subject), remedy: withoutSubject(remedy, finding.subject) };

@@ -1,5 +1,6 @@
 /**
- * Words an {@linkcode Outage} in the findings that it causes: how many services a node's death affects, and where each continues.
+ * Adds the details of an {@linkcode Outage} to the findings that it causes: how many services a node's death
+ * affects, and where each of them will run.
  *
  * @module
  */
@@ -9,14 +10,20 @@ import type { Finding } from "../core/finding.ts";
 import type { DownNode, Outage, Outlook } from "../core/outage.ts";
 import { someOf } from "../core/snapshot.ts";
 
-/** What services do, the worst first: the outcome, and the words for one and for several. */
+/**
+ * What an affected service can be doing, worst first. Each entry has the outcome, and the wording for one and
+ * for several services.
+ */
 const OUTCOMES = [
   ["waits", "service is waiting for it", "services are waiting for it"],
   ["switches", "service is failing over", "services are failing over"],
   ["serves", "service keeps serving", "services keep serving"],
 ] as const;
 
-/** Returns the findings with what happens next. That of a node then tells nothing but what `outage` has. */
+/**
+ * Adds to the findings what happens next in an outage. The finding about an unreachable node is rewritten to
+ * contain only information from `outage`.
+ */
 export function withOutage(findings: readonly Finding[], outage: Outage): Finding[] {
   const byOwner = Map.groupBy(outage.workloads, ({ application, name, outcome }) => {
     if (application === undefined) return `workload ${name}`;
@@ -72,7 +79,10 @@ function adviceOf(
     : `start or reconnect ${name}`;
 }
 
-/** Keeps the finding's own words unless the outage explains all of it. */
+/**
+ * Adds what happens next to the finding about an application or workload. Keeps the finding's original text
+ * unless the outage fully explains it.
+ */
 function ofOwner(finding: Finding, outlooks: readonly Outlook[]): Finding {
   const alike = Map.groupBy(servicesOf(outlooks), ({ text }) => withoutVolumes(text));
   const next = Array.from(
@@ -89,7 +99,10 @@ function ofOwner(finding: Finding, outlooks: readonly Outlook[]): Finding {
   return { ...finding, text: doubt + next, summary: { text, remedy: (finding.summary ?? finding).remedy } };
 }
 
-/** Returns one outlook for each service, the worst of its replicas, with the worst services first. */
+/**
+ * Returns one entry per service, taken from its worst-affected replica. The worst-affected services come
+ * first.
+ */
 function servicesOf(outlooks: readonly Outlook[]): Outlook[] {
   const ordered = OUTCOMES.flatMap(([outcome]) => outlooks.filter((each) => each.outcome === outcome));
   const byService = Map.groupBy(ordered, ({ application, name }) => `${application}/${name}`);

@@ -2,19 +2,20 @@ import type { Finding } from "../core/finding.ts";
 import type { Outage, Owner } from "../core/outage.ts";
 import { withOutage } from "./outage_findings.ts";
 
-/** The part of a cluster that a reader may see, or has asked for. */
+/** The part of a cluster that a client may see, or has asked about. */
 export interface Interest {
   covers(owner: Owner): boolean;
-  /** Whether it includes the unreachable nodes that affect none of its workloads. */
+  /** Whether to include unreachable nodes that affect none of the selected workloads. */
   hasAllNodes: boolean;
 }
 
-/** Topics whose subject is an application, and that tell no more than `hypercore apps`. */
+/** Topics whose subject is an application, and that reveal no more than `hypercore apps` does. */
 const OF_APPLICATIONS = ["application", "replicas", "rollout"];
 
 /**
- * Returns the findings about what `interest` covers, and about unreachable nodes, worded as if there were no other workloads. Each other
- * topic is left out, so that a new one reaches no token with a scope by accident.
+ * Returns the findings about the applications and workloads that `interest` selects, and about unreachable
+ * nodes. They are worded as if no other workloads existed. All other topics are left out, so that a newly
+ * added topic cannot leak to a scoped token by accident.
  */
 export function ownFindings(
   findings: readonly Finding[],

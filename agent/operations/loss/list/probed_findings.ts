@@ -1,23 +1,35 @@
 import { type Finding, type Identity, identityOf } from "../core/finding.ts";
 import type { Snapshot } from "../core/snapshot.ts";
 
-/** Minimum time between the probes that no operator has asked for, milliseconds. */
+/** Minimum interval between automatic probes, which no operator has asked for, in milliseconds. */
 export const PROBE_EVERY_MS = 3_600_000;
-/** Time after an agent's start before which it does not probe by itself, because the other nodes may be starting too; milliseconds. */
+/**
+ * Delay after the agent's start before the first automatic probe, in milliseconds. The other nodes may still
+ * be starting too.
+ */
 export const FIRST_PROBE_MS = 60_000;
-/** Topics that lost packets or a busy node can cause for a moment. */
+/** Topics of findings that packet loss or a busy node can cause briefly. */
 const FLEETING = ["port", "tunnel", "network", "firewall", "clock", "missing"];
 
-/** Keeps the findings that only probes reveal until the next probes. Times are milliseconds since the epoch. */
+/**
+ * Caches the findings that only probes can reveal, until the next round of probes. Times are in milliseconds
+ * since the Unix epoch.
+ */
 export class ProbedFindings {
   #findings: readonly Finding[] = [];
-  /** Identities of the findings of the probes before the latest ones. */
+  /** Identities of the findings from the previous round of probes. */
   #earlier = new Set<string>();
-  /** Names of the nodes that have been live since the latest probes, and of those among them that have answered. */
+  /**
+   * Names of the nodes that have stayed live since the latest probes. `#answered` is the subset that
+   * responded to the probes.
+   */
   #probed = new Set<string>();
   #answered = new Set<string>();
   #probedAtMs: number;
-  /** Whether the latest probes have included trials, and whether an earlier finding waits for those of the next ones. */
+  /**
+   * Whether the latest probes included trial containers. `#areTrialsAwaited` says whether an earlier finding
+   * needs them in the next round.
+   */
   #hadTrials = false;
   #areTrialsAwaited = false;
 
@@ -25,19 +37,25 @@ export class ProbedFindings {
     this.#probedAtMs = nowMs - PROBE_EVERY_MS + FIRST_PROBE_MS;
   }
 
-  /** Reports whether it is time to probe, and if so, counts the probes as begun. A clock that is set back does not end the probes. */
+  /**
+   * Returns whether it is time to probe, and if so, records that the probes have started. Probing continues
+   * even if the clock is set back.
+   */
   claim(nowMs: number): boolean {
     if (Math.abs(nowMs - this.#probedAtMs) < PROBE_EVERY_MS) return false;
     this.#probedAtMs = nowMs;
     return true;
   }
 
-  /** Whether it takes trial containers and packets of workloads to confirm or refute a finding. */
+  /**
+   * Whether the next probes need trial containers and test packets from a workload network, to confirm or
+   * refute a finding.
+   */
   get needsTrials(): boolean {
     return this.#areTrialsAwaited || this.#findings.some(needsTrial);
   }
 
-  /** Replaces the findings by those that the probes in `snapshot` have revealed. */
+  /** Replaces the cached findings with the findings from a new round of probes. */
   set(findings: readonly Finding[], { nodes, nowMs, hadTrials }: Snapshot & { hadTrials: boolean }): void {
     this.#hadTrials = hadTrials;
     this.#areTrialsAwaited = false;
@@ -48,7 +66,10 @@ export class ProbedFindings {
     this.#probedAtMs = nowMs;
   }
 
-  /** Returns the findings. Forgets those about an absent node, which may return repaired. */
+  /**
+   * Returns the cached findings. Drops the findings about any node that has become unreachable, because it
+   * may come back repaired.
+   */
   current({ nodes }: Snapshot): readonly Finding[] {
     const live = new Set(nodes.values().filter(({ life }) => life === "live").map(({ name }) => name));
     const gone = this.#probed.difference(live);
@@ -58,14 +79,20 @@ export class ProbedFindings {
     return this.#findings = this.#findings.filter(({ subject }) => !gone.has(subject));
   }
 
-  /** Reports whether a finding may be an accident of one moment, because the probes before did not show it. */
+  /**
+   * Returns whether a finding may be a transient glitch, because the previous round of probes did not show
+   * it.
+   */
   isUnconfirmed(finding: Identity): boolean {
     const key = identityOf(finding);
     return FLEETING.includes(finding.topic) && !this.#earlier.has(key) &&
       this.#findings.some((each) => identityOf(each) === key);
   }
 
-  /** Reports whether the latest probes would have shown an earlier finding. If they lacked the trials for it, the next ones have these. */
+  /**
+   * Returns whether the latest probes would have detected an earlier finding. If that needs trial containers
+   * and the latest probes had none, requests them for the next round.
+   */
   hasSeen(earlier: Identity, { nodes, volumes }: Snapshot): boolean {
     if (needsTrial(earlier) && !this.#hadTrials) {
       this.#areTrialsAwaited = true;

@@ -1,5 +1,5 @@
 /**
- * Words findings as sentences that name their subjects. Also runs in browsers.
+ * Formats findings as sentences that name their subjects. Also runs in browsers.
  *
  * @module
  */
@@ -7,7 +7,10 @@ import type { Finding } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 import { sharedOf } from "./grouping.ts";
 
-/** The topics by what their subjects are. The subject of any other topic needs no noun. */
+/**
+ * The topics of findings, grouped by the noun for their subject, such as "node". The subjects of all other
+ * topics need no noun.
+ */
 const TOPICS = {
   node: [
     "node",
@@ -37,7 +40,10 @@ const TOPICS = {
   ingress: ["entry"],
 };
 
-/** Returns one or more like findings as a sentence without its full stop, such as `node n1 is down`, and the remedy for all of them. */
+/**
+ * Formats one or more similar findings as a sentence without a full stop, such as `node n1 is down`. Also
+ * returns the remedy for all of them.
+ */
 export function statementOf(like: readonly Finding[]): Pick<Finding, "text" | "remedy" | "commands"> {
   const [first] = like;
   const { text, remedy } = like.length === 1 ? first : sharedOf(first);
