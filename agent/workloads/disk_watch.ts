@@ -18,20 +18,38 @@ import type { WorkloadContext } from "./context.ts";
 import { DiskGuard } from "./disk_guard.ts";
 import type { Workload } from "./workload.ts";
 
-/** Interval between two readings of the free space, and the shorter one while the reserve is within reach, in milliseconds. */
+/**
+ * Interval between readings of the free disk space, in milliseconds. The shorter one applies while free space
+ * is close to the reserve.
+ */
 export const [DISK_POLL_MS, FAST_POLL_MS] = [1_000, 100];
-/** What a workload can write in {@linkcode DISK_POLL_MS} on a fast machine. */
+/**
+ * How much a workload can write within {@linkcode DISK_POLL_MS} on a fast machine. With less headroom than
+ * this, the disk is polled faster.
+ */
 const REACH: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
-/** Interval between measurements of a workload without a loss of space, in milliseconds: with a disk limit, and without. */
+/**
+ * Interval between routine measurements of a workload's disk usage, in milliseconds: for a workload with a
+ * disk limit, and for one without.
+ */
 export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
-/** Minimum intervals between measurements of a workload as multiples of their duration: after a loss of space, and without. */
+/**
+ * Minimum interval between measurements of a workload, as a multiple of how long the last one took: after a
+ * drop in free space, and for routine measurements.
+ */
 const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
-/** Duration from which a measurement is long, milliseconds. All long ones of a node share the time that {@linkcode SLOW_FACTOR} allows. */
+/**
+ * Duration from which a measurement counts as long, in milliseconds. All long measurements on a node share
+ * the time budget that {@linkcode SLOW_FACTOR} allows.
+ */
 const LONG_MS = 1_000;
-/** Minimum time after a failed measurement until the next attempt, milliseconds. */
+/** Minimum delay before retrying a failed measurement, in milliseconds. */
 const RETRY_MS = 5_000;
 const CONCURRENT_MEASUREMENTS = 8;
-/** Time after which a measurement no longer counts among these, so that it does not hold up the others, milliseconds. */
+/**
+ * Time after which a running measurement stops counting toward `CONCURRENT_MEASUREMENTS`, so that it does not
+ * block the others, in milliseconds.
+ */
 const TURN_MS = 5 * 60_000;
 /** Fraction of its disk limit at which a workload gets a warning. */
 const NEAR_LIMIT = 0.9;
@@ -41,13 +59,19 @@ const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;
-  /** Routine measurements wait for this, so that they do not delay the node's start. Those after a loss of space do not. */
+  /**
+   * Resolves once the node has started. Routine measurements wait for it, so that they do not slow the start.
+   * Measurements after a drop in free space do not wait.
+   */
   started?: Promise<void>;
-  /** Gets each reading after the start. Returns whether garbage is being deleted to make room. */
+  /**
+   * Called with each reading of the free space after the node has started. Returns whether garbage is being
+   * deleted to free space.
+   */
   reclaimIfLow?: (levels: DiskLevels) => boolean;
 }
 
-/** The guard of one resource of one file system. */
+/** The `DiskGuard` for one resource (bytes or inodes) of one file system. */
 interface Watched {
   disk: keyof DiskLevels;
   resource: keyof DiskAmount;
@@ -56,11 +80,14 @@ interface Watched {
 
 /** State of the measurements of a workload. */
 interface Measured {
-  /** The workload's version at the start of the last one, which tells whether it may have run since. */
+  /**
+   * The workload's `version` when the last measurement started. If it has changed, the workload may have run
+   * since.
+   */
   version?: number;
-  /** The one in progress. `beganMs` is infinite while it waits for its turn. */
+  /** The measurement in progress. `beganMs` is infinite while it is still queued. */
   pending?: { beganMs: number; canceled: AbortController };
-  /** End and duration of the last one, in milliseconds; absent before the first. */
+  /** End time and duration of the last measurement, in milliseconds. Absent before the first. */
   last?: { atMs: number; tookMs: number; hasFailed: boolean };
   usage?: DiskUsage;
 }
@@ -77,7 +104,7 @@ export class DiskWatch implements AsyncDisposable {
   readonly #measurements = new Semaphore(CONCURRENT_MEASUREMENTS);
   readonly #pending = new Set<Promise<void>>();
   readonly #measured = new Map<string, Measured>();
-  /** Measurements that have ended since the last poll; those that failed have no `usage`. */
+  /** Measurements that have finished since the last poll. Failed ones have no `usage`. */
   readonly #results: { id: string; usage?: DiskUsage }[] = [];
   #watched?: Watched[];
   #cancelTimer = () => {};
@@ -125,7 +152,7 @@ export class DiskWatch implements AsyncDisposable {
 
   async #poll(): Promise<void> {
     const { engine, steadyMs } = this.#context.options;
-    // Only those that have ended before the levels are read.
+    // Handle only the measurements that finished before the free space is read.
     const resultCount = this.#results.length;
     const levels = await engine.diskLevels();
     const workloads = this.#activity();
@@ -158,14 +185,16 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Returns the ids of the workloads, and for each whether it can have caused a loss. That includes those that start or sleep, because a
-   * process can fill the disk before its workload counts as running.
+   * Maps the id of each workload to whether it could have used disk space since its last measurement.
+   * Starting and sleeping workloads count, because a process can fill the disk before its workload is
+   * considered running.
    */
   #activity(): Map<string, boolean> {
     const activity = new Map<string, boolean>();
     for (const { id, phase, version, record } of this.#context.workloads.values()) {
       if (phase === "stopping") continue;
-      // Those that the agent has found at its start have not run since.
+      // On the first poll, record each workload's version, because the workloads found at the agent's start
+      // have not run since.
       if (!this.#measured.has(id)) this.#measured.set(id, this.#watched === undefined ? { version } : {});
       const measured = this.#measured.get(id)!;
       activity.set(
@@ -181,7 +210,10 @@ export class DiskWatch implements AsyncDisposable {
     return activity;
   }
 
-  /** Gives up a long measurement of a workload that has ended without a notable loss of space. Those of frequent jobs would pile up. */
+  /**
+   * Cancels a long measurement of a workload that has exited without a notable drop in free space. Otherwise
+   * the measurements of frequent jobs would pile up.
+   */
   #cancelIfEnded(id: string): void {
     const { record, version } = this.#context.workloads.get(id)!;
     const measured = this.#measured.get(id)!;
@@ -193,7 +225,10 @@ export class DiskWatch implements AsyncDisposable {
     measured.version = version;
   }
 
-  /** `longCount` is the number of workloads whose last measurement was long. */
+  /**
+   * Whether a workload's disk usage should be measured now. `longCount` is the number of workloads whose last
+   * measurement was long.
+   */
   #isDue(id: string, longCount: number): boolean {
     const workload = this.#context.workloads.get(id)!;
     const { pending, last = NEVER, usage, version } = this.#measured.get(id)!;
@@ -232,7 +267,7 @@ export class DiskWatch implements AsyncDisposable {
         tookMs: steadyMs() - pending.beganMs,
         hasFailed: usage === undefined,
       };
-      // The id may belong to another instance by now.
+      // Discard the result if the id now belongs to another instance of the workload.
       if (this.#measured.get(id) === measured) this.#results.push({ id, usage });
       if (this.#polling === undefined) this.#schedule(0);
     };
@@ -244,7 +279,7 @@ export class DiskWatch implements AsyncDisposable {
     }));
   }
 
-  /** Returns what a workload uses; undefined if its pending measurement fails or is canceled. */
+  /** Measures a workload's disk usage. Returns undefined if the measurement fails or is canceled. */
   async #usageOf(id: string, { pending, last }: Measured): Promise<DiskUsage | undefined> {
     const { engine, log } = this.#context.options;
     using scope = new AbortScope([this.#closing.signal, pending?.canceled.signal]);
@@ -258,7 +293,10 @@ export class DiskWatch implements AsyncDisposable {
     }
   }
 
-  /** Stops the workloads that use up a reserve, and then releases ballast for the others. */
+  /**
+   * Stops the workloads that are using up a disk's reserve, and then deletes ballast files to free space for
+   * the other workloads.
+   */
   #stopFilling({ disk, resource, guard }: Watched): void {
     const ids = guard.judge();
     if (ids.length === 0) return;
@@ -286,7 +324,10 @@ export class DiskWatch implements AsyncDisposable {
     this.#stop([{ id, reason }]);
   }
 
-  /** Stops workloads in the background. `makeSpace` is called once none of them runs, before the outcomes are stored. */
+  /**
+   * Stops workloads in the background. `makeSpace` is called once none of them is running, before their
+   * outcomes are stored.
+   */
   #stop(stops: readonly { id: string; reason: string }[], makeSpace?: () => Promise<void> | undefined): void {
     const { log, ballast } = this.#context.options;
     const ends = stops.map(() => Promise.withResolvers<void>());
@@ -352,7 +393,10 @@ function limitOf(workload: Workload | undefined): DiskAmount | undefined {
   return bytes === undefined ? undefined : { bytes, inodes: Math.floor(bytes / BYTES_PER_INODE) };
 }
 
-/** Returns the warning for a workload that is near its limit. It has no current numbers, because each change is sent to all nodes. */
+/**
+ * Returns the warning for a workload that is near its disk limit. The text omits the current usage, because
+ * every change to it is sent to all nodes.
+ */
 function warningOf(limit: DiskAmount, { own, volumes }: { own?: DiskLevel; volumes?: DiskAmount }) {
   const names = { bytes: formatSize(limit.bytes), inodes: `${limit.inodes} files` };
   for (const resource of RESOURCES) {

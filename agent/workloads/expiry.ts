@@ -5,12 +5,16 @@ import { expiryLabels } from "./labels.ts";
 import { stopWorkload } from "./stopper.ts";
 import type { Workload } from "./workload.ts";
 
-/** Longest time between two looks at the clock, milliseconds. Timers notice neither a change of the clock nor a suspended machine. */
+/**
+ * Maximum time between checks of the wall clock, in milliseconds. Timers alone notice neither a clock change
+ * nor a suspended machine.
+ */
 const MAX_WAIT_MS = 10_000;
 
 /**
- * Removes this node's workloads when their time to live has passed, in whatever phase they are. It publishes no tombstone: after a
- * partition, an instance on another node may have been extended, and each instance ends by itself.
+ * Removes this node's workloads when their time to live has passed, whatever their phase. Publishes no
+ * tombstone, because after a partition an instance on another node may have been extended. Each instance
+ * expires on its own.
  */
 export class Expiry implements Disposable {
   readonly #context: WorkloadContext;
@@ -50,8 +54,9 @@ export class Expiry implements Disposable {
   }
 
   /**
-   * Lets a workload live for at least `seconds` from now; by default for its own time to live. Returns when it then expires,
-   * milliseconds since the epoch. Throws `invalid`, and `precondition` if it has no time to live or is being removed.
+   * Extends a workload's life to at least `seconds` from now, by default its own time to live. Returns the
+   * new expiry time, in milliseconds since the epoch. Throws `invalid` for a bad duration, and `precondition`
+   * if the workload has no time to live or is being removed.
    */
   async extend(workload: Workload, seconds = workload.record.request.ttlSeconds): Promise<number> {
     const { nowMs } = this.#context.options;
@@ -68,18 +73,22 @@ export class Expiry implements Disposable {
     return await this.extendUntil(workload, wantedMs);
   }
 
-  /** Lets a workload live at least until `untilMs`, and returns when it then expires; both in milliseconds since the epoch. */
+  /**
+   * Extends a workload's life to at least `untilMs`, and returns the new expiry time. Both are in
+   * milliseconds since the epoch.
+   */
   async extendUntil(workload: Workload, untilMs: number): Promise<number> {
     const { queue, options: { engine } } = this.#context;
     const { id } = workload;
-    // Not queued, because a boot or a move can take longer than the time that is left.
+    // Bypass the workload's queue, because a boot or a move in progress can take longer than the time that is
+    // left.
     workload.extend(untilMs);
     const store = async () => {
       if (workload.phase !== "stopping") {
         await engine.setLabels(id, expiryLabels(workload.record.request.expiresAtMs));
       }
     };
-    // Before its first start it has no container for the label.
+    // Before the first start there is no container to label, so wait in the queue for it.
     await (workload.container === undefined ? queue.run(id, store) : store());
     return Number(workload.record.request.expiresAtMs);
   }
@@ -89,7 +98,10 @@ export class Expiry implements Disposable {
   }
 }
 
-/** Reports whether a workload is moving here with its volumes. Its former node still owns it, and ends it if that is due. */
+/**
+ * Whether a workload is moving to this node with its volumes. The source node still owns it, and is
+ * responsible for its expiry.
+ */
 function isArriving({ record }: Workload): boolean {
   return record.takenFrom !== undefined;
 }

@@ -1,17 +1,22 @@
 import type { MemoryGauge } from "../../runtime/engine.ts";
 import { DEFAULT_RESERVATION_MIB } from "../spec/limits.ts";
 
-/** Time for which the measured use of a container is kept, milliseconds. Otherwise each of many starts would measure all containers. */
+/**
+ * How long a container's measured memory usage is cached, in milliseconds. Without the cache, each of many
+ * starts would measure all containers.
+ */
 const KEPT_MS = 1_000;
 
-/** Tells from measurements how much memory a node has left for further workloads. */
+/** Measures how much memory a node has left for more workloads. */
 export class FreeMemory {
   readonly #used = new Map<string, number>();
   #sinceMs = 0;
 
   constructor(private readonly gauge: MemoryGauge, private readonly steadyMs: () => number) {}
 
-  /** Returns the memory that a workload uses, without cached files, bytes; zero if it does not run. */
+  /**
+   * Returns a workload's memory usage in bytes, excluding the page cache. Returns zero if it is not running.
+   */
   usedBy(id: string): number {
     if (this.steadyMs() - this.#sinceMs >= KEPT_MS) {
       this.#used.clear();
@@ -21,14 +26,15 @@ export class FreeMemory {
     return this.#used.get(id)!;
   }
 
-  /** Like {@linkcode usedBy} for several workloads, in MiB by their ids. */
+  /** Like {@linkcode usedBy}, for several workloads. Returns MiB by workload id. */
   usedMib(ids: Iterable<string>): Record<string, number> {
     return Object.fromEntries(Array.from(ids, (id) => [id, Math.floor(this.usedBy(id) / 2 ** 20)]));
   }
 
   /**
-   * Returns the memory that is free and promised to no workload, once those in `without` have ended, bytes. `reservations` has the
-   * reserved bytes of all workloads with their ids. The default reservation is no promise: it only covers a start.
+   * Returns the memory that would be free and unreserved if the workloads in `without` were gone, in bytes.
+   * `reservations` lists each workload's id and reserved bytes. The default reservation is ignored, because
+   * it only needs to be free at the start.
    */
   leftBytes(reservations: Iterable<readonly [string, number]>, without: ReadonlySet<string>): number {
     let bytes = this.gauge.measure().freeBytes;
@@ -41,7 +47,10 @@ export class FreeMemory {
     return bytes;
   }
 
-  /** Returns the memory that other programs leave to all workloads together, bytes. */
+  /**
+   * Returns the memory available to all workloads together, which is whatever other programs do not use, in
+   * bytes.
+   */
   totalBytes(): number {
     const { usedBytes, freeBytes } = this.gauge.measure();
     return Math.max(1, usedBytes + freeBytes);

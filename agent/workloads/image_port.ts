@@ -5,8 +5,9 @@ import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
 /**
- * Leads the URL of a new replica to the port that its image exposes, if `image_port_below` asks for that. The port becomes part of its
- * request, so that later starts keep it. Throws `denied` if a policy forbids the port.
+ * Routes a new replica's URL to the port that its image exposes, if that port is lower than
+ * `image_port_below`. The port is stored in the replica's request, so that later starts keep it. Throws
+ * `denied` if a policy forbids the port.
  */
 export async function useImagePort(
   { options: { node, policies } }: WorkloadContext,

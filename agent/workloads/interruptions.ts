@@ -15,10 +15,10 @@ import type { Workload } from "./workload.ts";
 /** Reason shown while a workload is restarted on request. */
 const RESTARTING = "it is being restarted";
 const STOPPED_ON_REQUEST = STATE_REASONS["stopped-on-request"];
-/** Poll interval while the new process starts, milliseconds. */
+/** Poll interval while the new process starts, in milliseconds. */
 const POLL_MS = 50;
 
-/** Time for which {@linkcode awaitUsers} waits, and its poll interval, milliseconds. */
+/** Timeout and poll interval of {@linkcode awaitUsers}, in milliseconds. */
 const [SERVING_MS, SERVING_POLL_MS] = [120_000, 100];
 
 /**
@@ -72,8 +72,8 @@ export async function restartWorkload(
 }
 
 /**
- * Stops the process of a workload until {@linkcode restartWorkload}, also across reboots. Does nothing if it is stopped or has ended.
- * Throws `precondition` for a job, and during a move.
+ * Stops a workload's process until {@linkcode restartWorkload} is called, even across reboots. Does nothing
+ * if it is already stopped or has exited for good. Throws `precondition` for a job, and during a move.
  */
 export function stopInPlace(
   context: WorkloadContext,
@@ -116,16 +116,16 @@ async function leaveStopped(context: WorkloadContext, workload: Workload): Promi
     throw error;
   }
   workload.record = record;
-  if (workload.phase !== "stopped") return; // it is being removed
-  // As after a boot, this start counts as no restart.
+  if (workload.phase !== "stopped") return; // the workload is being removed
+  // As after a boot, this start does not count as a restart.
   workload.isBooting = true;
   workload.enter("backing-off", RESTARTING);
   await context.resume(workload);
 }
 
 /**
- * Stops the process of a running workload, and starts it again as soon as that is possible, regardless of its restart policy. With
- * `wakes` also that of a sleeping one, which has its mounts already.
+ * Stops the process of a running workload, and restarts it as soon as possible, regardless of its restart
+ * policy. With `wakes`, also restarts a sleeping workload, whose mounts are already set up.
  */
 export function interruptWorkload(
   context: WorkloadContext,
@@ -157,7 +157,7 @@ export async function endRun(
   workload.setTimer(undefined);
   const { hold, record } = workload;
   const isMoving = hold !== undefined || (record.isHeld === true && record.isMoving === true);
-  // Stored first, so that the next agent starts the process again if this one is killed.
+  // Store the labels before stopping, so that the next agent restarts the process if this agent is killed.
   await engine.setLabels(workload.id, { ...HELD_LABELS, ...movingLabels(isMoving) });
   workload.record = { ...workload.record, isHeld: true, isMoving };
   workload.enter("backing-off", reason, code);
@@ -169,8 +169,9 @@ export async function endRun(
 }
 
 /**
- * Stops the processes of all workloads that have one of these volumes, until {@linkcode resumeUsers} or the next start of the agent. The
- * volumes must refuse new starts. Throws `precondition` for a job, which cannot start again, and for a workload that is moving.
+ * Stops the processes of all workloads that mount one of these volumes, until {@linkcode resumeUsers} or the
+ * agent's next start. The caller must first make the volumes reject new starts. Throws `precondition` for a
+ * job, which cannot be restarted, and for a workload that is moving.
  */
 export async function stopVolumeUsers(
   context: WorkloadContext,
@@ -199,8 +200,8 @@ export async function resumeUsers(context: WorkloadContext, names: readonly stri
 }
 
 /**
- * Waits until the workloads with these volumes run and are healthy, for two minutes at most unless one still boots. Returns what is
- * wrong with the others.
+ * Waits until the workloads that mount these volumes are running and healthy. Waits at most two minutes, or
+ * longer while a microVM boots. Returns a problem description for each workload that is not ready.
  */
 export async function awaitUsers(
   context: WorkloadContext,

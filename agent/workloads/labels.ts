@@ -12,9 +12,15 @@ import { listedName, owningApplication } from "../spec/replica_name.ts";
 import type { Outcome } from "../spec/restart_policy.ts";
 import { APPLICATION_LABEL } from "../../runtime/volumes/application_label.ts";
 
-/** Key of the container label that contains the spawn request as JSON. The original agent (written in Go) uses the same key. */
+/**
+ * Key of the container label that contains the spawn request as JSON. The upstream Go agent uses the same
+ * key.
+ */
 export const PAYLOAD_LABEL = "hypercore-request-payload";
-/** Key prefix of the container labels that are specific to this agent. The original agent (written in Go) does not have them. */
+/**
+ * Key prefix of the container labels that are specific to this agent. The upstream Go agent does not have
+ * them.
+ */
 const LABEL_PREFIX = "hypercore.agent/";
 /** Persistent state of a workload, stored in its container's labels: everything that an agent needs after a restart. */
 export interface WorkloadRecord {
@@ -29,7 +35,10 @@ export interface WorkloadRecord {
   failures: number;
   createdAtMs: number;
   startedAtMs: number;
-  /** Time for which the process of the latest run waited for its start while the workload slept, milliseconds. */
+  /**
+   * How long the process of the latest run was waiting to be started while the workload slept, in
+   * milliseconds.
+   */
   waitedMs?: number;
   /** Exit code of the last completed run. */
   exitCode?: number;
@@ -49,13 +58,19 @@ export interface WorkloadRecord {
   isSuspended?: boolean;
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
-  /** For operators: what has become of the memory of its virtual machine in its latest sleep. Absent after a restart. */
+  /**
+   * A message for operators about whether the microVM's memory was preserved in its latest sleep. Absent
+   * after a restart.
+   */
   lastSleep?: string;
   /** Id of the node that has taken over the workload with its volumes. This instance never starts again. */
   givenTo?: string;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;
-  /** With `givenTo` or `takenFrom`: names of the volumes that move with it, which include those of its group. */
+  /**
+   * Names of the volumes that move with the workload, including its group's. Set only with `givenTo` or
+   * `takenFrom`.
+   */
   groupVolumes?: readonly string[];
 }
 
@@ -84,7 +99,9 @@ export function requestLabels(request: VmSpawnRequest): Record<string, string> {
   return { [PAYLOAD_LABEL]: toJsonString(VmSpawnRequestSchema, request, { useProtoFieldName: true }) };
 }
 
-/** Returns the label that says whose log a workload writes; none if it has no name. */
+/**
+ * Returns the label that names the owner of a workload's log. Returns no label if the workload has no name.
+ */
 function logOwnerLabels(request: VmSpawnRequest): Record<string, string> {
   const name = listedName(request);
   const applicationId = request.replica?.applicationId ?? "";
@@ -143,7 +160,10 @@ export function givenLabels(nodeId: string, groupVolumes: readonly string[]): Re
   return { ...stoppingLabels(), [`${LABEL_PREFIX}given-to`]: nodeId, ...groupLabels(groupVolumes) };
 }
 
-/** One label for each name, because the size of a label is limited. */
+/**
+ * Returns the labels that list a group's volumes. Each name gets its own label, because the size of a label
+ * is limited.
+ */
 function groupLabels(names: readonly string[]): Record<string, string> {
   return {
     [`${LABEL_PREFIX}group-volumes`]: String(names.length),
@@ -157,14 +177,20 @@ export const UNNAMED_LABELS: Readonly<Record<string, string>> = {
   [LOG_OWNER_LABEL]: "",
 };
 
-/** Returns the labels for changed backup settings; `policy` is undefined for none. They override those in the stored request. */
+/**
+ * Returns the labels for changed backup settings, which override the settings in the stored request. An
+ * undefined `policy` means no backups.
+ */
 export function backupLabels(policy: BackupPolicy | undefined): Record<string, string> {
   return {
     [`${LABEL_PREFIX}backup`]: policy === undefined ? "none" : toJsonString(BackupPolicySchema, policy),
   };
 }
 
-/** Returns the label for the end of a time to live, in milliseconds since the epoch; none for zero. It overrides an earlier one in the stored request. */
+/**
+ * Returns the label for a workload's expiry time, in milliseconds since the epoch. Returns no label for zero.
+ * The label overrides an earlier expiry time in the stored request.
+ */
 export function expiryLabels(expiresAtMs: bigint): Record<string, string> {
   return expiresAtMs === 0n ? {} : { [`${LABEL_PREFIX}expires-at-ms`]: String(expiresAtMs) };
 }

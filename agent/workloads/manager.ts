@@ -89,7 +89,10 @@ export class WorkloadManager implements AsyncDisposable {
     return dryRun(this.#context, request);
   }
 
-  /** Returns the rules for signatures that a request's image must satisfy here; undefined for none. Throws if a policy refuses the request. */
+  /**
+   * Returns the signature rules that a request's image must satisfy on this node, or undefined if there are
+   * none. Throws if a policy rejects the request.
+   */
   async requiredSignatures(request: VmSpawnRequest): Promise<Admission["signatures"]> {
     const { node, policies } = this.#context.options;
     const { own } = await policies.choose(request);
@@ -97,7 +100,7 @@ export class WorkloadManager implements AsyncDisposable {
     return policies.admit(own, workload, { isDryRun: true }).signatures;
   }
 
-  /** Returns those of these paths at which this node has files that workloads may mount. */
+  /** Filters `paths` down to the ones that exist on this node and that workloads may mount. */
   findSources(paths: readonly string[], application?: string): Promise<string[]> {
     return this.#context.options.volumes.findSources(paths, application);
   }
@@ -115,12 +118,17 @@ export class WorkloadManager implements AsyncDisposable {
     return spawnWorkload(this.#context, request, options);
   }
 
-  /** Watches the disk until disposal, and stops workloads that take too much of it; see {@linkcode DiskWatch}. */
+  /**
+   * Watches the disk until disposed, and stops workloads that use too much space; see {@linkcode DiskWatch}.
+   */
   watchDisk(options: DiskWatchOptions): AsyncDisposable {
     return new DiskWatch(this.#context, options, this.#supervisor);
   }
 
-  /** See {@linkcode Supervisor.endBackoff}. Ignores an unknown id. */
+  /**
+   * Restarts a workload that is backing off without waiting for the delay; see {@linkcode
+   * Supervisor.endBackoff}. Ignores an unknown id.
+   */
   endBackoff(id: string): void {
     this.#supervisor.endBackoff(id);
   }
@@ -137,8 +145,8 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Applies the network rules of the current policies to all workloads, in the background. `isFirst` says that no rules have changed since
-   * the containers were adopted, which saves reading each of them again.
+   * Applies the network rules of the current policies to all workloads, in the background. Set `isFirst` if
+   * no rules have changed since the containers were adopted, which avoids reading each container again.
    */
   applyNetworkPolicies({ isFirst = false } = {}): void {
     const context = this.#context;
@@ -189,22 +197,27 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
-  /** See {@linkcode changeSources}. */
+  /** Changes the sources of a workload's mounts; see {@linkcode changeSources}. */
   changeSources(workload: Workload, options: Parameters<typeof changeSources>[2]): Promise<void> {
     return changeSources(this.#context, workload, options);
   }
 
-  /** Stops the processes that have one of these volumes; see {@linkcode stopVolumeUsers}. `reason` is for the operator. */
+  /**
+   * Stops the processes of the workloads that mount one of these volumes; see {@linkcode stopVolumeUsers}.
+   * `reason` is shown to the operator.
+   */
   async stopVolumeUsers(names: readonly string[], reason: string): Promise<void> {
     await stopVolumeUsers(this.#context, { names, reason });
   }
 
-  /** Starts the processes again that {@linkcode stopVolumeUsers} has stopped. */
+  /** Restarts the processes that {@linkcode stopVolumeUsers} has stopped. */
   resumeUsers(names: readonly string[]): Promise<void> {
     return resumeUsers(this.#context, names);
   }
 
-  /** Waits until the workloads with these volumes serve; see {@linkcode awaitUsers}. */
+  /**
+   * Waits until the workloads that mount these volumes are running and healthy; see {@linkcode awaitUsers}.
+   */
   awaitUsers(names: readonly string[], signal: AbortSignal): Promise<string[]> {
     return awaitUsers(this.#context, { names, signal });
   }
@@ -244,7 +257,8 @@ export class WorkloadManager implements AsyncDisposable {
     const volumes = await this.#context.options.volumes.list();
     return volumes.map((volume) => {
       const usedBy = this.#volumeOwner(volume.name);
-      // The volume records the last workload that mounted it, which can be a job of its service that is gone.
+      // Prefer the current replicas' names. The volume records the last workload that mounted it, which can
+      // be a job that no longer exists.
       const names = this.usersOf(volume.name).flatMap(({ spec }) =>
         spec.replica ? replicaName(spec.replica) : []
       );
@@ -253,7 +267,10 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
-  /** Returns the workloads that mount a volume and have not ended permanently, or that move with it. */
+  /**
+   * Returns the workloads that mount a volume and have not exited for good, plus any that are moving with the
+   * volume.
+   */
   usersOf(name: string): Workload[] {
     return usersOfAny(this.#context, [name]);
   }
@@ -263,7 +280,7 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.startFailures;
   }
 
-  /** Returns the workloads that have volumes and have not ended permanently. */
+  /** Returns the workloads that have volumes and have not exited for good. */
   volumeUsers(): VolumeUser[] {
     return [...this.#context.workloads.values()].flatMap(({ id, spec, record, phase, container }) => {
       const volumes = volumeNames(spec.mounts);
@@ -282,19 +299,25 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.options.volumes.areMirrored(spec.mounts);
   }
 
-  /** Returns the warning, if any, that a workload does not get the copies of its volumes that it asks for. A replica's is in its deploy's plan. */
+  /**
+   * Returns a warning if a standalone workload's volumes have fewer copies than it requested. For a replica,
+   * the deployment plan has that warning instead.
+   */
   copyWarnings({ spec }: Workload): string[] {
     if ((spec.volumeCopies ?? spec.volumeMinCopies) === undefined || spec.replica !== undefined) return [];
     const warning = this.#context.options.volumes.copyWarning(spec.mounts, spec);
     return warning === undefined ? [] : [warning];
   }
 
-  /** Returns the message for a workload whose volumes went back to a backup; empty if they did not, or that was acknowledged. */
+  /**
+   * Returns the notice that a workload's volumes were restored from a backup. Empty if they were not, or if
+   * the notice was acknowledged.
+   */
   restoreNotice({ spec }: Workload): string {
     return this.#context.options.volumes.restoreNotices(spec.mounts).join("; ");
   }
 
-  /** Stops the process of a workload for a while; see {@linkcode interruptWorkload}. */
+  /** Stops a workload's process and restarts it as soon as possible; see {@linkcode interruptWorkload}. */
   async interrupt(id: string, options: { reason: string; graceMs: number; wakes?: boolean }): Promise<void> {
     await interruptWorkload(this.#context, this.get(id), options);
   }
@@ -309,7 +332,10 @@ export class WorkloadManager implements AsyncDisposable {
     await this.#context.options.volumes.remove(name);
   }
 
-  /** Stops and removes the workloads that use a volume, because this node's copy of it is outdated. `reason` is for the operator. */
+  /**
+   * Stops and removes the workloads that use a volume, because this node's copy of the volume is outdated.
+   * `reason` is shown to the operator.
+   */
   async evict(name: string, reason: string): Promise<void> {
     const users = this.usersOf(name);
     await Promise.all(users.map((workload) => stopWorkload(this.#context, workload, { replaced: reason })));
@@ -329,7 +355,10 @@ export class WorkloadManager implements AsyncDisposable {
     });
   }
 
-  /** Starts a workload unless it runs. Throws like {@linkcode restart}. */
+  /**
+   * Starts a stopped workload. Does nothing if it is already starting, running or sleeping. Throws like
+   * {@linkcode restart}.
+   */
   async resume(idOrName: string): Promise<void> {
     if (!["starting", "running", "sleeping"].includes(this.get(idOrName).phase)) await this.restart(idOrName);
   }
@@ -339,7 +368,10 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#expiry.extend(this.get(idOrName), seconds);
   }
 
-  /** Does nothing if this node does not have the workload; see {@linkcode Expiry.extendUntil}. */
+  /**
+   * Extends a workload's life to at least `untilMs`; see {@linkcode Expiry.extendUntil}. Does nothing if this
+   * node does not have the workload.
+   */
   async extendUntil(id: string, untilMs: number): Promise<void> {
     const workload = this.find(id);
     if (workload !== undefined) await this.#expiry.extendUntil(workload, untilMs);
@@ -350,7 +382,10 @@ export class WorkloadManager implements AsyncDisposable {
     return volumesOf(this.#context, workload);
   }
 
-  /** Stops the processes of a workload and its companions for the end of a move; see {@linkcode holdWorkload}. */
+  /**
+   * Stops the processes of a workload and its group members for the final step of a move; see {@linkcode
+   * holdWorkload}.
+   */
   hold(id: string, options: HoldOptions): Promise<number> {
     return holdWorkload(this.#context, this.get(id), options);
   }
@@ -367,12 +402,18 @@ export class WorkloadManager implements AsyncDisposable {
     return workload !== undefined && await giveWorkload(this.#context, workload, successor);
   }
 
-  /** See {@linkcode undecidedMoves}. */
+  /**
+   * Returns the incoming moves from these nodes whose outcome is still unknown; see {@linkcode
+   * undecidedMoves}.
+   */
   undecidedMoves(nodeIds: readonly string[], signal: AbortSignal): Promise<IncomingMove[]> {
     return undecidedMoves(this.#context, { nodeIds, signal });
   }
 
-  /** Does nothing if this node does not have the workload; see {@linkcode decideNow}. */
+  /**
+   * Settles an incoming move now; see {@linkcode decideNow}. Does nothing if this node does not have the
+   * workload.
+   */
   async decideMove(id: string): Promise<void> {
     const workload = this.find(id);
     if (workload?.record.takenFrom !== undefined) await decideNow(this.#context, workload);
@@ -449,7 +490,7 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.events.watch(AbortSignal.any([signal, this.#context.closing.signal]));
   }
 
-  /** Number of event subscribers that were evicted because they were too slow. */
+  /** Number of event subscribers that were disconnected because they were too slow. */
   get readersCutOff(): number {
     return this.#context.events.cutOff;
   }
@@ -462,18 +503,18 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.ledger.usage;
   }
 
-  /** Measures what is left for further workloads. */
+  /** Returns the resources that are still free for more workloads. */
   room(): Usage & { unclaimedBytes: number } {
     const { ledger } = this.#context;
     return { ...ledger.room(), unclaimedBytes: ledger.unclaimedBytes };
   }
 
-  /** Measures the memory that each workload uses, in MiB by its id. */
+  /** Measures the memory usage of each workload, in MiB by workload id. */
   usedMemoryMib(): Record<string, number> {
     return this.#context.memory.usedMib(this.#context.workloads.keys());
   }
 
-  /** Use of everything that admission counts. */
+  /** The usage and maximum of each resource that admission checks. */
   get limits(): LimitUse[] {
     return this.#context.ledger.limits;
   }

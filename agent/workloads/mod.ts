@@ -1,7 +1,7 @@
 /**
- * What runs on this node: admission, starts, restarts, health checks, sleep, and the reconciliation with containerd.
- * manager.ts is where the other wings read and change workloads.
- * It works without a cluster, and declares what it needs from the wings above it in context.ts and volume_provider.ts.
+ * What runs on this node: admission, starts, restarts, health checks, sleep, and reconciliation with
+ * containerd. The other subsystems read and change workloads through manager.ts. This subsystem works without
+ * a cluster, and declares what it needs from higher subsystems in context.ts and volume_provider.ts.
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
@@ -26,7 +26,9 @@ import type { VolumeProvider } from "./volume_provider.ts";
  * updated, other workloads may still connect to the container directly.
  */
 const DRAIN_MS = 200;
-/** Default vCPU limit of a node that has fewer CPUs than this. The original Go implementation has the same default. */
+/**
+ * Default vCPU limit of a node that has fewer CPUs than this. The upstream Go program has the same default.
+ */
 const DEFAULT_VCPU_LIMIT = 225;
 const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
 const PHASES = [
@@ -65,7 +67,10 @@ export interface WorkloadsOptions extends
 
 export interface WorkloadsSubsystem {
   manager: WorkloadManager;
-  /** Workloads with secrets wait to start until this has the cluster's records. */
+  /**
+   * Provides the secrets of workloads. Workloads with secrets cannot start until it has the cluster's
+   * records.
+   */
   workloadSecrets: WorkloadSecrets;
 }
 
@@ -143,7 +148,10 @@ export interface AdoptOptions {
   signal: AbortSignal;
 }
 
-/** Adopts the containers that a previous agent process started, and from then on guards the machine's connections and disk. */
+/**
+ * Adopts the containers that a previous agent process started, and starts enforcing the limits on connections
+ * and disk usage.
+ */
 export async function adoptWorkloads({ config, stack }: NodeContext, options: AdoptOptions): Promise<void> {
   const { manager, networks, sleepGates, signal } = options;
   await manager.start(signal);

@@ -3,10 +3,10 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_PAUSE_MS } from "../spec/limits.ts";
 
-/** Delay before a failed resume is retried, milliseconds. */
+/** Delay before a failed resume is retried, in milliseconds. */
 const RESUME_RETRY_MS = 1_000;
 
-/** Work in a pause, or just before it. It must end when the signal aborts. */
+/** Work to do while workloads are paused, or just before. It must stop when the signal aborts. */
 export type PauseWork = (signal: AbortSignal) => Promise<unknown>;
 
 /** Resumes some of the paused workloads before the others. Other operations on them still wait for the end of the pause. */
@@ -16,9 +16,10 @@ export type ResumeEarly = (ids: readonly string[]) => Promise<unknown>;
 export type ResumingWork = (signal: AbortSignal, resume: ResumeEarly) => Promise<unknown>;
 
 /**
- * Runs `work` while workloads and all that share their volumes are paused and their health checks are suspended. Other
- * operations on these workloads wait until `work` has ended. `work` receives a signal that aborts after {@linkcode MAX_PAUSE_MS}.
- * `onIdle` is awaited when nothing but it delays the pause. Throws `not-found`, and `unavailable` if one has run too early.
+ * Runs `work` while the given workloads, and all that share their volumes, are paused and their health checks
+ * are suspended. Other operations on these workloads wait until `work` has finished. `work` receives a signal
+ * that aborts after {@linkcode MAX_PAUSE_MS}. `onIdle` is awaited just before the pause, once all other
+ * operations have finished. Throws `not-found`, or `unavailable` if a workload resumed too early.
  */
 export async function whilePaused(
   context: WorkloadContext,
@@ -27,7 +28,7 @@ export async function whilePaused(
 ): Promise<void> {
   const [id] = ids;
   const { queue, workloads, health, ledger, closing, options: { setTimer } } = context;
-  // In a fixed order, so that concurrent calls cannot deadlock.
+  // Lock the workloads in a fixed order, so that concurrent calls cannot deadlock.
   const [first, ...others] = [...new Set([...ids, ...ids.flatMap((each) => ledger.sharing(each))])].sort();
   const whileIdle = async (each: string, next: () => Promise<void>, signal?: AbortSignal) => {
     // Must happen outside the queue to avoid a deadlock: `hold` waits for a check in progress, which can itself wait for the queue.
@@ -51,7 +52,8 @@ export async function whilePaused(
       reason = ` any longer: the limit is ${MAX_PAUSE_MS / 1000} s`;
       await pauseAll(context, [first, ...others], { work, signal });
     };
-    // No workload is paused before the operations on all of them have ended, because an image pull can take minutes.
+    // Pause no workload until the pending operations on all of them have finished, because an image pull can
+    // take minutes.
     const enter = (at: number): Promise<void> =>
       at === others.length ? pause() : whileIdle(others[at], () => enter(at + 1), signal);
     try {

@@ -1,7 +1,7 @@
 /**
- * Health checks of the workloads of this node, by the rules of Docker. `schedule.ts` decides when a check runs
- * and what its result means, without I/O; `probes.ts` runs a command or a GET request.
- * An instance that a move has started and that has no health check is on probation instead.
+ * Health checks of this node's workloads, by Docker's rules. `schedule.ts` decides when a check runs and what
+ * its result means, without I/O. `probes.ts` runs a command or a GET request. A moved instance without a
+ * health check is put on probation instead: it must keep running for a minimum time.
  */
 
 import { Mutex } from "async-mutex";
@@ -14,14 +14,17 @@ import type { Workload } from "../workload.ts";
 import { HealthSchedule } from "./schedule.ts";
 import { openProbe, type Probe } from "./probes.ts";
 
-/** Time after which the start of a shell no longer delays the others, milliseconds. Its container may hang. */
+/**
+ * Time after which a starting health check shell no longer counts toward the concurrency limit, in
+ * milliseconds. Its container may be hung.
+ */
 export const SHELL_TURN_MS = 1_000;
 
 export interface HealthChecksOptions {
   engine: Pick<ContainerEngine, "exec">;
-  /** Returns the current time, milliseconds since the epoch. */
+  /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
-  /** Returns the time of a monotonic clock, milliseconds. */
+  /** Returns the time of a monotonic clock, in milliseconds. */
   steadyMs: () => number;
   /** Starts a timer. Returns a function that cancels it. */
   setTimer: (callback: () => void, delayMs: number) => () => void;
@@ -30,7 +33,7 @@ export interface HealthChecksOptions {
   hasRuntimeFailed: () => boolean;
   /** Called when the health status of a workload changes, and after each further check while the workload is unhealthy. */
   onResult: (workload: Workload, schedule: HealthSchedule) => void;
-  /** Called when a workload has run for the time of its probation. */
+  /** Called when a workload without a health check has kept running for its whole probation period. */
   onProven: (workload: Workload) => void;
 }
 
@@ -41,7 +44,7 @@ export class HealthChecks implements AsyncDisposable {
   readonly #places = new Semaphore(MAX_CONCURRENT_CHECKS);
   readonly #shellStarts = new Semaphore(MAX_CONCURRENT_SHELL_STARTS);
   readonly #watches = new Map<string, HealthWatch>();
-  /** Runs of workloads that are on probation, by workload id. */
+  /** The running workloads that are on probation, by workload id. */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
   /** Pending disposals of health watches, with the ids of their workloads. */
   readonly #ending = new Map<Promise<void>, string>();
@@ -56,7 +59,8 @@ export class HealthChecks implements AsyncDisposable {
    */
   follow(workload: Workload): void {
     const { id, phase, container, spec, record } = workload;
-    // A workload that sleeps has worked until then, and its next request must not wait.
+    // End the probation of a sleeping workload: it worked until it went to sleep, and its next request must
+    // not wait.
     if (phase === "sleeping") workload.probationMs = 0;
     const watch = this.#watches.get(id) ?? (workload.probationMs > 0 ? this.#probations.get(id) : undefined);
     const isRunning = phase === "running" && container !== undefined;
@@ -65,7 +69,7 @@ export class HealthChecks implements AsyncDisposable {
     if (!isRunning) return;
     const check = healthCheck(spec.health, container.healthcheck);
     if (check === undefined) {
-      // Otherwise its probation in a move would count as an optional check.
+      // Mark the health as required. Otherwise the probation during a move would count as an optional check.
       workload.requireHealth();
       return this.#beginProbation(workload, container);
     }
@@ -115,12 +119,15 @@ export class HealthChecks implements AsyncDisposable {
     this.#ending.set(ending, workload.id);
   }
 
-  /** Resolves once the checks that {@linkcode end} has ended have no more processes in a workload. */
+  /**
+   * Resolves once the checks that {@linkcode end} has stopped have no processes left in the workload's
+   * container.
+   */
   async ended(id: string): Promise<void> {
     for (const [ending, owner] of this.#ending) if (owner === id) await ending;
   }
 
-  /** Ends the checks. Their shells keep running for the next agent. */
+  /** Stops the health checks. Their shells keep running, so that the next agent can reuse them. */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const watch of this.#watches.values()) watch.detach();
     for (const { workload } of [...this.#watches.values(), ...this.#probations.values()]) this.end(workload);
@@ -145,9 +152,9 @@ class HealthWatch implements AsyncDisposable {
   #cancelTimer?: () => void;
   /** Controller that aborts the check in progress. An aborted check completes only after its processes have ended. */
   #check?: AbortController;
-  /** Locked by a check, and by {@linkcode hold}. */
+  /** Held during a check, and by {@linkcode hold}. */
   readonly #checking = new Mutex();
-  /** The latest check. */
+  /** The promise of the most recent check. */
   #running?: Promise<void>;
 
   constructor(
@@ -161,7 +168,10 @@ class HealthWatch implements AsyncDisposable {
     this.#plan();
   }
 
-  /** Ends the checks and their processes. Does not wait for a hold, whose owner may be waiting for the caller. */
+  /**
+   * Stops the checks and kills their processes. Does not wait for a {@linkcode hold} to be released, because
+   * its owner may be waiting for the caller.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new Error("the workload is no longer checked"));
     this.#cancelTimer?.();
@@ -169,7 +179,10 @@ class HealthWatch implements AsyncDisposable {
     await this.#probe[Symbol.asyncDispose]?.();
   }
 
-  /** Leaves the shell for the next agent, unless a check is in progress, which nobody would end at its timeout. */
+  /**
+   * Leaves the shell running for the next agent. Does nothing during a check, because nobody would enforce
+   * that check's timeout.
+   */
   detach(): void {
     if (!this.#schedule.isChecking) this.#probe.detach?.();
   }
@@ -207,8 +220,8 @@ class HealthWatch implements AsyncDisposable {
   }
 
   /**
-   * Paces the starts of shells, which all workloads need at once after an upgrade. A workload that is starting does not wait, because a
-   * deploy waits for its first check.
+   * Limits how many health check shells start at once, because after an upgrade all workloads need one at the
+   * same time. A starting workload skips the limit, because a deployment is waiting for its first check.
    */
   async #awaitShellTurn(): Promise<DisposableStack> {
     const { shellStarts, setTimer } = this.#options;

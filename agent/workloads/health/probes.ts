@@ -6,15 +6,18 @@ import type { CheckResult } from "./schedule.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { HealthTest } from "../../spec/health_check.ts";
 
-/** Maximum length of the command's output in the reason of a failed check, characters. */
+/** Maximum number of characters of the command's output to include in the reason for a failed check. */
 const MAX_REASON_OUTPUT = 160;
 
-/** Maximum length of a health check's output, characters. Only the end of a longer output is kept. */
+/** Maximum length of a health check's output, in characters. Only the end of a longer output is kept. */
 export const MAX_CHECK_OUTPUT = 4_096;
 
 /** Control character that precedes the id and exit code of each request in the shell's output. */
 const RECORD_SEPARATOR = "\x1e";
-/** Shell loop that answers each line `ID` or `ID run` with the id and an exit code. For the latter, it runs the command in its arguments. */
+/**
+ * Shell loop that reads lines of the form `ID` or `ID run`, and responds to each with the id and an exit
+ * code. `ID run` first runs the command given in the shell's arguments.
+ */
 const LOOP =
   /* sh */ `while read -r check_id check_verb; do case $check_verb in run) "$@" </dev/null 2>&1;; esac; ` +
     `echo "${RECORD_SEPARATOR}$check_id $?"; done`;
@@ -23,9 +26,11 @@ const LOOP =
 export interface Probe extends Partial<AsyncDisposable> {
   /** Whether the next check must first start or resume a shell. */
   readonly needsShell?: boolean;
-  /** Runs a health check. Calls `onLaunch` when its command runs or its request is sent. Never rejects. */
+  /**
+   * Runs a health check. Calls `onLaunch` once the command is running or the request is sent. Never rejects.
+   */
   run(signal: AbortSignal, onLaunch: () => void): Promise<CheckResult>;
-  /** Leaves the shell running for the next agent, also after disposal. */
+  /** Leaves the shell running for the next agent, even after this probe is disposed. */
   detach?(): void;
 }
 
@@ -134,7 +139,10 @@ export interface CommandResult {
  */
 export class CheckShell implements AsyncDisposable {
   readonly #session: ProcessSession;
-  /** Id of the latest request. It is random, because the output can begin with an answer to an earlier agent. */
+  /**
+   * Id of the latest request. It is random, because the shell's output can begin with a response to an
+   * earlier agent.
+   */
   #requestId = "";
   #output = "";
   #pending?: PromiseWithResolvers<CommandResult>;
@@ -146,7 +154,8 @@ export class CheckShell implements AsyncDisposable {
   }
 
   /**
-   * Starts a shell, or resumes that of an earlier agent and waits for the end of its last check. Throws like {@linkcode ContainerEngine.exec}, also if the container has no `/bin/sh`.
+   * Starts a shell, or reattaches to an earlier agent's shell and waits for its last check to finish. Throws
+   * like {@linkcode ContainerEngine.exec}, including if the container has no `/bin/sh`.
    */
   static async open(
     engine: Pick<ContainerEngine, "exec">,
@@ -170,8 +179,8 @@ export class CheckShell implements AsyncDisposable {
   }
 
   /**
-   * Runs the command of the health check. Calls must not overlap. Rejects if the shell ends or `signal` aborts; the shell must then
-   * be disposed of.
+   * Runs the command of the health check. Calls must not overlap. Rejects if the shell exits or `signal`
+   * aborts; the shell must then be disposed of.
    */
   run(signal: AbortSignal): Promise<CommandResult> {
     return this.#request("run", signal);
@@ -207,7 +216,7 @@ export class CheckShell implements AsyncDisposable {
         this.#output = this.#output.slice(-MAX_CHECK_OUTPUT);
       }
     } catch {
-      // A failed session is handled like one that has ended.
+      // A failed session is handled as if the shell had exited.
     }
     this.#hasEnded = true;
     this.#pending?.reject(killed());
@@ -239,7 +248,8 @@ export function httpCheck(
 ): Promise<CheckResult> {
   const { promise, resolve } = Promise.withResolvers<CheckResult>();
   const headers = { Host: "localhost", "User-Agent": "hypercore-health-check", Connection: "close" };
-  // With NODE_USE_ENV_PROXY, any other agent would send the check to HTTP_PROXY.
+  // Use an HTTP agent without a proxy. With NODE_USE_ENV_PROXY, the default one would send the check to
+  // HTTP_PROXY.
   const agent = new Agent({ proxyEnv: {} });
   const request = get({ hostname, port, path, headers, agent, signal }, (response) => {
     const { statusCode = 0 } = response;

@@ -1,10 +1,16 @@
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import type { HealthStatus, HealthTiming } from "../../spec/health_check.ts";
 
-/** Delay before the first health check after a start, milliseconds. Doubles with each check, up to the start interval. */
+/**
+ * Delay before the first health check after a start, in milliseconds. Doubles with each check, up to the
+ * start interval.
+ */
 export const FIRST_CHECK_MS = 250;
 
-/** Minimum time that the process of a check may take to start, milliseconds. As in Docker, the check's timeout begins afterwards. */
+/**
+ * Minimum time allowed for a check's process to start, in milliseconds. As in Docker, the check's own timeout
+ * begins afterwards.
+ */
 export const LAUNCH_TIMEOUT_MS = 30_000;
 
 /** Result of a health check; `unknown` if the node could not run it. */
@@ -42,13 +48,16 @@ export class HealthSchedule {
   #status: HealthStatus;
   #reason = "";
   #failures = 0;
-  /** Whether a check has passed since the start of the container. A workload that wakes is healthy before that. */
+  /**
+   * Whether a check has passed since the container started. A workload that wakes from sleep counts as
+   * healthy even before that.
+   */
   #hasPassed = false;
   #checks = 0;
   #dueMs: number;
-  /** Start of the check in progress. */
+  /** When the check in progress began. Absent between checks. */
   #checkingMs?: number;
-  /** Time at which its command began to run. */
+  /** When the command of the check in progress began to run. */
   #launchedMs?: number;
 
   constructor(timing: HealthTiming, { status, ageMs, nowMs, random }: HealthScheduleOptions) {
@@ -83,7 +92,10 @@ export class HealthSchedule {
     return Math.max(this.#timing.timeoutMs, this.#launchedMs === undefined ? LAUNCH_TIMEOUT_MS : 0);
   }
 
-  /** Returns the action that is due, if any. A check that has timed out counts as failed, unless a failed runtime has not launched it. */
+  /**
+   * Returns the action that is due, if any. A check that timed out counts as failed, unless it never launched
+   * because the container runtime has failed.
+   */
   poll(nowMs: number, { hasRuntimeFailed = false } = {}): CheckAction | undefined {
     if (nowMs < this.nextMs) return undefined;
     if (this.#checkingMs === undefined) {
@@ -98,7 +110,10 @@ export class HealthSchedule {
     return { kind: "cancel", check };
   }
 
-  /** Begins the timeout of the check in progress, because its command runs or its request is sent. */
+  /**
+   * Starts the timeout of the check in progress. Call this once its command is running or its request is
+   * sent.
+   */
   launched(nowMs: number): void {
     this.#launchedMs = nowMs;
   }
