@@ -12,7 +12,10 @@ import type { WorkloadContext } from "./context.ts";
 import { servicesOnSameData } from "./shared_data.ts";
 import { checkAdmission, reservePorts } from "./spawner.ts";
 
-/** Returns which of several workloads this node would admit, by the checks of a spawn, and its room for them. Creates nothing. */
+/**
+ * Returns which of several workloads this node would admit, using the same checks as a spawn, and how much
+ * capacity it has left. Creates nothing.
+ */
 export async function preview(
   context: WorkloadContext,
   { requests, replacedIds, endingIds, skipsPorts, comparesMounts }: PreviewRequest,
@@ -20,15 +23,16 @@ export async function preview(
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
     id
   );
-  // A check of ports runs a program, so all are tried at once first.
+  // Check all ports in one call first, because each port check runs an external program.
   const arePortsFree = skipsPorts || await portRefusal(context, requests) === "";
   const without = [...replacedIds, ...stopping];
   const admitted: WorkloadSpec[] = [];
-  // All at once, because each may wait for a registry.
+  // Run the admission checks concurrently, because each may wait for a registry.
   const checks = requests.map((request) => checkAdmission(context, request, without));
   await Promise.allSettled(checks);
   const admit = (spec: WorkloadSpec) => {
-    // Replicas share their ports, so these cannot be summed up like the room.
+    // Check the port limit on the combined set. Replicas share their ports, so ports cannot be summed like
+    // CPU and memory.
     const refusal = context.ledger.portRefusal([...admitted, spec], new Set(without));
     if (refusal !== undefined) throw refusal;
     admitted.push(spec);
@@ -57,7 +61,10 @@ export async function preview(
   });
 }
 
-/** Returns why this node cannot open one of the host ports of these requests; empty if it can open all. */
+/**
+ * Returns why this node cannot open one of the host ports of these requests, or an empty string if it can
+ * open all of them.
+ */
 async function portRefusal(context: WorkloadContext, requests: readonly VmSpawnRequest[]): Promise<string> {
   const { reservedPorts } = context.options.node;
   try {

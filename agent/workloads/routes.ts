@@ -9,16 +9,19 @@ import { hostPortsOf } from "../proxy/routing/route_groups.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import type { PublishedMapping } from "../spec/ports.ts";
 
-/** Base delay of the exponential backoff after a host port could not be opened, milliseconds. */
+/** Base delay of the exponential backoff after a host port could not be opened, in milliseconds. */
 export const PORT_RETRY_FIRST_MS = 1_000;
-/** Maximum delay of the exponential backoff after a host port could not be opened, milliseconds. */
+/** Maximum delay of the exponential backoff after a host port could not be opened, in milliseconds. */
 export const PORT_RETRY_MAX_MS = 60_000;
 
-/** What workloads need of this node's published ports. Implemented by `PublishedPorts` in agent/network/ports/mod.ts. */
+/**
+ * The interface through which workloads use this node's published ports. Implemented by `PublishedPorts` in
+ * agent/network/ports/mod.ts.
+ */
 export interface WorkloadPorts {
   /** Opens and closes ports; calls must not overlap. Returns the ports that could not be opened. */
   apply(table: PortTable): Promise<PortFailure[]>;
-  /** Throws if the agent or another program has one of the ports. */
+  /** Throws if the agent or another program is using one of the ports. */
   check(ports: readonly PublishedMapping[]): Promise<void>;
   /** Reports whether the proxy listens on a port for a workload that publishes it. */
   isOpen(port: Pick<PublishedMapping, "hostPort" | "protocol">): boolean;
@@ -78,7 +81,7 @@ export class RouteSync implements AsyncDisposable {
       const { changes, served, publishers = [], workloads = [], isInternal } = this.#options.routes();
       for (const [key, group] of changes) this.#httpPorts.set(key, hostPortsOf(group));
       const httpPorts = new Set(this.#httpPorts.keys());
-      // A workload's own node has checked its ports, but the agent of that node can have others than this one.
+      // A workload's own node has checked its ports, but this node's agent may reserve different ones.
       const reserved = ports.reservedAmong(httpPorts);
       for (const { hostPort } of reserved) httpPorts.delete(hostPort);
       const options = { isInternal, closedPorts: reserved.map(({ hostPort }) => hostPort) };
@@ -122,9 +125,9 @@ export class RouteSync implements AsyncDisposable {
 /** The properties of a workload that determine its routes. */
 export interface Routable {
   id: string;
-  /** Milliseconds since the epoch. */
+  /** When the workload was created, in milliseconds since the epoch. */
   createdAtMs: number;
-  /** Time of the last start, milliseconds since the epoch. */
+  /** Time of the last start, in milliseconds since the epoch. */
   startedAtMs: number;
   spec: Pick<
     WorkloadSpec,
@@ -181,8 +184,8 @@ export function planRoutes(workloads: Iterable<Routable>): OwnRoute[] {
 }
 
 /**
- * Returns the running and sleeping workloads whose use the proxy counts although they may have no route: those with published ports or
- * private networks, even if they are unhealthy.
+ * Returns the running and sleeping workloads with published ports or private networks, even if they are
+ * unhealthy. The proxy tracks their activity although they may have no HTTP route.
  */
 export function planRelayed(workloads: readonly Routable[]): RelayTable["workloads"] {
   return workloads.flatMap(({ id, spec, containerAddress: address }) => {
@@ -221,7 +224,10 @@ export interface UrlOptions {
   secured?: "domains" | "all";
 }
 
-/** Host ports of a workload. Those in `ownPorts` are exclusive to the workload, and the proxy does not terminate TLS on them. */
+/**
+ * Host ports of a workload. The ports in `ownPorts` are exclusive to the workload, and the proxy does not
+ * terminate TLS on them.
+ */
 type ExposedPorts = Pick<WorkloadSpec, "ports" | "ownPorts">;
 
 /**
@@ -272,8 +278,9 @@ function urlAt(
 const [HTTP_PORTS, HTTPS_PORTS] = [[PLAIN_HTTP_PORT, 3000, 8000, 8008, 8080], [HTTPS_PORT, 8443]];
 
 /**
- * Returns the URL of one of these published TCP ports. Only their numbers tell the protocol, so the result is `HOST:PORT` unless the
- * container's port is a conventional one of HTTP, or the host's port is 80.
+ * Returns a URL for one of these published TCP ports. The protocol is guessed from the port numbers, so the
+ * result is a plain `HOST:PORT` unless the container port is a conventional HTTP(S) port or the host port is
+ * 80.
  */
 export function publishedUrl(host: string, ports: readonly PublishedMapping[]): string {
   const sorted = ports.toSorted((a, b) => a.hostPort - b.hostPort);

@@ -22,8 +22,9 @@ interface Host {
 }
 
 /**
- * Returns, for each request, the services of its application whose replicas on this node write to files that the request would write to.
- * It compares what is mounted, so it also finds a replica whose directory was renamed after its start.
+ * For each request, returns the services of the same application whose replicas on this node write to files
+ * that the request would also write to. Compares the actual mounts, so it also finds a replica whose
+ * directory was renamed after it started.
  */
 export async function servicesOnSameData(
   context: WorkloadContext,
@@ -47,7 +48,10 @@ export async function servicesOnSameData(
   }));
 }
 
-/** Returns what a workload writes to now or, if it does not run, would write to after its next start. */
+/**
+ * Returns the file system locations that a workload can write to now or, if it is not running, after its next
+ * start.
+ */
 async function writtenBy({ spec, record, container }: Workload, host: Host): Promise<FileLocation[]> {
   const targets = writtenMounts(record.request).map(({ target }) => target);
   if (targets.length === 0) return [];
@@ -57,7 +61,7 @@ async function writtenBy({ spec, record, container }: Workload, host: Host): Pro
   return mounted.length > 0 ? mounted : await requestedBy(record.request, host);
 }
 
-/** Returns what a workload would write to if it started now. */
+/** Returns the file system locations that a workload could write to if it started now. */
 async function requestedBy(request: VmSpawnRequest, { volumes, table }: Host): Promise<FileLocation[]> {
   const locations = [];
   for (const { type, source, subpath } of writtenMounts(request)) {

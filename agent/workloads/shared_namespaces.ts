@@ -16,8 +16,9 @@ import type { Workload } from "./workload.ts";
 const FILTERED = { [FILTER_LABEL]: "true" };
 
 /**
- * Throws `precondition` unless this node allows the host privileges of a request, or if the network rules of a policy would not reach
- * the workload. Called before each start, because both can change. The command in a refusal also allows its `mounts`.
+ * Throws `precondition` if this node does not allow a request's host privileges, or if a policy's network
+ * rules could not be enforced on the workload. Called before each start, because both can change. The `node
+ * allow` command suggested in the error also covers the `mounts`.
  */
 export async function checkSharing(
   context: WorkloadContext,
@@ -48,8 +49,9 @@ export async function checkSharing(
 }
 
 /**
- * Returns the label that gives a workload with `--userns host` the setuid filter: it could set the bit on any file that another workload passes
- * to it. Returns none if root trusts it with host privileges, or with a folder for setuid files.
+ * Returns the label that enables the setuid filter for a workload with `--userns host`. Without the filter,
+ * it could set the setuid bit on any file that another workload passes to it. Returns no label if root trusts
+ * the workload with host privileges, or with a directory that allows setuid files.
  */
 export function filterLabels(
   { options: { allowlist } }: WorkloadContext,
@@ -64,8 +66,9 @@ export function filterLabels(
 }
 
 /**
- * Starts a container. If it has the setuid filter, and joins the network and thus the user ids of a workload without it, restarts that one
- * with the filter first. `permit` is the caller's permit to start, which that restart may need.
+ * Starts a container that may join another workload's network, and so share its user ids. If this container
+ * has the setuid filter and the network owner does not, first restarts the owner with the filter. `permit` is
+ * the caller's start permit, which is released because that restart may need it.
  */
 export async function startJoined<T>(
   context: WorkloadContext,
@@ -80,7 +83,8 @@ export async function startJoined<T>(
   try {
     return await start();
   } catch (error) {
-    // Several workloads can join at once. One restart serves them all, and meanwhile the network is missing.
+    // Several workloads can join at once. One restart of the network owner serves them all, and their starts
+    // fail while its network is missing.
     const isUnfiltered = error instanceof UnfilteredNetworkError;
     if (!isUnfiltered && !queue.isBusy(key)) throw error;
     permit[Symbol.dispose]();
@@ -98,7 +102,10 @@ function canBeFiltered(spec: Workload["spec"]): boolean {
   return !isVm && obstacle === undefined && spec.security?.seccomp === undefined;
 }
 
-/** Restarts the workloads that have joined the network of another, if that has got a new one since. */
+/**
+ * Restarts each workload that shares another workload's network namespace, if that owner has since got a new
+ * namespace.
+ */
 export function rejoinNetworks(context: WorkloadContext): void {
   for (const workload of context.workloads.values()) {
     const owner = context.workloads.get(joinedWorkload(workload.record.request) ?? "");

@@ -10,9 +10,9 @@ import { isExposed } from "./routes.ts";
 import type { Workload } from "./workload.ts";
 
 /**
- * Stops the processes of all workloads because the machine shuts down, each before those it depends on, with its stop signal and
- * grace period. The exits are not recorded, so the next agent treats the workloads as after a power failure. Logs errors instead of
- * throwing them.
+ * Stops the processes of all workloads because the machine is shutting down. Dependents stop first, each with
+ * its own stop signal and grace period. The exits are not recorded, so the next agent treats the workloads as
+ * after a power failure. Logs errors instead of throwing them.
  */
 export async function shutDown(context: WorkloadContext): Promise<void> {
   const { workloads, options: { log, dependenciesOf } } = context;
@@ -47,8 +47,8 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
 }
 
 /**
- * Like {@linkcode shutDown}, for a node whose agent does not run. Stops all workloads at once, because their dependencies are in the
- * agent's records.
+ * Like {@linkcode shutDown}, for a node whose agent is not running. Stops all workloads at once, because
+ * their dependencies are known only from the agent's records.
  */
 export async function shutDownUnattended(engine: ContainerEngine, log: Log): Promise<void> {
   await Promise.all((await engine.list()).map(async ({ id, labels, status }) => {

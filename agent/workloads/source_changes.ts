@@ -10,8 +10,9 @@ import { checkMounts } from "./spawner.ts";
 import type { Workload } from "./workload.ts";
 
 /**
- * Gives mounts of a workload other sources from its next start on. It keeps its container, and its process is not affected. Throws
- * `precondition` if this node would not admit these mounts, and while the workload is being created or moved. A dry run only checks that.
+ * Changes the sources of a workload's mounts, effective from its next start. The container and its running
+ * process are not affected. Throws `precondition` if this node would not admit the new mounts, or while the
+ * workload is being created or moved. A dry run only performs these checks.
  */
 export function changeSources(
   context: WorkloadContext,

@@ -47,11 +47,20 @@ export interface WorkloadStart {
   createdAtMs?: number;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;
-  /** With `takenFrom`: see {@linkcode WorkloadRecord.groupVolumes}. */
+  /**
+   * The volumes that move with the workload; see {@linkcode WorkloadRecord.groupVolumes}. Set only with
+   * `takenFrom`.
+   */
   groupVolumes?: readonly string[];
-  /** With `takenFrom`: whether its health may depend on its group or its stateful set; see {@linkcode completeMove}. */
+  /**
+   * Whether the workload's health may depend on other members of its volume group or stateful set; see
+   * {@linkcode completeMove}. Set only with `takenFrom`.
+   */
   needsOthers?: boolean;
-  /** In a move: see {@linkcode Workload.probationMs}. Ignored with `takenFrom`, because the old instance has stopped then. */
+  /**
+   * In a move, how long the new instance must run to count as healthy; see {@linkcode Workload.probationMs}.
+   * Ignored with `takenFrom`, because the old instance has then already stopped.
+   */
   minUptimeMs?: number;
 }
 
@@ -104,8 +113,8 @@ export async function checkAdmission(
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
   await context.options.checkPlatform?.(request);
-  // Ignores the resources of workloads that end before this one starts: an older instance of it, and conflicting workloads that are
-  // already stopping.
+  // Ignore the resources of workloads that will be gone before this one starts: its older instance, and
+  // conflicting workloads that are already stopping.
   const ending = new Set([workloadId, ...replacedIds, ...endingNamesakes(context, spec).map(({ id }) => id)]);
   const refusal = context.ledger.refusal(spec, ending);
   if (refusal !== undefined) throw refusal;
@@ -113,8 +122,8 @@ export async function checkAdmission(
 }
 
 /**
- * Throws if this node admits no workload at all: it has a condition, it is stopping, or its disk is full. Also throws if
- * `runtime` selects a virtual machine that it cannot run.
+ * Throws if this node admits no workloads at all, because it has a fault condition, is stopping, or has a
+ * full disk. Also throws if `runtime` selects a microVM that the node cannot run.
  */
 export async function checkNode(context: WorkloadContext, runtime?: WorkloadSpec["runtime"]): Promise<void> {
   const { runtimeCheck, ballast, engine } = context.options;
@@ -222,7 +231,8 @@ async function createAndRoute(
     signal.throwIfAborted();
     if (record.takenFrom === undefined) await complete(context, workload, container);
     else {
-      // The container runs. Until it is healthy, which can take minutes, other workloads can start.
+      // Release the start permit now that the container is running. It can take minutes to become healthy,
+      // and other workloads can start meanwhile.
       place[Symbol.dispose]();
       await completeMove(context, workload, { container, needsOthers: options.needsOthers, signal });
     }
@@ -295,7 +305,8 @@ async function complete(
   rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
-    // The request of a replica is stored again, because SlotVolumes can have added mounts to it, and its image a port.
+    // Store a replica's request again, because `SlotVolumes` may have added mounts to it, and its image may
+    // have set the port.
     engine.setLabels(workload.id, {
       ...workload.spec.replica ? encodeLabels(record) : encodeState(record),
       ...expiryLabels(workload.record.request.expiresAtMs),
@@ -319,7 +330,7 @@ export async function reservePorts(
   try {
     await context.options.ports.check(spec.published);
     for (const { hostPort } of spec.ports) {
-      // The previous revision publishes the port, and hands it over with the first route.
+      // Skip a port that the previous revision still publishes. It is handed over with the first route.
       if (context.options.ports.isOpen({ hostPort, protocol: "tcp" })) continue;
       const reservation = await context.options.proxy.reserve(hostPort);
       stack.defer(() => reservation.release());
@@ -333,7 +344,7 @@ export async function reservePorts(
   return stack;
 }
 
-/** Returns a workload's network rules: those of the policies, and its own. */
+/** Returns a workload's network rules: the rules of the policies, plus the workload's own. */
 export function networkRulesFor(
   { isInternal, isInternetOnly }: WorkloadSpec,
   ofPolicies: Admission["networkRules"],
@@ -355,7 +366,7 @@ function containerSpec(
 ): ContainerSpec {
   const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
-    // Not `spec` itself, whose other fields the engine would store.
+    // Parse the options again instead of spreading `spec`, whose other fields the engine would store.
     ...parseContainerOptions(record.request),
     id,
     name: listedName(spec) ?? id,

@@ -3,24 +3,36 @@ import { ExecStartError, isCommandError } from "../../runtime/io/exec_error.ts";
 import { isDiskFull, reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { MAX_WORKLOADS } from "../spec/limits.ts";
 
-/** Time without another attempt after which failures are forgotten, milliseconds. It exceeds the longest backoff. */
+/**
+ * How long start failures are remembered without another attempt, in milliseconds. It exceeds the longest
+ * backoff.
+ */
 export const FAILURE_MS = 600_000;
-/** Codes of the errors that another node may not have. The others are about the request, or say that this node is slow or cut off. */
+/**
+ * Codes of the errors that may be specific to this node. Other codes mean that the request is at fault, or
+ * that this node is slow or cut off.
+ */
 const OF_NODE: readonly RuntimeErrorCode[] = ["failed", "precondition", "exhausted", "denied"];
 
 /** The consecutive failures to start a workload on this node. */
 export interface StartFailure {
-  /** With its `workloadId`. */
+  /** The spawn request that failed, with `workloadId` set. */
   request: VmSpawnRequest;
   count: number;
-  /** The start with which this node has taken its volumes from a failed node; absent if there was none. */
+  /**
+   * The failover start in which this node took over the workload's volumes from a failed node. Absent if
+   * there was none.
+   */
   takeover?: { lostNodeId: string; generation: number; createdAtMs?: number; restarts?: number };
-  /** The reason and the monotonic time of the latest one, in milliseconds. */
+  /** The reason for the latest failure. `atMs` is its time on the monotonic clock, in milliseconds. */
   reason: string;
   atMs: number;
 }
 
-/** Counts the starts that may have failed because of this node. A process that has started and then ends is no such failure. */
+/**
+ * Counts the failed starts that this node may have caused. A process that starts and then exits does not
+ * count.
+ */
 export class StartFailures {
   readonly #failures = new Map<string, StartFailure>();
 
@@ -32,7 +44,8 @@ export class StartFailures {
     if (request.job !== undefined || !isOfNode(error)) return;
     if (this.list().length >= MAX_WORKLOADS && !this.has(id)) return;
     const known = this.#failures.get(id);
-    // The request for an offer lacks commands and secrets, so it must not replace that of a takeover.
+    // Keep a takeover's request. The request of a placement offer lacks commands and secrets, so it must not
+    // replace that one.
     const start = known?.takeover && !takeover
       ? known
       : { request: { ...request, workloadId: id }, takeover };
@@ -59,7 +72,8 @@ export class StartFailures {
 }
 
 function isOfNode(error: unknown): boolean {
-  // A full volume would be as full elsewhere, and a node with a full disk gives up its volumes anyway.
+  // A full volume would be just as full on another node, and a node with a full disk hands its volumes to
+  // other nodes anyway.
   if (error instanceof ExecStartError || isCommandError(error) || isDiskFull(error)) return false;
   return OF_NODE.includes(error instanceof RuntimeError ? error.code : "failed");
 }

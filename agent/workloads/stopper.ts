@@ -34,7 +34,8 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   workload.setTimer(undefined);
   workload.hold?.cancel();
   workload.hold = undefined;
-  // A workload with a time to live leaves no files.
+  // Keep the disk of a replaced instance, unless it has a time to live: such a workload must leave no files
+  // behind.
   const disk = options.replaced !== undefined && workload.record.request.ttlSeconds === 0
     ? `hypercore-kept-${id}-${workload.record.generation}`
     : undefined;
@@ -48,9 +49,10 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   try {
     await context.queue.run(id, async () => {
       if (await ballast?.isFull()) {
-        // The process ends first, because it may be the one that takes all space that is released.
+        // On a full disk, stop the process before freeing space, because it may be what would consume that
+        // space again.
         await context.drain(workload, { address, withinMs: options.graceMs });
-        await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // the removal reports it
+        await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // the removal below reports any error
         await ballast?.makeSpace("removal");
       }
       await Promise.all([

@@ -20,14 +20,20 @@ import { stopWorkload } from "./stopper.ts";
 import { decideLater } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 
-/** Delay before containerd's event stream is reopened after an error, and before refused volumes are tried again, milliseconds. */
+/**
+ * Delay before reopening containerd's event stream after an error, and before retrying unavailable volumes,
+ * in milliseconds.
+ */
 export const RETRY_MS = 1_000;
 
 /** Exit code of a process that was killed by SIGKILL. */
 const EXIT_KILLED = 137;
 const INTERRUPTED = "interrupted, for example by a reboot";
 
-/** Interval at which a workload checks its dependencies and networks after a boot, milliseconds. */
+/**
+ * How often a workload that is waiting to start after a boot checks its dependencies and networks, in
+ * milliseconds.
+ */
 const DEPENDENCY_POLL_MS = 100;
 
 /** End of a workload's process: the exit code, if known, and the time. */
@@ -106,7 +112,7 @@ export class Supervisor {
     const exitCode = ending.exitCode ?? record.exitCode;
     const { failures } = plan;
     workload.record = { ...record, failures, exitCode, exitReason };
-    // If the agent ended the process because the workload was unhealthy, the exit code is ignored.
+    // If the agent terminated the process because the workload was unhealthy, ignore the exit code.
     const runEnd = { exitCode: isUnhealthy ? undefined : ending.exitCode, failures };
     const isFinal = runEnd.exitCode !== undefined && this.#runsOnce(workload);
     const outcome = outcomeOf(isFinal ? { mode: "no" } : workload.spec.restart, runEnd);
@@ -126,14 +132,17 @@ export class Supervisor {
     void this.#context.syncRoutes(); // not awaited, because the restart is queued behind this operation
   }
 
-  /** Reports whether a workload is a replica without a restart policy that is being deployed. It may be a migration, which must not be repeated. */
+  /**
+   * Whether a workload must not be restarted because it is a replica without a restart policy that is still
+   * being rolled out. It may be a database migration, which must not run twice.
+   */
   #runsOnce({ id, record: { request: { restart, replica } } }: Workload): boolean {
     return restart === "" && replica !== undefined && this.#context.options.isRollingOut(id, replica);
   }
 
   /**
-   * Handles a workload whose task was lost while no agent ran, as by a reboot. Its restart policy decides whether it starts again,
-   * but the loss counts neither as a failure nor as a restart.
+   * Handles a workload whose task was lost while no agent was running, for example in a reboot. Its restart
+   * policy decides whether it starts again, but the loss counts as neither a failure nor a restart.
    */
   async #boot(workload: Workload): Promise<void> {
     const { record, spec } = workload;
@@ -144,7 +153,7 @@ export class Supervisor {
     }
     workload.isBooting = true;
     workload.enter("backing-off", INTERRUPTED);
-    // By a timer, so that all other workloads are known by then.
+    // Defer the start with a timer, so that all other workloads are known by then.
     workload.setTimer(this.#context.options.setTimer(() => this.#startInOrder(workload), 0));
   }
 
@@ -175,8 +184,9 @@ export class Supervisor {
   }
 
   /**
-   * Kills a workload that runs or waits for its restart, and ends it permanently, regardless of its restart policy. Its files are kept.
-   * `onEnded` is awaited between the end of its processes and the storing of the outcome, which a full disk can prevent.
+   * Kills a workload that is running or waiting to restart, and marks it as failed, regardless of its restart
+   * policy. Its files are kept. `onEnded` is awaited after its processes have exited and before the outcome
+   * is stored, because a full disk can prevent storing it.
    */
   async fail(
     id: string,
@@ -186,7 +196,7 @@ export class Supervisor {
     await queue.run(id, async () => {
       const workload = workloads.get(id);
       if (workload?.phase !== "running" && workload?.phase !== "backing-off") return;
-      // No grace period, in which it could go on writing.
+      // No grace period, during which the workload could keep writing.
       await engine.end(id, { graceMs: 0, signal: closing.signal });
       workload.setTimer(undefined);
       await onEnded();
@@ -225,7 +235,7 @@ export class Supervisor {
     const { id, spec, record } = workload;
     const { ledger, sleeper, options: { engine } } = this.#context;
     if (workload.phase !== "backing-off" || workload.hold !== undefined || record.isStopping) return;
-    const container = await engine.get(id).catch(() => undefined); // unreachable
+    const container = await engine.get(id).catch(() => undefined); // containerd may be unreachable
     const isRunning = container?.status === "running";
     if (record.isAsleep && !isRunning && ledger.changeRefusal(id, spec) !== undefined) {
       workload.container = container;
@@ -241,8 +251,9 @@ export class Supervisor {
   }
 
   /**
-   * Restarts a workload now if it waits for the end of its backoff. One that runs may be about to fail for a cause that is gone, so
-   * its next restart is immediate. The number of its failures stays.
+   * Restarts a workload at once if it is waiting out its restart backoff. If it is running, its next restart
+   * is immediate, because it may be about to fail for a cause that is already fixed. The failure count is not
+   * reset.
    */
   endBackoff(id: string): void {
     const context = this.#context;
@@ -299,7 +310,8 @@ export class Supervisor {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
-      // After a failed wake, or if an agent has died while stopping it. The restart would kill it without its stop signal.
+      // A microVM is still suspended here after a failed wake, or if an agent died while stopping it. Stop it
+      // gracefully, because the restart would kill it without its stop signal.
       if (workload.container?.status === "suspended") {
         await engine.end(workload.id, { graceMs: workload.spec.stopGraceMs, signal });
       }
@@ -330,7 +342,10 @@ export class Supervisor {
     await this.#context.syncRoutes();
   }
 
-  /** Reports whether a workload has started elsewhere while a boot or a move kept it down. If so, it asks again until it is removed. */
+  /**
+   * Whether a workload was started on another node while a boot or a move kept it down here. If so, schedules
+   * another check, which repeats until the workload is removed.
+   */
   #isReplaced(workload: Workload): boolean {
     const { isReplaced, setTimer } = this.#context.options;
     const wasInterrupted = workload.isBooting || workload.record.isHeld;
@@ -339,7 +354,10 @@ export class Supervisor {
     return true;
   }
 
-  /** Reports whether the private networks of a workload, or of the one whose network it joins, are ready. If not, it asks again later. */
+  /**
+   * Whether the private networks of a workload, or of the workload whose network it joins, are ready. If not,
+   * schedules another attempt to start.
+   */
   #hasNetworks(workload: Workload): boolean {
     const { workloads, options: { areNetworksReady, setTimer } } = this.#context;
     const { spec } = workloads.get(joinedWorkload(workload.record.request) ?? "") ?? workload;
@@ -348,7 +366,10 @@ export class Supervisor {
     return false;
   }
 
-  /** Reports whether a workload may start with its volumes now. If not, it asks again later, which counts as no failure. */
+  /**
+   * Whether a workload's volumes allow it to start now. If not, schedules another attempt, which does not
+   * count as a failure.
+   */
   async #hasVolumes(workload: Workload): Promise<boolean> {
     const { closing, options: { volumes, setTimer, log } } = this.#context;
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
@@ -369,7 +390,7 @@ export class Supervisor {
 
   /** Returns the container of a failed restart if its process runs nevertheless, for example after a timeout. Otherwise throws `error`. */
   async #started({ id }: Workload, error: unknown): Promise<ContainerInfo> {
-    const container = await this.#context.options.engine.get(id).catch(() => undefined); // unreachable
+    const container = await this.#context.options.engine.get(id).catch(() => undefined); // containerd may be unreachable
     if (container?.status === "running") return container;
     throw error;
   }
@@ -470,13 +491,13 @@ export class Supervisor {
       case "decide":
         return decideLater(context, this.#know(action.container, action.record));
       case "run": {
-        // An unknown container may have been removed since the list was read.
+        // A container that the agent does not know may have been removed since the list was read.
         if (!pass.isFirst && !(await this.#exists(action.container.id))) return;
         // The container is still paused because the agent was killed during a backup.
         if (action.container.status === "paused") await engine.resume(action.container.id);
         const workload = this.#know(action.container, action.record);
         const record = { ...action.record, isHeld: false, isAsleep: false };
-        // The agent was killed at the end of a wake.
+        // The agent was killed just before it could record that the microVM had resumed.
         if (record.lastSleep === lastSleep.suspended) record.lastSleep = lastSleep.resumed;
         workload.run(action.container, record);
         return log.info("workload adopted", { id: workload.id, pid: action.container.pid });

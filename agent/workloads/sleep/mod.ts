@@ -28,13 +28,18 @@ const MAX_CONCURRENT_PREPARATIONS = 2;
 /** Maximum number of workloads that fall asleep concurrently. Others stay awake until their turn. */
 const MAX_CONCURRENT_SLEEPS = 16;
 /**
- * Maximum number of workloads that wake concurrently. As many virtual machines may wake besides. Requests for further ones
- * wait.
+ * Maximum number of containers that wake concurrently. MicroVMs have a separate limit of the same size.
+ * Requests for further workloads wait.
  */
 const MAX_CONCURRENT_WAKES = 8;
-/** Delay after a failed preparation of an adopted workload, milliseconds. */
+/**
+ * Delay before retrying if the task of an adopted sleeping workload could not be created, in milliseconds.
+ */
 export const PREPARE_AGAIN_MS = 5_000;
-/** Interval at which a workload that could not wake looks for room, milliseconds. */
+/**
+ * How often to check whether the node has regained the capacity for a workload that could not wake, in
+ * milliseconds.
+ */
 const CAPACITY_POLL_MS = 2_000;
 
 /** A workload that is awake and may fall asleep. */
@@ -57,7 +62,10 @@ export class Sleeper implements WorkloadSleeper {
   readonly #watches = new Map<string, Watch>();
   /** IP addresses of the workloads whose requests the proxy holds, by workload id. */
   readonly #held = new Map<string, string>();
-  /** Gates of the running and sleeping workloads to which the kernel forwards connections, by workload id. */
+  /**
+   * The gates that can hold back kernel-forwarded connections to running and sleeping workloads, by workload
+   * id.
+   */
   readonly #gates = new Map<string, SleepGate>();
   /** Secrets that were passed to the created tasks of sleeping workloads, by workload id. */
   readonly #prepared = new Map<string, OpenedSecrets>();
@@ -67,7 +75,9 @@ export class Sleeper implements WorkloadSleeper {
   readonly #sleeps = new Semaphore(MAX_CONCURRENT_SLEEPS);
   /** Limits concurrent wakes, because too many starts at once delay each other. Workloads wake in the order of their requests. */
   readonly #wakes = new Semaphore(MAX_CONCURRENT_WAKES);
-  /** The same for virtual machines, whose boots would keep containers waiting. */
+  /**
+   * Limits concurrent wakes of microVMs separately, so that their slow boots do not keep containers waiting.
+   */
   readonly #vmWakes = new Semaphore(MAX_CONCURRENT_WAKES);
   /** Abort controllers for pending task creations, by workload id. Aborted when a request for the workload arrives. */
   readonly #queued = new Map<string, AbortController>();
@@ -108,7 +118,7 @@ export class Sleeper implements WorkloadSleeper {
     const { id, spec: { secrets }, container } = workload;
     if (container?.status === "suspended") {
       await this.#rest(workload);
-      // The previous agent may have ended in the middle of a suspension or a wake.
+      // The previous agent may have exited in the middle of a suspension or a wake.
       return this.#context.background(
         "cannot put a workload to sleep",
         id,
@@ -181,7 +191,7 @@ export class Sleeper implements WorkloadSleeper {
     this.#watches.clear();
   }
 
-  /** Removes the gate of a workload, whose address may go to another one. */
+  /** Removes a workload's connection gate, because its IP address may be reassigned to another workload. */
   forget(id: string): void {
     this.#gates.get(id)?.[Symbol.dispose]();
     this.#gates.delete(id);
@@ -219,7 +229,8 @@ export class Sleeper implements WorkloadSleeper {
         return;
       }
       using _place = await this.#sleeps.acquire(closing.signal);
-      // A killed check would leave a zombie in the guest, whose processes outlast the sleep.
+      // Wait for a microVM's health check to finish. A killed check would leave a zombie process in the
+      // guest, whose processes survive the sleep.
       using _checks = isVm(watch.workload.spec) ? await health.hold(id) : undefined;
       // Backpressure: held requests go first. Otherwise an overloaded node stops workloads faster than it wakes them.
       await this.#wakes.run(() => Promise.resolve(), closing.signal);
@@ -251,9 +262,10 @@ export class Sleeper implements WorkloadSleeper {
       const uses = await Promise.all([this.#hold(workload), this.#holdForwarded(id)]);
       const delayMs = this.#msUntilSleep(watch, totalUse(uses));
       if (delayMs > 0) return delayMs;
-      // Stored first, so that the next agent keeps the workload asleep if this one is killed.
+      // Store the labels before stopping, so that the next agent keeps the workload asleep if this agent is
+      // killed.
       await engine.setLabels(id, encodeState(next));
-      if (this.#watches.get(id) !== watch) return 0; // it is being stopped
+      if (this.#watches.get(id) !== watch) return 0; // the workload is being stopped
       workload.record = next;
     } finally {
       if (workload.record !== next) this.#release(workload);
@@ -264,7 +276,10 @@ export class Sleeper implements WorkloadSleeper {
     return 0;
   }
 
-  /** Suspends a workload that has entered the phase "sleeping", or stops it and prepares its next start. `onIdle` is called in between. */
+  /**
+   * Completes putting a workload to sleep: suspends its microVM, or else stops it and prepares its next
+   * start. `onIdle` is called once it is suspended or stopped.
+   */
   async #settle(workload: Workload, onIdle = () => {}): Promise<void> {
     const { closing, options: { engine, log } } = this.#context;
     const { id, spec } = workload;
@@ -333,7 +348,7 @@ export class Sleeper implements WorkloadSleeper {
     const { signal } = scope;
     using _place = await this.#place(id, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
-    // Stored before the start, so that the next agent finds the generation of the new run if this one is killed.
+    // Store the next generation before the start, so that the next agent finds it if this agent is killed.
     const labels = encodeState({
       ...record,
       isAsleep: true,
@@ -379,7 +394,10 @@ export class Sleeper implements WorkloadSleeper {
     if (created.address !== container?.address) await this.#context.syncRoutes();
   }
 
-  /** Tries to start the created task of a sleeping workload. Returns the milliseconds that it has waited; undefined after a failure. */
+  /**
+   * Tries to start the prepared task of a sleeping workload. Returns how long the task was waiting, in
+   * milliseconds, or undefined if the start fails.
+   */
   async #startPrepared(id: string, signal: AbortSignal): Promise<number | undefined> {
     const { engine, log } = this.#context.options;
     try {
@@ -412,7 +430,7 @@ export class Sleeper implements WorkloadSleeper {
       await this.#start(workload, signal);
     } catch (error) {
       if (signal.aborted) return;
-      workload.record = { ...workload.record, isAsleep: false }; // its resources are allocated again
+      workload.record = { ...workload.record, isAsleep: false }; // the workload's resources are allocated again
       return await this.#startAgain(workload, error);
     }
     this.#context.emit(
@@ -423,8 +441,8 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   /**
-   * Restarts a workload after a failed attempt to put it to sleep or wake it. The restart policy applies only if the restart fails
-   * too. If another workload has received its resources, it sleeps instead.
+   * Restarts a workload after a failed attempt to put it to sleep or wake it. The restart policy applies only
+   * if the restart fails too. If its resources have gone to another workload, it sleeps instead.
    */
   async #startAgain(workload: Workload, error: unknown): Promise<void> {
     if (this.#context.closing.signal.aborted || workload.abort.signal.aborted) return;
@@ -462,7 +480,10 @@ export class Sleeper implements WorkloadSleeper {
     return this.#context.options.proxy.sleeping.hold(address, () => this.#requested(id));
   }
 
-  /** Makes the kernel hold new connections for a workload, if it forwards any. Returns the activity of the earlier ones. */
+  /**
+   * Makes the kernel hold new connections to a workload, if it forwards any. Returns the activity of the
+   * existing connections.
+   */
   #holdForwarded(id: string): Promise<WorkloadActivity> | undefined {
     return this.#gates.get(id)?.hold(() => this.#requested(id));
   }
@@ -477,7 +498,10 @@ export class Sleeper implements WorkloadSleeper {
     });
   }
 
-  /** Forwards the held requests of a workload if it runs; otherwise they are routed anew. */
+  /**
+   * Releases the held requests of a workload. They are forwarded to it if it is running, and routed again
+   * otherwise.
+   */
   #release(workload: Workload): void {
     const { id, phase, container } = workload;
     const address = this.#held.get(id);
@@ -499,7 +523,10 @@ export class Sleeper implements WorkloadSleeper {
     );
   }
 
-  /** Ends the report that a workload cannot wake once it could, because its next request may be far away. */
+  /**
+   * Polls for capacity, and clears a workload's "cannot wake" status once it could wake. Its next request,
+   * which would also clear the status, may be a long time away.
+   */
   #awaitCapacity(workload: Workload): void {
     const { ledger, options: { setTimer } } = this.#context;
     workload.setTimer(setTimer(() => {

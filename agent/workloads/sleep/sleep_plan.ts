@@ -16,8 +16,8 @@ export interface Usage {
 }
 
 /**
- * Returns the remaining idle time until a workload can sleep, milliseconds; 0 if it can sleep now. Each request, connection or
- * session restarts the idle time.
+ * Returns the remaining idle time until a workload can sleep, in milliseconds; 0 if it can sleep now. Each
+ * request, connection or session restarts the idle time.
  */
 export function msUntilSleep({ sleepAfterMs, use, sessions, awakeMs }: Usage): number {
   if (use.inUse + sessions > 0) return sleepAfterMs;

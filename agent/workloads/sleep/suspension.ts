@@ -6,13 +6,14 @@ import type { Workload } from "../workload.ts";
 import { lastSleep } from "./sleep_plan.ts";
 
 /**
- * Suspends the virtual machine of a sleeping workload to a file. Returns undefined, or why it has not; the caller then stops it. Throws
- * only if the agent stops.
+ * Suspends the microVM of a sleeping workload to a file. Returns undefined on success. Otherwise returns the
+ * reason, and the caller must stop the workload. Throws only if the agent is stopping.
  */
 export async function suspendVm(context: WorkloadContext, workload: Workload): Promise<string | undefined> {
   const { health, closing: { signal }, options: { engine } } = context;
   const { id } = workload;
-  // A guest learns of the end of a check's shell only while it runs.
+  // Wait for the health check's shell to exit first, because the guest can process that exit only while it
+  // runs.
   await health.ended(id);
   const blocker = await engine.suspend(id, { signal }).catch(reasonOf);
   signal.throwIfAborted();
@@ -22,8 +23,8 @@ export async function suspendVm(context: WorkloadContext, workload: Workload): P
 }
 
 /**
- * Resumes a workload if its virtual machine is suspended, and continues its run. Returns false if it must boot. `options` has the secrets that
- * a boot would get.
+ * Resumes a workload whose microVM is suspended. Returns false if the workload must boot instead. `options`
+ * has the secrets that a boot would get.
  */
 export async function resumeVm(
   context: WorkloadContext,
@@ -38,7 +39,8 @@ export async function resumeVm(
   if (loss !== undefined) {
     log.warn("a suspended virtual machine has lost its memory, booting it", { id, reason: loss });
     workload.setLastSleep(lastSleep.lost(loss));
-    // If only a secret has changed, its process can still handle the stop signal.
+    // Stop the microVM gracefully. If it cannot resume only because a secret has changed, its process can
+    // still handle the stop signal.
     await engine.end(id, { graceMs: workload.spec.stopGraceMs, signal: options.signal });
     return false;
   }
@@ -54,8 +56,9 @@ export async function resumeVm(
 }
 
 /**
- * Handles the end of a sleeping workload's task, for example at the end of a lease. If its virtual machine was suspended, reports the loss
- * and removes the file. The workload sleeps on, and the next request boots it.
+ * Handles the exit of a sleeping workload's task, for example when a lease expires. If its microVM was
+ * suspended, reports the lost memory and removes the suspension file. The workload stays asleep, and the next
+ * request boots it.
  */
 export async function discardVm(
   context: WorkloadContext,
@@ -72,7 +75,10 @@ export async function discardVm(
   await engine.end(id, { graceMs: 0, signal });
 }
 
-/** Publishes and stores how a virtual machine sleeps. Only logs a failure, because nothing depends on this text. */
+/**
+ * Publishes and stores the text that says whether a sleeping microVM kept its memory. A failure is only
+ * logged, because nothing depends on this text.
+ */
 export async function noteSleep(context: WorkloadContext, workload: Workload, text: string): Promise<void> {
   const { engine, log } = context.options;
   const { id } = workload;
