@@ -5,52 +5,70 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { Capacity } from "../../workloads/admission.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 
-/** Time after which a node is asked again, and for which it must be unfit before its copy is replaced; milliseconds. */
+/**
+ * `ELIGIBLE_MS` is how often a node is asked whether it could run a group's workloads. `INELIGIBLE_MS` is how
+ * long it must keep declining before its copy is replaced. Both are in milliseconds.
+ */
 export const [ELIGIBLE_MS, INELIGIBLE_MS] = [60_000, 120_000];
-/** Replaces {@linkcode ELIGIBLE_MS} for a mirror that has begun to refuse, so that two short troubles do not count as a long one. */
+/**
+ * Shorter interval for asking a mirror's node that has just started to decline, in milliseconds. This keeps
+ * two brief problems from counting as one long one.
+ */
 const RECHECK_MS = 10_000;
-/** Replaces {@linkcode INELIGIBLE_MS} if a node lacks room that it had before, as during a job or the drain of another node. */
+/**
+ * Used instead of {@linkcode INELIGIBLE_MS} if a node lacks capacity that it had before, for example during a
+ * job or another node's drain. In milliseconds.
+ */
 export const CROWDED_MS = 3_600_000;
-/** Time after which a group is forgotten that none of its volumes has described, milliseconds. */
+/** Time after which a group is forgotten if none of its volumes has refreshed it, in milliseconds. */
 const FORGET_MS = 15_000;
 
-/** A node's answer about the workloads that share some volumes. */
+/** A node's answer on whether it could run a group of workloads that share volumes. */
 export interface EligibilityAnswer {
-  /** Why it could not run them all; absent if it could. */
+  /** Why the node could not run all the workloads. Absent if it could. */
   refusal?: string;
-  /** What they reserve together, and what the node has left. */
+  /** The resources that the workloads reserve together. `room` is the node's free capacity. */
   needs: Capacity;
   room: Capacity;
 }
 
-/** Asks other nodes whether they could run workloads of this one. */
+/** Asks other nodes whether they could run this node's workloads. */
 export interface GroupEligibility {
-  /** Answers for one or more `members` of a group, and its services that do not run yet. Throws if the node does not answer. */
+  /**
+   * Asks a node whether it could run the `members` of a group, along with the group's services that are not
+   * running yet. Throws if the node does not respond.
+   */
   ofGroup(
     members: readonly VmSpawnRequest[],
     options: { nodeId: string; signal: AbortSignal },
   ): Promise<EligibilityAnswer>;
 }
 
-/** What is known about a node. The times are monotonic, in milliseconds. */
+/** What is known about one node's ability to run a group. The times are monotonic, in milliseconds. */
 interface Answer {
-  /** Absent if it has not answered. */
+  /** The node's latest answer. Absent if it did not respond. */
   eligible?: EligibilityAnswer;
   askedMs: number;
-  /** Time of the first of its consecutive refusals. */
+  /** Time of the first in the node's current series of rejections. */
   ineligibleMs?: number;
-  /** Its room when it was last fit. */
+  /** The node's free capacity when it was last eligible. */
   formerCapacity?: Capacity;
 }
 
-/** The workloads of this node that share some volumes, with the answers about them. */
+/**
+ * A group of this node's workloads that share mirrored volumes, with other nodes' answers on whether they
+ * could run the group.
+ */
 export interface MirroredGroup {
   readonly key: string;
-  /** Each has its `workloadId`. */
+  /** The spawn requests of the group's workloads, each with `workloadId` set. */
   members: readonly VmSpawnRequest[];
-  /** Ids of the nodes that have its mirrors, or are getting one. */
+  /** Ids of the nodes that have, or are getting, a mirror of the group's volumes. */
   nodeIds: readonly string[];
-  /** Lets one of its volumes at a time choose a node, so that the others can follow. */
+  /**
+   * Lets only one of the group's volumes choose a node at a time, so that the other volumes can follow its
+   * choice.
+   */
   readonly choice: Semaphore;
   readonly answers: Map<string, Answer>;
   readonly questions: Map<string, Promise<void>>;
@@ -93,7 +111,10 @@ export class EligibleNodes {
     return members.length > 0 && performance.now() - askedMs >= (isInDoubt ? RECHECK_MS : ELIGIBLE_MS);
   }
 
-  /** Asks those of these nodes that are {@linkcode isDue}. Never throws. */
+  /**
+   * Asks the given nodes whether they could run a group, skipping those that were asked recently. Never
+   * throws.
+   */
   async ask(group: MirroredGroup, nodeIds: readonly string[]): Promise<void> {
     const { questions } = group;
     await Promise.all(
@@ -104,7 +125,10 @@ export class EligibleNodes {
     );
   }
 
-  /** Returns a candidate with its answer applied. One without a mirror counts as eligible whenever it {@linkcode isDue}. */
+  /**
+   * Returns a candidate updated with the node's latest answer. A node without a mirror counts as eligible
+   * again whenever its answer is outdated.
+   */
   judge(group: MirroredGroup, candidate: Candidate): Candidate {
     const { id } = candidate;
     const answer = group.answers.get(id);
@@ -154,7 +178,10 @@ export class EligibleNodes {
         : "other workloads of this node would use up the capacity there");
   }
 
-  /** All groups of this node fail over at once, so those with mirrors on one node share its room, in the order of their keys. */
+  /**
+   * Returns whether a node has capacity for a group. All groups of this node fail over at once, so groups
+   * with mirrors on the same node share its capacity, in the order of their keys.
+   */
   #hasCapacity(
     group: MirroredGroup,
     { nodeId, ...eligible }: EligibilityAnswer & { nodeId: string },

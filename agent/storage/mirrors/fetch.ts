@@ -14,10 +14,10 @@ import { isDisputed } from "./core/disputes.ts";
 import { continueFrom, type Primary } from "./core/steps.ts";
 import { setAside } from "./set_aside.ts";
 
-/** The primary's disk has no room for the data of a mirror. */
+/** Thrown if the primary's disk has no space for the data of a mirror. */
 export class NoSpaceError extends RuntimeError {}
 
-/** What a fetch needs of its `VolumeMount`. */
+/** The parts of a `VolumeMount` that a {@linkcode Fetch} needs. */
 interface Mount {
   readonly name: string;
   readonly primary: Primary;
@@ -27,9 +27,12 @@ interface Mount {
   change(update: Update): Promise<Register>;
 }
 
-/** Gives the primary's unmounted copy the data of a mirror. If that is disputed and differs, the primary's file is set aside first. */
+/**
+ * Copies a mirror's data into the primary's unmounted copy. If the mirror is disputed and differs, the
+ * primary's file is set aside first.
+ */
 export class Fetch {
-  /** When it began, by a monotonic clock; milliseconds. */
+  /** When the fetch began, in monotonic milliseconds. */
   readonly sinceMs = performance.now();
   readonly canceled = new AbortController();
   readonly #context: MirrorContext;
@@ -47,7 +50,10 @@ export class Fetch {
     return `it waits for the latest data from its copy on node "${this.#mirror.nodeName}"`;
   }
 
-  /** See `Holder.fetch`. Also throws {@linkcode NoSpaceError}. */
+  /**
+   * Performs the fetch with the data path's `fetch` operation. Throws that operation's errors, and {@linkcode
+   * NoSpaceError}.
+   */
   async run({ isOutdated }: { isOutdated: boolean }): Promise<void> {
     const mount = this.#mount;
     const { id } = this.#mirror;
@@ -63,7 +69,10 @@ export class Fetch {
     await this.#pass({ isOutdated: isOutdated || isBlank, dataBytes, signal });
   }
 
-  /** Returns whether the copies are equal. Otherwise it sets this node's aside, and leaves a blank one. */
+  /**
+   * Compares this node's copy with the mirror, and returns whether they are equal. If not, sets this node's
+   * copy aside and replaces it with a blank one.
+   */
   async #keepUnlessEqual(signal: AbortSignal): Promise<boolean> {
     try {
       await this.#pass({ isOutdated: false, onlyIfEqual: true, signal });
@@ -79,7 +88,7 @@ export class Fetch {
     return false;
   }
 
-  /** Returns the size of the mirror's data, bytes. Throws unless this node's disk has room for it. */
+  /** Returns the size of the mirror's data, in bytes. Throws unless this node's disk has space for it. */
   async #requireSpace(signal: AbortSignal): Promise<number> {
     const { files, nodes } = this.#context;
     const { id: copyId, nodeId, nodeName } = this.#mirror;

@@ -11,10 +11,13 @@ import type { RestoredImages } from "./restored_images.ts";
 import { setAside } from "./set_aside.ts";
 
 const MAINTENANCE_MS = 2_000;
-/** Free space of the disk, beyond its reserve, below which a node with copies warns. */
+/** A node with copies emits a warning if its disk has fewer than this many free bytes beyond the reserve. */
 const LOW_DISK_BYTES = 2 ** 30;
 
-/** Keeps the files of this node's copies in line with their registers, and warns before they fill the disk. Ends with the agent. */
+/**
+ * Keeps the files of this node's copies consistent with their registers, and warns before they fill the disk.
+ * Runs until the agent stops.
+ */
 export async function keepFiles(
   context: MirrorContext,
   { follow, images }: { follow: (value: Register) => void; images: RestoredImages },
@@ -48,9 +51,10 @@ async function settle(
   { file, value }: { file: VolumeCopy; value: Register },
 ): Promise<void> {
   const { files, nodes, directories } = context;
-  // The holder's own file may be that of a conversion in progress.
+  // Leave the primary's own file alone, because it may belong to a conversion in progress.
   if (value.copyId === file.id) return;
-  // A restore is about to keep the image that it has replaced.
+  // Leave the files of a reserved volume alone, because a restore may be about to set aside the image that it
+  // has replaced.
   if (directories.reserved.has(value.name)) return;
   if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
   const action = await actionFor(context, { file, value });
@@ -61,7 +65,10 @@ async function settle(
   await files.remove(file.id);
 }
 
-/** Like {@linkcode actionForFile}, but also checks the copy's stamp for divergence. */
+/**
+ * Decides what to do with a copy's file, like {@linkcode actionForFile}, but also checks the copy's stamp for
+ * divergence.
+ */
 async function actionFor(
   { files, registers }: MirrorContext,
   { file, value }: { file: VolumeCopy; value: Register },

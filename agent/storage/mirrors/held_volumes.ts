@@ -9,14 +9,17 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { HeldVolume, TICK_MS } from "./held_volume.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
-/** The volumes with mirror settings that this node holds. */
+/** The volumes with mirror settings for which this node is the primary. */
 export class HeldVolumes implements AsyncDisposable {
   readonly #context: MirrorContext;
-  /** By name. A volume that another node has taken over stays here until it is unmounted. */
+  /**
+   * The supervised volumes, by name. A volume that another node has taken over stays here until it is
+   * unmounted.
+   */
   readonly #volumes = new Map<string, HeldVolume>();
-  /** The last work of volumes whose supervision has ended. */
+  /** The remaining work of volumes whose supervision has ended. */
   readonly #ending = new Set<Promise<void>>();
-  /** One timer for all volumes, from the first one on. */
+  /** The timer that drives all volumes. It is started with the first volume. */
   #ticks: Disposable | undefined;
   #isClosed = false;
 
@@ -28,7 +31,10 @@ export class HeldVolumes implements AsyncDisposable {
     return [...this.#volumes.values()].filter(({ isHeld }) => isHeld);
   }
 
-  /** Returns a volume, whose supervision begins if necessary; undefined if this node does not hold it, or it has no settings. */
+  /**
+   * Returns a volume, and starts supervising it if necessary. Returns undefined if this node is not its
+   * primary, or if it has no mirror settings.
+   */
   find(name: string): HeldVolume | undefined {
     const known = this.#volumes.get(name);
     if (known?.isHeld) return known;
@@ -44,7 +50,9 @@ export class HeldVolumes implements AsyncDisposable {
     return volume;
   }
 
-  /** Like {@linkcode find}, but throws `precondition` unless this node holds the volume and it is mirrored. */
+  /**
+   * Returns a mirrored volume for which this node is the primary. Throws `precondition` for any other volume.
+   */
   require(name: string): HeldVolume {
     const volume = this.find(name);
     if (volume !== undefined && hasImage(volume.mount.value)) return volume;
@@ -61,16 +69,20 @@ export class HeldVolumes implements AsyncDisposable {
     if (known !== undefined && !known.mount.isOpen && !known.isLeaving) this.#forget(known);
   }
 
-  /** See `MirroredVolumes.close`. */
+  /** Force-unmounts a volume. Implements `MirroredVolumes.close`. */
   async close(name: string): Promise<void> {
     await this.find(name)?.mount.abort();
   }
 
-  /** See `MirroredVolumes.vacate`. */
+  /**
+   * Unmounts and cleans up a volume for which this node is no longer the primary. Implements
+   * `MirroredVolumes.vacate`.
+   */
   async vacate(name: string): Promise<void> {
     const { store, files, directories, groups, manager, note } = this.#context;
     const known = this.#volumes.get(name);
-    // Such a workload is removed only once it has started elsewhere; see agent/scheduling/moves/stranded_workloads.ts.
+    // A workload that an interrupted move has stranded is removed only after it has started elsewhere; see
+    // agent/scheduling/moves/stranded_workloads.ts.
     const isStranded = groups.heldElsewhere([name]).length > 0 && manager.usersOf(name).some(awaitsSuccessor);
     if ((known?.isLeaving || isStranded) && !known?.mount.isOpen) {
       throw refusal(name, { action: "give up", reason: "its move has not finished", code: "unavailable" });
@@ -87,12 +99,13 @@ export class HeldVolumes implements AsyncDisposable {
       } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
       const directory = new VolumeDirectory(name, this.#context);
       await directory.dropMountPoint();
-      // Plain files are left by an interrupted conversion. They are set aside like any outdated directory.
+      // Plain files can be left over from an interrupted conversion. They are set aside like any outdated
+      // directory.
       if (await directory.hasPlainFiles()) await directory.unmark();
     });
   }
 
-  /** Unmounts all volumes, after their workloads have stopped, because the machine shuts down. Never throws. */
+  /** Unmounts all volumes for a shutdown of the machine, after their workloads have stopped. Never throws. */
   async shutDown(): Promise<void> {
     this.#isClosed = true;
     using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
@@ -110,7 +123,7 @@ export class HeldVolumes implements AsyncDisposable {
     );
   }
 
-  /** Ends the supervision. The mounts stay for the next agent. */
+  /** Stops supervising the volumes. The mounts stay in place for the next agent. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;
     this.#ticks?.[Symbol.dispose]();

@@ -4,7 +4,7 @@ import type { NodeReach } from "../volumes/core/node_reach.ts";
 import type { HeldVolume } from "./held_volume.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
-/** Registers the metrics of the mirrored volumes that this node holds. */
+/** Registers the metrics of the mirrored volumes for which this node is the primary. */
 export function registerMetrics(
   registry: Registry,
   { held, reach }: { held: HeldVolumes; reach: () => NodeReach },

@@ -4,13 +4,19 @@ import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import type { MirrorAge } from "./core/protocol.ts";
 
-/** Time that a mirror has for its answer, milliseconds. */
+/** Timeout for a mirror's response, in milliseconds. */
 const ANSWER_MS = 4_000;
-/** Timeout if the primary cannot trust its own copy, milliseconds. It has just booted, and may not have found the other nodes yet. */
+/**
+ * Longer timeout for when the primary cannot trust its own copy, in milliseconds. The primary has then just
+ * booted, and may not have found the other nodes yet.
+ */
 const RETRY_TIMEOUT_MS = 15_000;
 const RETRY_MS = 250;
 
-/** Asks a mirror how recent its copy is. With `shouldRetry`, failed calls are repeated. Throws only if the agent stops. */
+/**
+ * Asks a mirror how recent its copy is. With `shouldRetry`, failed calls are retried. Throws only if the
+ * agent stops.
+ */
 export async function askAge(
   { nodes, signal, log }: MirrorContext,
   { mirror, value, shouldRetry }: { mirror: MirrorCopy; value: Register; shouldRetry: boolean },

@@ -9,7 +9,10 @@ import type { SettingsManager } from "./settings.ts";
 
 type Methods = ServiceImpl<typeof MirrorService>;
 
-/** Returns the service for calls from other nodes. It covers only the volumes that this node holds. */
+/**
+ * Returns the service for calls from other nodes. It handles only the volumes for which this node is the
+ * primary.
+ */
 export function localMirrors(settings: SettingsManager, held: HeldVolumes): Methods {
   return {
     async set({ name, copies, minCopies, sizeBytes, snapshots }, { signal }) {
@@ -36,12 +39,12 @@ export function localMirrors(settings: SettingsManager, held: HeldVolumes): Meth
   };
 }
 
-/** Returns the service for clients, which passes each call about a volume to its holder. */
+/** Returns the service for clients, which forwards each call about a volume to that volume's primary. */
 export function clusterMirrors(
   local: Methods,
   { nodeId, registers, nodes, network }: MirrorContext & { network: Pick<PeerNetwork, "client"> },
 ): Methods {
-  /** Returns the client for a volume's holder; undefined if that is this node. */
+  /** Returns the client for a volume's primary, or undefined if this node is the primary. */
   const primaryOf = (name: string, action: string) => {
     const [primary, other] = registers.records.holders(name);
     if (primary === undefined) {

@@ -3,8 +3,9 @@ import type { Register } from "../volumes/core/register.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 
 /**
- * Spreads the mirrors of this node's volumes. If this node fails, its workloads start where their mirrors are, so these are divided
- * evenly among the other nodes first. Then the number of all copies on a node decides.
+ * Spreads the mirrors of this node's volumes. If this node fails, its workloads start where their mirrors
+ * are, so the mirrors are divided evenly among the other nodes. Ties are broken by the total number of copies
+ * on each node.
  */
 export class MirrorSpread {
   readonly #nodeId: string;
@@ -17,7 +18,9 @@ export class MirrorSpread {
     this.#records = options.records;
   }
 
-  /** Returns the nodes in the order in which they should get a further mirror. Equal ones keep their order. */
+  /**
+   * Returns the nodes in the order in which they should get the next mirror. Equal nodes keep their order.
+   */
   emptiestFirst<N extends { id: string }>(nodes: readonly N[]): N[] {
     const registers = this.#records.registers().filter(({ holder }) => holder !== "");
     const nodesOf = (value: Register) => [
@@ -37,7 +40,7 @@ export class MirrorSpread {
     return this.#adding.get(volumeId);
   }
 
-  /** Counts a volume's next mirror on a node until the result is disposed. */
+  /** Counts a mirror that is being created on a node as existing, until the result is disposed. */
   expect(volumeId: string, nodeId: string): Disposable {
     this.#adding.set(volumeId, nodeId);
     return { [Symbol.dispose]: () => void this.#adding.delete(volumeId) };

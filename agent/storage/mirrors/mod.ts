@@ -1,8 +1,10 @@
 /**
- * Mirrored volumes: synchronous primary-backup replication of disk images. This folder decides which nodes have copies, which are in
- * sync, and which one takes over; the data path is runtime/mirror. core/ has the rules. held_volume.ts supervises a volume on its
- * primary (the holder), and copy_service.ts answers its calls on the mirrors. settings.ts applies what workloads and operators ask
- * for, and takeovers.ts changes the primary. witness.ts judges whether a primary or its mirror is at fault.
+ * Mirrored volumes: synchronous primary-backup replication of disk images. This directory decides which nodes
+ * have copies, which copies are in sync, and which one takes over. The data path is in runtime/mirror.
+ *
+ * core/ has the rules. held_volume.ts supervises a volume on its primary, and copy_service.ts handles the
+ * primary's calls on the mirrors. settings.ts applies what workloads and operators request, and takeovers.ts
+ * changes the primary. witness.ts judges whether a primary or its mirror is at fault.
  */
 
 import type { Registry } from "prom-client";
@@ -68,7 +70,7 @@ export interface MirrorsOptions
   records: Pick<Records, "get" | "put">;
   volumes: NodeVolumes;
   apps: ServiceGroups & ServiceDependencies & VolumeWriters;
-  /** Moves a workload with its group to any other node, and yields the steps. */
+  /** Moves a workload, together with its group, to any other node. Yields the steps of the move. */
   move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
   eligibility: GroupEligibility;
   registry: Registry;
@@ -77,16 +79,28 @@ export interface MirrorsOptions
 /** The mirrored volumes of a node. */
 export interface Mirrors extends Feature {
   takeovers: Takeovers;
-  /** Returns the names of the volumes that this node holds, and that take no writes while their disk or the runtime fails. */
+  /**
+   * Returns the names of the volumes for which this node is the primary, but that accept no writes because
+   * their disk or the runtime is failing.
+   */
   failedVolumes(): string[];
-  /** Returns the names of those that it cannot mount before a comparison, and that a mirror could serve at once. */
+  /**
+   * Returns the names of the volumes that this node cannot mount until it has compared the copies, and that a
+   * mirror could serve at once.
+   */
   outdatedVolumes(): string[];
   groups: VolumeGroups;
-  /** Ends all mounts and exports after the workloads have stopped, because the machine shuts down. Never throws. */
+  /**
+   * Closes all mounts and exports for a shutdown of the machine, after the workloads have stopped. Never
+   * throws.
+   */
   shutDown(): Promise<void>;
 }
 
-/** Lets this node hold mirrored volumes, and keep copies for other nodes. */
+/**
+ * Opens the mirroring feature, with which this node acts as the primary of mirrored volumes and stores copies
+ * for other nodes.
+ */
 export function openMirrors(options: MirrorsOptions): Mirrors {
   const { config, network, records, registers, files, volumes, registry, log } = options;
   const closing = new AbortController();

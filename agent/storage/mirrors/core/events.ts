@@ -1,7 +1,10 @@
 import { copiesOf, hasImage, mirrorWarnings } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
-/** Returns the events for operators between two values of a volume's register. Each node derives them, so that all show them. */
+/**
+ * Returns the operator events that describe the change between two values of a volume's register. Every node
+ * derives them itself, so that all nodes show them.
+ */
 export function eventsBetween(before: Register, after: Register): string[] {
   if (!hasImage(before) || !hasImage(after)) return [];
   const volume = `volume "${after.name}"`;

@@ -10,10 +10,15 @@
 import { type CopyAge, isSameStamp, type Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { Lineage, Register } from "../../volumes/core/register.ts";
 
-/** Number of mounts that a register remembers. A copy of an earlier one counts as diverged. */
+/**
+ * Maximum number of mounts that a register remembers. A copy from an even earlier mount counts as diverged.
+ */
 export const MAX_LINEAGE_MOUNTS = 32;
 
-/** Appends the stamp `from` to the lineage. `mountId` is the mount that starts there, or empty after a clean unmount. */
+/**
+ * Appends the stamp `from` to the volume's history of mounts. `mountId` identifies the mount that starts from
+ * this stamp, and is empty after a clean unmount.
+ */
 export function continueLineage(
   { epoch, mirroring }: Register,
   { from, mountId }: { from: Stamp | undefined; mountId: string },
@@ -23,18 +28,24 @@ export function continueLineage(
   return { sinceEpoch, mountId, ends: kept.slice(-MAX_LINEAGE_MOUNTS) };
 }
 
-/** Reports whether a copy may have confirmed writes that the volume lacks, so that it must be neither overwritten nor deleted. */
+/**
+ * Returns whether a copy may have acknowledged writes that the volume lacks. Such a copy must be neither
+ * overwritten nor deleted.
+ */
 export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): boolean {
   const lineage = mirroring?.lineage;
   if (lineage === undefined || stamp === undefined || stamp.counter === 0) return false;
   if (stamp.epoch < lineage.sinceEpoch || stamp.mountId === lineage.mountId) return false;
   const end = lineage.ends.findLast(({ epoch }) => epoch <= stamp.epoch);
   const steps = stamp.counter - (end?.counter ?? 0);
-  // An unknown mount is harmless only if it has ended at its first stamp.
+  // A copy from a mount that the lineage does not list is safe only if that mount ended at its first stamp.
   return stamp.mountId === end?.mountId ? steps > 1 : steps !== 1;
 }
 
-/** Reports whether the register proves that a copy lacks confirmed writes, even if it lists that copy as in sync. */
+/**
+ * Returns whether the register proves that a copy lacks acknowledged writes, even if it lists that copy as in
+ * sync.
+ */
 export function isOutdated(stamp: Stamp | undefined, value: Register): boolean {
   if (stamp?.isIncomplete || hasDiverged(stamp, value)) return true;
   const end = value.mirroring?.lineage?.ends.at(-1);
@@ -42,7 +53,7 @@ export function isOutdated(stamp: Stamp | undefined, value: Register): boolean {
   return stamp === undefined || stamp.epoch < end.epoch || stamp.counter < end.counter;
 }
 
-/** Reports whether a copy is older than another one, by more than copies in sync can be. */
+/** Returns whether a copy's stamp is further behind another stamp than is possible for two in-sync copies. */
 export function isFarBehind(stamp: Stamp | undefined, other: Stamp | undefined): boolean {
   return counterOf(other) - counterOf(stamp) > 1;
 }
@@ -53,12 +64,15 @@ export function matchesCleanUnmount(stamp: Stamp | undefined, { mirroring }: Reg
   return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
 }
 
-/** Reports whether a copy that is listed as in sync certainly has all confirmed writes. */
+/** Returns whether a copy that is listed as in sync certainly has all acknowledged writes. */
 export function hasAllWrites({ stamp, isUninterrupted }: CopyAge, value: Register): boolean {
   return matchesCleanUnmount(stamp, value) || (isUninterrupted && !isOutdated(stamp, value));
 }
 
-/** Returns the newest of the copies that are listed as in sync, the first of equals; undefined if all are incomplete. */
+/**
+ * Returns the newest of the copies that are listed as in sync, or undefined if all are incomplete. On a tie,
+ * the first one wins.
+ */
 export function newestCopy<T extends CopyAge>(copies: readonly T[], value: Register): T | undefined {
   const complete = copies.filter(({ stamp }) => !stamp?.isIncomplete);
   const recent = complete.filter(({ stamp }) => !isOutdated(stamp, value));

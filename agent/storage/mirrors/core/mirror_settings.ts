@@ -1,5 +1,5 @@
 /**
- * How many copies a volume should have, and how large it should be.
+ * Decides how many copies a volume should have, and how large it should be.
  *
  * @module
  */
@@ -7,36 +7,49 @@ import { formatSize } from "../../../../runtime/disk_level.ts";
 import { capacityOf, growsByItself, wantsImage } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
-/** Size of a volume that was given none, while the free space of its nodes is unknown. */
+/**
+ * Size in bytes that is assumed for a volume without a configured size, while the free space of its nodes is
+ * unknown.
+ */
 export const ASSUMED_BYTES = 10 * 2 ** 30;
-/** Share of a new file system that files can take. The rest is for its journal and its tables. */
+/** Fraction of a new file system that files can use. The rest is taken by the journal and metadata. */
 const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
-/** The configured number of copies and size of a volume. With a size of zero it grows by itself. */
+/**
+ * The configured number of copies and size of a volume. With a size of zero, the volume grows automatically.
+ */
 export type MirrorSettings = Pick<Mirroring, "wanted" | "snapshots" | "requested" | "sizeBytes">;
 
 /** The setting `min_copies` of a volume. */
 export type Minimum = Required<Pick<Mirroring, "minCopies" | "requestedMin">>;
 
-/** A volume of a group. */
+/** One of a group of volumes that fail over together. */
 export interface GroupVolume {
   name: string;
-  /** Absent if nothing was ever set. */
+  /** The volume's current mirror settings. Absent if none were ever set. */
   settings?: MirrorSettings & Partial<Minimum>;
-  /** Whether no workload has mounted it yet. */
+  /** Whether no workload has mounted the volume yet. */
   isNew: boolean;
-  /** Whether it belongs to another application, and is in the group only because some workload mounts volumes of both. */
+  /**
+   * Whether the volume belongs to another application, and is in the group only because some workload mounts
+   * volumes of both.
+   */
   isForeign?: boolean;
-  /** Size that the workload asks for; zero for none. */
+  /** The size that the workload requests for the volume, in bytes. Zero if it requests none. */
   sizeBytes: number;
 }
 
 /**
- * Returns the settings that change when a workload starts with a group of volumes, by name. They fail over together, so all get the same
- * number of copies: `requested` if that is a new request, else what the group has, else the cluster's default for a new group. A request
- * is ignored if it would take copies from a foreign volume, which a token with a scope must not do. They also move and are
- * backed up together, so all get snapshots if one has them or `wantsSnapshots` is set.
+ * Returns the mirror settings that must change when a workload starts with a group of volumes, by volume
+ * name.
+ *
+ * The volumes fail over together, so all get the same number of copies: `requested` if that is a new request,
+ * otherwise the group's current number, or the cluster's default for a new group. A request is ignored if it
+ * would reduce the copies of another application's volume, which a token with a scope must not do.
+ *
+ * The volumes also move and are backed up together, so all get snapshots if one has them or `wantsSnapshots`
+ * is set.
  */
 export function changedSettings(
   group: readonly GroupVolume[],
@@ -70,8 +83,9 @@ export function changedSettings(
 }
 
 /**
- * Like {@linkcode changedSettings}, for `min_copies`. A volume gets `requested` if that is a new request for it; one that never had a
- * minimum gets that of its group. Foreign volumes neither count nor change: a higher minimum could stop another application.
+ * Returns the `min_copies` settings that must change when a workload starts, by volume name. A volume gets
+ * `requested` if that is a new request for it. A volume that never had a minimum gets the group's. Volumes of
+ * other applications are neither counted nor changed, because a higher minimum could stop those applications.
  */
 export function changedMinimums(group: readonly GroupVolume[], requested: number): Map<string, Minimum> {
   const own = group.filter(({ isForeign }) => !isForeign);
@@ -88,8 +102,8 @@ export function changedMinimums(group: readonly GroupVolume[], requested: number
 }
 
 /**
- * Reports whether a volume was restored without mirror settings, as from a backup that is older than they are. Its workload
- * then asks for them again, and must start even if the copies are not possible yet.
+ * Returns whether a volume was restored without its mirror settings, for example from a backup that predates
+ * them. Its workload then requests the settings again, and must start even if the copies cannot be made yet.
  */
 export function mayHaveLostSettings(register: Register | undefined): boolean {
   return register !== undefined && register.mirroring === undefined && register.generation > 0 &&
@@ -101,7 +115,7 @@ export function wholeSize(bytes: number): number {
   return Math.ceil(bytes / MIB) * MIB;
 }
 
-/** Returns the size that a volume was given, bytes; zero for none. */
+/** Returns the configured size of a volume in bytes, or 0 if it grows automatically. */
 export function givenSize(mirroring: Mirroring): number {
   return growsByItself({ mirroring }) ? 0 : capacityOf(mirroring);
 }
@@ -111,12 +125,15 @@ export function leastSize(dataBytes: number): number {
   return wholeSize(dataBytes / USABLE_SHARE);
 }
 
-/** Returns the size of a volume that has lost its settings, or had no size. Its data can exceed what its workload asks for. */
+/**
+ * Returns the size for a volume that has lost its settings or had no size. This is the requested size if the
+ * data fits, and otherwise twice the size of the data.
+ */
 export function recoveredSize(askedBytes: number, dataBytes: number): number {
   return sizeProblem(askedBytes, dataBytes) === undefined ? askedBytes : wholeSize(2 * dataBytes);
 }
 
-/** Returns why files do not fit into a new volume of this size; undefined if they do. */
+/** Returns an error text if the data does not fit into a new volume of this size, otherwise undefined. */
 export function sizeProblem(sizeBytes: number, dataBytes: number): string | undefined {
   if (dataBytes <= sizeBytes * USABLE_SHARE) return undefined;
   const least = leastSize(dataBytes) / MIB;

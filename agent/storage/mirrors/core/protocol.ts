@@ -1,11 +1,14 @@
 /**
- * The order in which the primary changes the register and the data path, as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
+ * Defines the order in which the primary changes the register and the data path (the daemons that replicate
+ * writes), as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
  *
- * The invariant: every mirror that a committed or pending register value lists as in sync must confirm each write. So a mirror leaves
- * the register before it leaves the data path, and joins the data path before it joins the register.
+ * The invariant: every mirror that a committed or pending register value lists as in sync must acknowledge
+ * each write. So a mirror leaves the register before it leaves the data path, and joins the data path before
+ * it joins the register.
  *
- * The data path never has fewer than `minCopies` copies. A mirror that is needed for that stays in it, so writes wait. No copy can catch
- * up meanwhile, so the driver ends the mount, and the next {@linkcode mount} makes the missing copies first.
+ * The data path never has fewer than `minCopies` copies. A mirror that is needed for this minimum stays in
+ * the data path, so writes wait for it. No copy can resync meanwhile, so the driver unmounts the volume, and
+ * the next {@linkcode mount} first creates the missing copies.
  *
  * @module
  */
@@ -40,44 +43,60 @@ import {
 } from "./steps.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
 
-/** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
+/**
+ * An action that a procedure asks its driver to perform. `runtime/mirror/contract.ts` describes the
+ * operations of the data path.
+ */
 export type Effect =
-  /** A compare-and-set. The driver abandons the procedure without a majority, or if this node is no longer the primary. */
+  /**
+   * A compare-and-set on the register. The driver abandons the procedure if there is no majority, or if this
+   * node is no longer the primary.
+   */
   | { kind: "change"; update: Update }
   | { kind: "close-export" }
   | { kind: "inspect-own" }
   /** With `shouldRetry`, failed calls are retried for longer, because the primary's own copy may have been rolled back by a snapshot. */
   | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; shouldRetry: boolean }
-  /** Makes the unmounted copy equal to a mirror. If that is disputed, the former data is kept. */
+  /**
+   * Overwrites the primary's unmounted copy with a mirror's data. If the mirror is disputed, the primary's
+   * former data is set aside.
+   */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
   /**
-   * Makes a mirror equal to the unmounted copy. One that is not in sync is marked as incomplete meanwhile. Unless it `isNeeded`, a slow
-   * one fails. A disputed one fails if it differs.
+   * Overwrites a mirror with the data of the primary's unmounted copy. A mirror that is not in sync is marked
+   * as incomplete meanwhile. Fails for a slow mirror unless `isNeeded` is set, and for a disputed mirror that
+   * differs.
    */
   | { kind: "equalize"; mirror: MirrorCopy; isNeeded: boolean }
-  /** Makes the `nextChange` of the copies if that is possible, with these as overdue. */
+  /** Applies the `nextChange` to the volume's copies if possible, treating the copies `ids` as overdue. */
   | { kind: "replace"; ids: string[] }
   | { kind: "mount"; mirrors: MirrorCopy[]; identity: MountIdentity }
   | { kind: "serve"; mirrors: MirrorCopy[] }
   | { kind: "unmount" };
 
 export interface Result {
-  /** After `change` and `replace`: the current value. */
+  /** After `change` and `replace`: the register's current value. */
   value?: Register;
-  /** Id of the mirror at which the effect has failed. */
+  /** Id of the mirror that caused the effect to fail. */
   failedId?: string;
   /** After `unmount`: whether all mirrors have all writes. */
   isClean?: boolean;
-  /** After `inspect-own`. */
+  /** After `inspect-own`: how recent the primary's own copy is. */
   own?: CopyAge;
-  /** After `inspect-mirrors`, in their order. */
+  /** After `inspect-mirrors`: how recent each mirror's copy is, in the order of the effect's `mirrors`. */
   ages?: MirrorAge[];
 }
 
-/** How recent a mirror's copy is. `silent`: it has not answered. `gone`: it never will, because its node is revoked or has lost the file. */
+/**
+ * How recent a mirror's copy is. `silent`: the mirror has not responded. `gone`: it never will, because its
+ * node is revoked or has lost the file.
+ */
 export type MirrorAge = CopyAge | "silent" | "gone";
 
-/** A procedure of a holder. Only one runs at a time, and it can be abandoned at any point. */
+/**
+ * A sequence of effects that a primary performs. Only one procedure runs at a time, and it can be abandoned
+ * at any point.
+ */
 export type Procedure<T = void> = Generator<Effect, T, Result>;
 
 export interface MountOptions {
@@ -88,11 +107,12 @@ export interface MountOptions {
 }
 
 /**
- * Mounts the volume with the data of the newest copy in sync. Drops mirrors that fail or were rolled back. Returns the reason if the
- * volume must wait; undefined once it is mounted.
+ * Mounts the volume with the data of the newest in-sync copy. Drops mirrors that fail or were rolled back.
+ * Returns undefined once the volume is mounted, or the reason why it must wait.
  */
 export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
-  // This fences the former primary: it can confirm no more writes, and this copy no longer changes.
+  // Closing the export fences the former primary: it can acknowledge no more writes, and this copy no longer
+  // changes.
   yield { kind: "close-export" };
   const failed = new Set<string>();
   const isLeft = (mirror: MirrorCopy) => !failed.has(mirror.id) && isUsable(mirror);
@@ -112,12 +132,16 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
     const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
     if (failedId === undefined) return undefined;
     failed.add(failedId);
-    // The attempt may have written to only some of the others.
+    // Record the failure in the register, because the failed attempt may have written to only some of the
+    // other mirrors.
     value = yield* change(keepServing(primary, idsWithout(mirrors, failedId)));
   }
 }
 
-/** Shrinks the in-sync set to those of the mirrors `ids` that answer, and resumes writes. Returns the reason if too few would be left. */
+/**
+ * Shrinks the in-sync set to the mirrors in `ids` that respond, and resumes writes. Returns the reason if too
+ * few copies would be left.
+ */
 export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedure<string | undefined> {
   for (;;) {
     const value = yield* change(keepServing(primary, ids));
@@ -130,7 +154,10 @@ export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedu
   }
 }
 
-/** Adds a mirror that has just caught up to those in sync. Returns whether that has succeeded, or the reason if writes must wait. */
+/**
+ * Adds a mirror that has just finished its resync to the in-sync set. Returns whether that succeeded, or the
+ * reason if writes must wait.
+ */
 export function* join(primary: Primary, mirror: MirrorCopy): Procedure<boolean | string> {
   const others = mirrorsInSync(yield* change(amend(primary, {}))).filter(({ id }) => id !== mirror.id);
   const { failedId } = yield { kind: "serve", mirrors: [...others, mirror] };
@@ -139,12 +166,15 @@ export function* join(primary: Primary, mirror: MirrorCopy): Procedure<boolean |
   return true;
 }
 
-/** Unmounts the volume. After a clean end, the next mount on any node needs no comparison. */
+/** Unmounts the volume. After a clean unmount, the next mount on any node need not compare the copies. */
 export function* unmount(primary: Primary): Procedure {
   if ((yield { kind: "unmount" }).isClean) yield* change(endMount(primary, (yield* ownAge()).stamp));
 }
 
-/** Returns the mirrors to pass to {@linkcode shrinkInSync}; undefined if none has failed, and the data path agrees with the register. */
+/**
+ * Returns the mirrors to pass to {@linkcode shrinkInSync}. Returns undefined if no mirror has failed and the
+ * data path agrees with the register.
+ */
 export function mirrorsToKeep(
   value: Register,
   { served, failed }: { served: readonly string[]; failed: readonly string[] },
@@ -155,8 +185,9 @@ export function mirrorsToKeep(
 }
 
 /**
- * Resynchronizes the copies in sync from the newest one. Returns the ids of the mirrors that are now equal, or why the volume must wait.
- * Adds the silent ones to `failed`, so that the mount does not wait for them again.
+ * Brings the copies that are listed as in sync up to date with the newest one. Returns the ids of the mirrors
+ * that now equal the primary's copy, or why the volume must wait. Adds unresponsive mirrors to `failed`, so
+ * that the mount does not wait for them again.
  */
 function* reconcile(
   value: Register,
@@ -197,7 +228,8 @@ function* reconcile(
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
     // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
-    // Otherwise each repetition of an error would set a large mirror aside, although it is equal.
+    // After a repeated error, wait even for a slow comparison. Otherwise each repetition would set aside a
+    // large mirror although it is equal.
     const isNeeded = hasRepeatedError(value) || equal.length + 1 < minCopiesOf(value);
     if (isEqual || (yield { kind: "equalize", mirror, isNeeded }).failedId === undefined) {
       equal.push(mirror.id);
@@ -207,8 +239,9 @@ function* reconcile(
 }
 
 /**
- * Makes more mirrors equal to the unmounted copy until there are `minCopies`: first those that exist, then new ones. Returns their ids
- * with those that were `equal` before; too few if no more are possible now.
+ * Copies the primary's unmounted data to more mirrors until there are `minCopies` copies, using existing
+ * mirrors first and then new ones. Returns the ids of all equal mirrors, including those in `equal`. The
+ * result is too short if no more copies are possible now.
  */
 function* replenish(
   value: Register,
@@ -230,14 +263,18 @@ function* replenish(
   return ids;
 }
 
-/** Overwrites an outdated or blank mirror with the unmounted copy, or removes a disputed one. Returns whether they are equal now. */
+/**
+ * Overwrites an outdated or blank mirror with the primary's unmounted copy, or removes a disputed mirror.
+ * Returns whether the mirror now equals the primary's copy.
+ */
 function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
   const [age] = (yield { kind: "inspect-mirrors", mirrors: [mirror], shouldRetry: false }).ages!;
   if (age === "silent") return false;
   const isReplaced = age === "gone" || isDisputed(value, mirror.id);
   if (!isReplaced) {
     const { stamp } = yield* ownAge();
-    // A newer copy is set aside after the mount. One with all writes stays promotable, and is left to the next `reconcile`.
+    // Do not overwrite a newer copy, which is set aside after the mount. A copy that has all writes must stay
+    // eligible for promotion, and is left to the next `reconcile`.
     if (isFarBehind(stamp, age.stamp)) return false;
     if (mirror.isInSync && !isOutdated(age.stamp, value) && !isFarBehind(age.stamp, stamp)) return false;
   }
@@ -250,7 +287,10 @@ function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
     undefined;
 }
 
-/** Returns the reason if `value` shows that the step to go on with only the mirrors `ids` was refused. */
+/**
+ * Returns the reason if the register `value` shows that continuing with only the mirrors `ids` was rejected.
+ * Otherwise returns undefined.
+ */
 function refusalOf(value: Register, ids: readonly string[]): string | undefined {
   if (hasMinCopies(value) && mirrorsInSync(value).every(({ id }) => ids.includes(id))) return undefined;
   return shortage(value, copiesOf(value).filter(({ id }) => ids.includes(id)).length + 1);

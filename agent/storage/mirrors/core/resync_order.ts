@@ -1,23 +1,35 @@
 /**
- * The order in which a node's catch-ups use its link and disk: shortest remaining first, with preemption. Each asks for its turn after
- * each batch of blocks, so one that yields only pauses.
+ * Decides the order in which a node's resyncs use its network link and disk: shortest remaining first, with
+ * preemption. Each resync asks for permission after every batch of blocks, so a preempted resync only pauses.
  *
  * @module
  */
 
-/** Remainder up to which a catch-up never waits, bytes. A pause would only add to its last passes. */
+/**
+ * A resync with at most this many bytes left never waits, because a pause would only lengthen its last
+ * passes.
+ */
 const SMALL_BYTES = 4 << 20;
-/** Time without a question after which a catch-up no longer holds up others, because its mirror may hang; milliseconds. */
+/**
+ * A resync that has not asked for permission for this many milliseconds no longer holds up others, because
+ * its mirror may be hanging.
+ */
 const STALLED_MS = 2_000;
-/** In each period, the catch-up that has waited longest runs for a slice, so that none starves; milliseconds. */
+/**
+ * Once per `PERIOD_MS`, the resync that has waited longest runs for `SLICE_MS`, so that none starves. Both
+ * are in milliseconds.
+ */
 const [PERIOD_MS, SLICE_MS] = [5_000, 1_000];
 
-/** Decides which catch-ups may send. All times are of a monotonic clock, in milliseconds. */
+/** Decides which resyncs may send data. All times are monotonic, in milliseconds. */
 export class ResyncOrder {
   readonly #entries = new Map<string, { leftBytes: number; askedMs: number; ranMs: number }>();
   #slice = { id: "", startMs: -Infinity };
 
-  /** Reports whether the catch-up of the copy `id` may send its next batch. If not, it must ask again within a second. */
+  /**
+   * Returns whether the resync of the copy `id` may send its next batch. If not, it must ask again within a
+   * second.
+   */
   maySend(id: string, { leftBytes, nowMs }: { leftBytes: number; nowMs: number }): boolean {
     const own = { leftBytes, askedMs: nowMs, ranMs: this.#entries.get(id)?.ranMs ?? nowMs };
     this.#entries.set(id, own);
@@ -32,7 +44,7 @@ export class ResyncOrder {
     return true;
   }
 
-  /** Forgets a catch-up that has completed or failed. */
+  /** Forgets a resync that has completed or failed. */
   end(id: string): void {
     this.#entries.delete(id);
   }

@@ -1,6 +1,7 @@
 /**
- * The changes of a mirrored volume's register. All but promotions and {@linkcode lowerMinCopies} are made by the primary, and are refused once it has been
- * replaced. So if the primary drops a mirror while that mirror takes over, exactly one of them succeeds.
+ * The updates to a mirrored volume's register. Except for promotions and {@linkcode lowerMinCopies}, they are
+ * made by the primary, and are rejected once it has been replaced. So if the primary drops a mirror while
+ * that mirror takes over, exactly one of the two succeeds.
  *
  * @module
  */
@@ -39,7 +40,10 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
       : undefined;
 }
 
-/** Stores the number of copies and the size. More copies do not bring back a `minCopies` that fewer had lowered. */
+/**
+ * Stores a volume's number of copies and size. If a lower number of copies has reduced `minCopies`, raising
+ * the number again does not restore it.
+ */
 export function setCopies(
   primary: Primary,
   { wanted, snapshots, requested, sizeBytes: given }: MirrorSettings,
@@ -47,7 +51,7 @@ export function setCopies(
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
-    // The conversion replaces the assumed size.
+    // The assumed size is a placeholder, which the conversion to a disk image replaces.
     const sizes = !wantsImage({ wanted, snapshots })
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };
@@ -64,12 +68,18 @@ export function setCopies(
   };
 }
 
-/** Stores the size of a volume that grows by itself. Refused if it was given one meanwhile. */
+/**
+ * Stores the size of a volume that grows automatically. Rejected if the volume has been given a fixed size in
+ * the meantime.
+ */
 export function setOwnSize(primary: Primary, sizeBytes: number): Update {
   return (current) => growsByItself(current) ? amend(primary, { sizeBytes })(current) : undefined;
 }
 
-/** Sets `minCopies`. A raise is refused unless that many copies are in sync, so it holds from the moment at which it is stored. */
+/**
+ * Sets `minCopies`. An increase is rejected unless that many copies are in sync, so the guarantee holds from
+ * the moment it is stored.
+ */
 export function setMinCopies(
   primary: Primary,
   fields: Pick<Mirroring, "minCopies" | "requestedMin">,
@@ -86,12 +96,16 @@ export function lowerMinCopies(count: number): Update {
     minCopiesOf(current) > count ? amend(current, { minCopies: count })(current) : undefined;
 }
 
-/** Commits the conversion from a plain directory to a disk image, which is the only copy at first, and has `imageBytes` for its file system. */
+/**
+ * Commits the conversion from a plain directory to a disk image. The image is the only copy at first, and its
+ * file system has the size `imageBytes`.
+ */
 export function beginMirroring(primary: Primary, nowMs: number, imageBytes = 0): Update {
   return (current) => {
     const own = { id: primary.copyId, nodeId: primary.holder, nodeName: current.holderName, isInSync: true };
     const next = withCopies(primary, () => [own])(current);
-    // The record must outlast the volume, so that a mirror that is away learns of the removal.
+    // Set `hasOldCopies` so that the record outlives the volume. A mirror that is down then still learns of
+    // the volume's removal.
     return next &&
       amend(primary, {
         sizeBytes: Math.max(imageBytes, growsByItself(current) ? 0 : current.mirroring?.sizeBytes ?? 0),
@@ -114,19 +128,28 @@ export function endMirroring(primary: Primary): Update {
   return withCopies(primary, () => []);
 }
 
-/** Adds an empty copy that is not in sync yet. Refused if the epoch has changed since `known`, for which the copy was created. */
+/**
+ * Adds an empty copy that is not in sync yet. Rejected if the epoch has changed since `known`, the register
+ * value for which the copy was created.
+ */
 export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Update {
   const add = withCopies(known, (copies) => [...copies, { ...copy, isInSync: false }]);
   return (current) => isSameEpoch(current, known) ? add(current) : undefined;
 }
 
-/** Changes the mirrors of the image that a restore is preparing. The new epoch lets the nodes of removed ones delete their files. */
+/**
+ * Changes the mirrors of the disk image that a restore is preparing. Starts a new epoch, which lets the nodes
+ * of removed mirrors delete their files.
+ */
 export function setStaged(primary: Primary, change: (staged: MirrorCopy[]) => MirrorCopy[]): Update {
   return (current) =>
     amend(primary, { staged: change(stagedOf(current)) })({ ...current, epoch: current.epoch + 1 });
 }
 
-/** Removes a mirror. Its node then deletes the file. Refused if `minCopies` needs it. */
+/**
+ * Removes a mirror, whose node then deletes the file. Rejected if fewer than `minCopies` in-sync copies would
+ * remain.
+ */
 export function removeCopy(primary: Primary, id: string): Update {
   return (current) => {
     const next = withCopies(primary, (copies) => copies.filter((copy) => copy.id !== id))(current);
@@ -143,14 +166,18 @@ export function keepInSync(primary: Primary, ids: readonly string[]): Update {
   );
 }
 
-/** Like {@linkcode keepInSync}, for a mounted volume: refused if fewer than `minCopies` would be left. */
+/**
+ * Marks all mirrors except `ids` as out of sync while the volume is mounted. Unlike {@linkcode keepInSync},
+ * it is rejected if fewer than `minCopies` would remain.
+ */
 export function keepServing(primary: Primary, ids: readonly string[]): Update {
   return (current) => ifEnough(keepInSync(primary, ids)(current));
 }
 
 /**
- * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, with the stamp `from`. If that
- * stamp shows that confirmed writes are lost, the volume is reported as restored. Refused if they are fewer than `minCopies`.
+ * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, with the
+ * stamp `from`. If that stamp shows that acknowledged writes were lost, the volume is reported as restored.
+ * Rejected if there are fewer than `minCopies` such copies.
  */
 export function beginMount(
   primary: Primary,
@@ -172,7 +199,7 @@ export function beginMount(
   };
 }
 
-/** Records a clean unmount, which has left the copies in sync equal, with the stamp `from`. */
+/** Records a clean unmount, after which all in-sync copies are equal and have the stamp `from`. */
 export function endMount(primary: Primary, from: Stamp | undefined): Update {
   return (current) =>
     amend(primary, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
@@ -188,12 +215,18 @@ export function recordComparison(primary: Primary, mirror: { id: string; isEqual
   return (current) => amend(primary, afterComparison(current, mirror))(current);
 }
 
-/** Records that the primary's copy has no other data than the disputed mirror `id`: it is equal, or blank. */
+/**
+ * Records that the primary's copy contains nothing that the disputed mirror `id` lacks, because it is equal
+ * or blank.
+ */
 export function continueFrom(primary: Primary, id: string): Update {
   return (current) => amend(primary, afterSwitch(current, [primary.copyId, id]))(current);
 }
 
-/** Marks a mirror as in sync. It must have caught up, and already confirm each write. */
+/**
+ * Marks a mirror as in sync. The mirror must have finished its resync, and must already acknowledge every
+ * write.
+ */
 export function markInSync(primary: Primary, id: string): Update {
   return withCopies(
     primary,
@@ -202,8 +235,9 @@ export function markInSync(primary: Primary, id: string): Update {
 }
 
 /**
- * Promotes the mirror on node `to` to primary in place of node `from`, if it is in sync. It need not wait for a lease: once its export
- * is closed, the old primary can confirm no write. The old primary's copy stays in sync only if it was unmounted cleanly.
+ * Promotes the mirror on the node `to` to primary in place of the node `from`, if that mirror is in sync.
+ * There is no need to wait for a lease: once the mirror's export is closed, the old primary can acknowledge
+ * no write. The old primary's copy stays in sync only if it was unmounted cleanly.
  */
 export function promote({ from, to }: { from: string; to: string }): Update {
   return (current) => {
@@ -219,8 +253,9 @@ export function promote({ from, to }: { from: string; to: string }): Update {
 }
 
 /**
- * Continues with a mirror that is not in sync and has `stamp`, for `node lost`. As after a restore, the loss is announced, the new
- * primary waits for the old lease, and all other copies are set aside. Refused if the epoch has changed since `known`.
+ * Promotes a mirror that is not in sync, for `node lost`. `stamp` is that mirror's stamp. As after a restore,
+ * the data loss is announced, the new primary waits for the old lease, and all other copies are set aside.
+ * Rejected if the epoch has changed since `known`.
  */
 export function promoteOutdated(
   known: Register,
@@ -244,25 +279,35 @@ export function promoteOutdated(
   };
 }
 
-/** Like {@linkcode promote}, but refused if the epoch has changed since `known`, as it does when the holder mounts the volume again. */
+/**
+ * Promotes the mirror on the node `to`, like {@linkcode promote}. Rejected if the epoch has changed since
+ * `known`, as it does when the primary mounts the volume again.
+ */
 export function promoteUnchanged(known: Register, to: string): Update {
   return (current) => isSameEpoch(current, known) ? promote({ from: known.holder, to })(current) : undefined;
 }
 
-/** Undoes the promotion of a failed move. Refused after an unclean unmount: `to` may be gone, and `from` could no longer take over. */
+/**
+ * Undoes the promotion of a failed move. Rejected after an unclean unmount, because `to` may be gone and
+ * `from` could then no longer take over.
+ */
 export function giveBack(nodes: { from: string; to: string }): Update {
   return (current) => current.mirroring?.isClean ? promote(nodes)(current) : undefined;
 }
 
-/** Reports whether the node `caller` may read and write a mirror, by the latest value that the mirror's node knows. */
+/**
+ * Returns whether the node `caller` may read and write a mirror, according to the latest register value that
+ * the mirror's node knows.
+ */
 export function admits(value: Register, { caller, copyId }: { caller: string; copyId: string }): boolean {
   return value.holder === caller && value.copyId !== copyId &&
     lists(value, copyId);
 }
 
 /**
- * Decides what to do with a copy's file. One that the register no longer lists is deleted, or set aside if it may have writes that the
- * volume lacks. A disputed one has `diverged`, unless the volume was removed.
+ * Decides what to do with a copy's file. A file that the register no longer lists is deleted, or set aside if
+ * it may have writes that the volume lacks. A disputed file is reported as `diverged`, unless the volume was
+ * removed.
  */
 export function actionForFile(
   file: Epoch & { id: string },

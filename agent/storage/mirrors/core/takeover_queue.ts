@@ -1,42 +1,54 @@
 /**
- * Paces the takeovers on one node, whichever nodes ask for them. See docs/explanations/failover.md.
+ * Limits the concurrency of takeovers on one node, regardless of which nodes request them. See
+ * docs/explanations/failover.md.
  *
  * @module
  */
 
 /** Maximum number of groups whose volumes a node takes over at once. Further ones wait. */
 export const MAX_TAKEOVERS = 4;
-/** Time after which a takeover no longer holds up other groups, milliseconds. It continues. */
+/**
+ * Time after which a running takeover stops counting towards {@linkcode MAX_TAKEOVERS}, in milliseconds. The
+ * takeover itself continues.
+ */
 export const TURN_MS = 30_000;
-/** Time after a takeover in which its workload starts and the next one arrives, milliseconds. */
+/**
+ * How long the queue still counts as busy after a takeover, in milliseconds. During this time, the workload
+ * starts and the next takeover arrives.
+ */
 export const LINGER_MS = 2_000;
-/** Longest time for which repairs give way to an unbroken series of takeovers, milliseconds. */
+/** Maximum time for which an unbroken series of takeovers can pause repairs, in milliseconds. */
 export const MAX_PAUSE_MS = 120_000;
 
-/** One attempt, which the identity of this object tells from others. */
+/** One attempt at a takeover. Attempts are distinguished by object identity. */
 export interface Takeover {
-  /** The same for all workloads that share volumes. */
+  /** A key that is the same for all workloads that share volumes. */
   group: string;
-  /** Number of the workload's direct and indirect dependencies. Each of those has fewer. */
+  /**
+   * Number of the workload's direct and indirect dependencies. Sorting by it puts each dependency before its
+   * dependents.
+   */
   dependencies: number;
 }
 
-/** Decides when each takeover begins, and whether repairs must wait. Times are of a monotonic clock, in milliseconds. */
+/**
+ * Decides when each takeover begins, and whether repairs must wait. All times are monotonic, in milliseconds.
+ */
 export class TakeoverQueue {
-  /** Dependencies first, and otherwise in the order of arrival. */
+  /** The queued takeovers: dependencies first, and otherwise in order of arrival. */
   #waiting: Takeover[] = [];
-  /** With the times at which they began. */
+  /** The running takeovers, each with the time at which it began. */
   readonly #running = new Map<Takeover, number>();
   #seriesMs = -Infinity;
   #mountedMs = -Infinity;
 
-  /** Queues a takeover. {@linkcode end} must follow, whether or not it begins. */
+  /** Queues a takeover. Always call {@linkcode end} afterwards, whether or not the takeover begins. */
   add(takeover: Takeover, nowMs: number): void {
     if (!this.#isBusy(nowMs)) this.#seriesMs = nowMs;
     this.#waiting = [...this.#waiting, takeover].sort((a, b) => a.dependencies - b.dependencies);
   }
 
-  /** Begins a queued takeover if it is its turn, and reports whether it has. */
+  /** Begins a queued takeover if it is next and the limit allows. Returns whether it has begun. */
   tryBegin(takeover: Takeover, nowMs: number): boolean {
     const busy = new Set(this.#running.keys().map(({ group }) => group));
     const next = this.#waiting.find(({ group }) => !busy.has(group));
@@ -53,7 +65,10 @@ export class TakeoverQueue {
     if (isMounted) this.#mountedMs = nowMs;
   }
 
-  /** Reports whether catch-ups and comparisons must wait, because their volumes serve and others do not yet. */
+  /**
+   * Returns whether resyncs and comparisons must wait. They have lower priority than takeovers, because their
+   * volumes are already serving.
+   */
   pausesRepairs(nowMs: number): boolean {
     return this.#isBusy(nowMs) && nowMs - this.#seriesMs < MAX_PAUSE_MS;
   }

@@ -1,6 +1,7 @@
 /**
- * Whose fault it is that a holder gets no answer from its mirrors, and what the holder does about it. Another node, the witness,
- * probes both sides. This is a heuristic, on which no confirmed write depends; see docs/explanations/failover.md.
+ * Decides whose fault it is when a primary gets no response from its mirrors, and what the primary does about
+ * it. Another node, the witness, probes both sides. This is a heuristic, on which no acknowledged write
+ * depends. See docs/explanations/failover.md.
  *
  * @module
  */
@@ -8,42 +9,51 @@ import { canFailOver } from "../../volumes/core/lease.ts";
 import { isSingleImage, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
-/** Time for which a witness keeps the verdict `holder`, milliseconds. A bad link has good moments. */
+/**
+ * How long a witness keeps a verdict that blames the primary, in milliseconds. Even a bad link works at
+ * times.
+ */
 export const KEEP_VERDICT_MS = 30_000;
-/** Further time for a silent mirror if both nodes are well, milliseconds. */
+/**
+ * Additional time that an unresponsive mirror gets if the witness finds both nodes healthy, in milliseconds.
+ */
 export const GRACE_MS = 3_000;
-/** Time after which a holder continues alone although no verdict has cleared it, milliseconds. No mirror could take over. */
+/**
+ * Time after which a primary continues without its mirrors even though no verdict has cleared it, in
+ * milliseconds. By then, no mirror has been able to take over.
+ */
 export const PATIENCE_MS = 60_000;
-/** Shares of lost probes up to which a link is good, and from which it is bad. */
+/** Fractions of lost probes: a link is good up to `GOOD_LOSS`, and bad from `BAD_LOSS` on. */
 const [GOOD_LOSS, BAD_LOSS] = [0.03, 0.15];
 
 export const VERDICTS = ["mirror", "neither", "holder", "unsure"] as const;
 
 /**
- * Who is at fault:
+ * The witness's verdict on who is at fault:
  *
- * - `mirror`: the witness reaches the holder, and no mirror well
- * - `neither`: it reaches both well, so the cause is a disk, load, or the link between the two
- * - `holder`: it reaches a mirror well and the holder badly; that mirror takes over
- * - `unsure`: it reaches neither well, which may be its own fault, or the holder's agent is starved
+ * - `mirror`: the witness reaches the primary, but has no good connection to any mirror
+ * - `neither`: both connections are good, so the cause is a disk, load, or the link between the two
+ * - `holder`: the connection to a mirror is good and the one to the primary is bad; that mirror takes over
+ * - `unsure`: neither connection is good, which may be the witness's own fault, or the primary's agent is
+ *   starved
  */
 export type Verdict = typeof VERDICTS[number];
 
-/** How well a witness reaches a node. */
+/** The quality of a witness's connection to a node. */
 export interface Reach {
-  /** Share of the probes that the node's kernel has not answered, from 0 to 1. */
+  /** Fraction of the probes that the node's kernel has not answered, from 0 to 1. */
   loss: number;
-  /** Whether its agent has answered a call meanwhile. */
+  /** Whether the node's agent has responded to a call during the measurement. */
   isResponsive: boolean;
 }
 
-/** What a witness has measured. A witness that is a mirror itself is not among `mirrors`. */
+/** What a witness has measured. If the witness is itself a mirror, it is not included in `mirrors`. */
 export interface Evidence {
   holder: Reach;
   mirrors: readonly Reach[];
 }
 
-/** Reports whether a node is fit to take over. */
+/** Returns whether a node is reachable well enough to take over. */
 export function isWell({ loss, isResponsive }: Reach): boolean {
   return loss <= GOOD_LOSS && isResponsive;
 }
@@ -53,7 +63,7 @@ export function isLossy({ loss }: Pick<Reach, "loss">): boolean {
   return loss >= BAD_LOSS;
 }
 
-/** Returns the verdict on a measurement over several seconds. */
+/** Returns the witness's verdict for a measurement over several seconds. */
 export function judge({ holder, mirrors }: Evidence): Verdict {
   const allMirrors = (test: (mirror: Reach) => boolean) => mirrors.length > 0 && mirrors.every(test);
   if (holder.loss < 1 && allMirrors(({ loss }) => loss === 1)) return "mirror";
@@ -62,13 +72,19 @@ export function judge({ holder, mirrors }: Evidence): Verdict {
   return allMirrors((mirror) => isLossy(mirror) || !mirror.isResponsive) ? "mirror" : "neither";
 }
 
-/** Returns the verdict on a brief measurement, which can only clear the holder; undefined if a long one is needed. */
+/**
+ * Returns the verdict for a brief measurement, which can only clear the primary of blame. Returns undefined
+ * if a long measurement is needed.
+ */
 export function judgeBriefly(evidence: Evidence): Verdict | undefined {
   const verdict = judge(evidence);
   return evidence.holder.loss === 0 && verdict !== "unsure" ? verdict : undefined;
 }
 
-/** Returns the ids of the nodes that a holder asks before it drops its mirrors; none if no mirror could take over anyway. */
+/**
+ * Returns the ids of the nodes that a primary asks as witnesses before it drops its mirrors. Returns an empty
+ * list if no mirror could take over anyway.
+ */
 export function witnessesOf(value: Register): string[] {
   const mirrors = mirrorsInSync(value);
   if (!canFailOver(value) || isSingleImage(value) || mirrors.length === 0) return [];
@@ -76,15 +92,18 @@ export function witnessesOf(value: Register): string[] {
     .filter((nodeId) => nodeId !== value.holder);
 }
 
-/** A holder's reaction to the verdicts during one stall of its mirrors. Without a verdict it drops nothing. */
+/**
+ * Decides from the witnesses' verdicts whether a primary may drop its stalled mirrors. One instance covers
+ * one stall. Without a verdict, nothing is dropped.
+ */
 export class Suspicion {
   #firstMs: number | undefined;
   /** Time since which all verdicts were `neither`. */
   #clearedMs: number | undefined;
 
   /**
-   * Records a verdict, and reports whether the mirrors may be dropped. `needsGrace` means that they are the last ones, and that
-   * an answer of theirs may still come. `nowMs` is monotonic time.
+   * Records a verdict, and returns whether the mirrors may be dropped. `needsGrace` means that they are the
+   * last mirrors and may still respond. `nowMs` is monotonic time.
    */
   allowsDrop(verdict: Verdict, { nowMs, needsGrace }: { nowMs: number; needsGrace: boolean }): boolean {
     this.#firstMs ??= nowMs;
