@@ -1,7 +1,7 @@
 /**
- * What the dashboard shows: the state of the cluster as a stream of changes, and the load of nodes and workloads.
- * Each node measures itself (local_metrics.ts), and the node with an open dashboard collects from all (cluster_metrics.ts).
- * The program for the browser is in agent/api/dashboard.
+ * The data behind the dashboard: the cluster's state as a stream of changes, and the load of nodes and
+ * workloads. Each node measures its own load (local_metrics.ts), and a node with an open dashboard collects
+ * the load from all nodes (cluster_metrics.ts). The browser code is in agent/api/dashboard.
  */
 
 import {

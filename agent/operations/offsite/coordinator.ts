@@ -51,7 +51,7 @@ import {
 import { targetError } from "./target.ts";
 import { isRecoverable, type Upload, type UploadRequest } from "./uploader.ts";
 
-/** Interval for checking whether a backup is due, milliseconds. */
+/** How often to check whether a backup is due, in milliseconds. */
 const POLL_MS = 5_000;
 /** Maximum number of nodes that upload at once. */
 const MAX_UPLOADS = 16;
@@ -64,21 +64,23 @@ export interface CoordinatorOptions extends ResticNode, ClusterSources {
   core: ClusterSources["core"] & Pick<ClusterCore, "lockManagers">;
   offsiteRecords: OffsiteRecords;
   recordSync: Pick<RecordSync, "isBehind">;
-  /** Clock by which backups become due, milliseconds since the epoch. */
+  /** Clock that decides when backups are due, in milliseconds since the Unix epoch. */
   scheduleClock: () => number;
   log: Log;
 }
 
-/** One try to back up the cluster. */
+/** One attempt to back up the cluster. */
 interface Attempt {
-  /** Counts from 1 since the agent's start. */
+  /** Sequence number of the attempt, counted from 1 since the agent started. */
   number: number;
-  /** Number of the earliest attempt whose snapshots this one has taken over; its own if there is none. */
+  /**
+   * Number of the earliest attempt whose snapshots this attempt reuses. Equal to `number` if it reuses none.
+   */
   oldest: number;
   saved: Promise<SavedCluster>;
 }
 
-/** A backup lacks volumes whose reading or upload continues in the background. */
+/** Thrown if a backup lacks volumes that are still being read or uploaded in the background. */
 class LateVolumes extends RuntimeError {}
 
 /** Makes the offsite backups of the cluster and removes expired ones, while this node ranks first by rendezvous hashing. */
@@ -87,7 +89,10 @@ export class Coordinator implements AsyncDisposable {
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #late = new LateWork();
-  /** Names of the volumes that the next backup takes over, and the number of the attempt that has asked for their snapshots. */
+  /**
+   * The late volumes that the next backup will include, by name, each with the number of the attempt that
+   * requested its snapshot.
+   */
   readonly #pending = new Map<string, number>();
   #latest: Attempt | undefined;
   #polling: Promise<void> = Promise.resolve();
@@ -96,7 +101,7 @@ export class Coordinator implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Id of the node that coordinates. */
+  /** Id of the node that coordinates the offsite backups. */
   get nodeId(): string {
     return this.#options.core.lockManagers("offsite", 1).at(0) ?? this.#options.nodeId;
   }
@@ -107,8 +112,9 @@ export class Coordinator implements AsyncDisposable {
   }
 
   /**
-   * Makes a backup, after the one in progress. If volumes are late, waits for the periodic backup that has them. Throws `failed` if the
-   * backup lacks anything else, although it is stored.
+   * Makes a backup, after any backup in progress has finished. If some volumes miss their deadline, waits for
+   * the periodic backup that includes them. Throws `failed` if the backup lacks anything else, although the
+   * incomplete backup is stored.
    */
   async backUp(signal?: AbortSignal): Promise<SavedCluster> {
     using scope = new AbortScope([signal, this.#closing.signal]);
@@ -118,7 +124,7 @@ export class Coordinator implements AsyncDisposable {
       try {
         const saved = await untilAborted(attempt.saved, scope.signal);
         if (attempt.oldest >= first) return saved;
-        // Some of its data is older than this call.
+        // Try again, because this backup reuses snapshots from before this call.
         attempt = await this.#tryOnce(scope.signal);
       } catch (error) {
         if (!(error instanceof LateVolumes)) throw error;
@@ -131,7 +137,10 @@ export class Coordinator implements AsyncDisposable {
     }
   }
 
-  /** Deletes the data of an application from all backups, after the backup in progress. Throws the errors of the target. */
+  /**
+   * Deletes the data of an application from all offsite backups, after any backup in progress has finished.
+   * Throws the errors of the offsite target.
+   */
   async deleteApplication(deletion: Deletion, signal: AbortSignal): Promise<void> {
     const { dir, containerdNamespace, offsiteRecords } = this.#options;
     const action = `delete the offsite backups of "${deletion.application}"`;
@@ -162,13 +171,16 @@ export class Coordinator implements AsyncDisposable {
     return offsiteRecords.settings() !== undefined && this.nodeId === nodeId && !offsiteRecords.isSuspended;
   }
 
-  /** Makes an attempt after the one in progress, and returns it when it has ended. */
+  /**
+   * Runs a backup attempt after any attempt in progress. Returns the attempt once it has finished,
+   * successfully or not.
+   */
   #tryOnce(signal: AbortSignal): Promise<Attempt> {
     return this.#lock.run("", async () => {
       const number = (this.#latest?.number ?? 0) + 1;
       const oldest = Math.min(number, ...this.#pending.values());
       const attempt = this.#latest = { number, oldest, saved: this.#attempt(number, signal) };
-      await attempt.saved.catch(() => {}); // the caller awaits it
+      await attempt.saved.catch(() => {}); // the caller handles the error when it awaits `saved`
       return attempt;
     }, { signal });
   }
@@ -186,7 +198,7 @@ export class Coordinator implements AsyncDisposable {
         ) await (await this.#tryOnce(signal)).saved;
       } catch (error) {
         if (!signal.aborted) log.warn("cannot make an offsite backup", { reason: reasonOf(error) });
-        // Also if the failure could not be recorded.
+        // Pause here too, in case the failure could not be recorded and so causes no backoff.
         pauseMs = BACKUP_RETRY_MS;
       }
       await sleep(pauseMs, signal).catch(() => {}); // the agent is stopping
@@ -219,7 +231,8 @@ export class Coordinator implements AsyncDisposable {
         progress = await this.#expire(repository, { settings, progress });
       } catch (error) {
         signal.throwIfAborted();
-        // A lock of somebody who reads the repository only delays this.
+        // A lock held by a reader of the repository is not a problem. It only delays the deletion of expired
+        // backups.
         const isLocked = error instanceof RuntimeError && error.code === "conflict";
         if (!isLocked) problem = `expired offsite backups could not be deleted: ${reasonOf(error)}`;
       }
@@ -228,7 +241,7 @@ export class Coordinator implements AsyncDisposable {
         const Failure = written.pending.size > 0 ? LateVolumes : RuntimeError;
         throw new Failure("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
       }
-      // The damaged backups may just have expired.
+      // Check again, because the damaged backups may have just expired.
       const damage = written.damage && await repository.check();
       progress = withCheck(progress, { damage, nowMs: beganMs });
       if (damage !== undefined) problem = damageText(damage);
@@ -247,7 +260,7 @@ export class Coordinator implements AsyncDisposable {
     }
   }
 
-  /** Removes the expired backups, and their data at most once in {@linkcode PRUNE_MS}. */
+  /** Removes the expired backups. Their data is pruned at most once per {@linkcode PRUNE_MS}. */
   async #expire(
     repository: TargetRepository,
     { settings, progress }: { settings: Settings; progress: OffsiteProgress },
@@ -258,10 +271,10 @@ export class Coordinator implements AsyncDisposable {
     const expired = new Set(expiredSnapshots(snapshots, settings));
     const backups = backupsIn(snapshots);
     const descriptions = new Set(backups.map(({ id }) => id));
-    // The descriptions first, so that an interruption leaves no backup without its parts.
+    // Remove the backup descriptions first, so that an interruption leaves no backup with missing parts.
     await repository.forget([...expired].filter((id) => descriptions.has(id)));
     await repository.forget([...expired].filter((id) => !descriptions.has(id)));
-    // restic refuses to prune while a snapshot lacks data.
+    // Do not prune a damaged repository, because restic refuses to prune while a snapshot lacks data.
     const isPruned = !progress.isDamaged && progress.prunedAtMs > 0n &&
       Math.abs(nowMs - Number(progress.prunedAtMs)) >= PRUNE_MS;
     if (isPruned) await repository.prune();
@@ -281,7 +294,7 @@ export class Coordinator implements AsyncDisposable {
   }
 }
 
-/** Returns the progress after a backup. */
+/** Returns the progress record, updated with a new backup. */
 export function withBackup(progress: OffsiteProgress, { label, saved }: WrittenBackup): OffsiteProgress {
   const stored = saved.volumes.filter(({ snapshot }) => snapshot !== "");
   return {
@@ -303,13 +316,13 @@ export function isDue(
   const pauseMs = failures === 0
     ? everyMs
     : backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs });
-  // A time in the future comes from a clock that was ahead.
+  // Ignore a change time that lies in the future, which comes from a clock that was ahead.
   const isChanged = setAtMs > attemptAtMs && setAtMs < nowMs + FIRST_BACKUP_MS;
   const [sinceMs, waitMs] = isChanged ? [setAtMs, FIRST_BACKUP_MS] : [attemptAtMs, pauseMs];
   return Math.abs(nowMs - Number(sinceMs)) >= waitMs;
 }
 
-/** What {@linkcode backUpCluster} reads, and how it reaches the nodes. */
+/** The data that {@linkcode backUpCluster} reads, and the functions through which it calls the nodes. */
 export interface ClusterSources extends SavedImagesOptions {
   core: Pick<ClusterCore, "list" | "nodes" | "hasMajority">;
   records: Pick<RecordStore, "list" | "open" | "table" | "writers">;
@@ -319,7 +332,7 @@ export interface ClusterSources extends SavedImagesOptions {
   events: Pick<ClusterEvents, "emit">;
   /** Opens the stream on which a node takes snapshots of an application's volumes. */
   connect: Connect;
-  /** Makes a node copy its volumes to the target. */
+  /** Makes a node copy its volumes to the offsite target. */
   upload: (nodeId: string, options: UploadRequest & { signal: AbortSignal }) => Promise<Upload>;
   nowMs: () => number;
 }
@@ -327,31 +340,43 @@ export interface ClusterSources extends SavedImagesOptions {
 export interface ClusterBackupOptions {
   repository: TargetRepository;
   settings: Settings;
-  /** Label of the newest backup that this node knows of; empty for none. */
+  /** Label of the newest backup that this node knows of; empty if there is none. */
   knownLabel: string;
-  /** Part of the target's data to read back; see {@linkcode duePart}. */
+  /** Which part of the target's data to read back for verification; see {@linkcode duePart}. */
   part?: number;
-  /** Whether the target is known to be damaged. */
+  /** Whether the target is known to be damaged, and must be repaired before the backup. */
   repairs: boolean;
-  /** Keeps the streams to the nodes open for the applications that miss their deadline. */
+  /**
+   * Continues the work in the background for applications that miss their deadline, keeping their streams to
+   * the nodes open.
+   */
   late: LateWork;
-  /** Names of the volumes that the previous backup has left out, because they or others of their application were late. */
+  /**
+   * Names of the volumes that the previous backup left out, because they or other volumes of their
+   * application missed the deadline.
+   */
   pending: ReadonlySet<string>;
 }
 
-/** A backup that was written. */
+/** A backup that was written to the offsite target. */
 export interface WrittenBackup {
   label: string;
   saved: SavedCluster;
-  /** Damage of the target that could not be repaired. */
+  /** Damage in the target that could not be repaired. */
   damage?: Damage;
 }
 
 /**
- * Backs up the cluster: the nodes upload their volumes, this one uploads new images, and then writes the description with the records.
- * Only that makes it a backup. A volume that cannot be uploaded keeps the data of the previous one, and is named among the problems.
- * So does each volume of an application that is late, until a later backup has all of them.
- * The target is checked before that. If it is damaged, the backup starts again with a repair.
+ * Backs up the cluster to the offsite target. The nodes upload their volumes, and the local node uploads new
+ * images. The local node then writes the backup's description, which includes the records. The backup exists
+ * only once its description is written.
+ *
+ * For a volume that cannot be uploaded, the backup keeps the data of the previous backup and lists a problem.
+ * The same applies to all volumes of an application that misses its deadline, until a later backup has all of
+ * them.
+ *
+ * The target is checked before the description is written. If it is damaged, the backup starts again with a
+ * repair.
  */
 export async function backUpCluster(
   sources: ClusterSources,
@@ -364,7 +389,8 @@ export async function backUpCluster(
   const before = await repository.list();
   const previous = backupsIn(before).at(-1);
   const mark = await claimTarget(repository, { ownership: settings, snapshots: before });
-  // Otherwise a node that is cut off would hide the backups of the others behind its old records.
+  // Without a majority, refuse to write after a backup that this node does not know. A node that is cut off
+  // would otherwise hide the other nodes' backups behind one with outdated records.
   if (
     !core.hasMajority && previous?.label.startsWith(`${mark.generation}.`) && previous.label !== knownLabel
   ) {
@@ -413,7 +439,7 @@ export async function backUpCluster(
     throw targetError("conflict", { url, reason: "another node has written a backup at the same time" });
   }
   const fresh = copiedVolumes(uploaded.volumes.filter(({ name }) => !pending.has(name)), snapshots);
-  // A volume that has moved meanwhile is missing too.
+  // Find the volumes without a fresh snapshot, including volumes that moved during the backup.
   const stale = registers.filter(({ id }) => !fresh.has(id) && volumeRecords.get(id)?.holder);
   const unasked = standalone.filter(({ nodeId }) => !uploaded.answered.has(nodeId));
   const earlier = stale.length + unasked.length > 0 ? await readEarlier(repository, previous) : undefined;
@@ -449,14 +475,17 @@ export async function backUpCluster(
   return { ...written, damage, pending };
 }
 
-/** Prepares a damaged target for a backup that uploads again what was lost. `mark` is the cluster's own, and the newest. */
+/**
+ * Repairs a damaged target, so that the next backup uploads the lost data again. `mark` is this cluster's
+ * ownership mark, and must be the newest mark.
+ */
 async function repair(
   repository: TargetRepository,
   { mark, snapshots }: { mark: Mark; snapshots: readonly Snapshot[] },
 ): Promise<void> {
   try {
     await repository.repairIndex();
-    // Marks never expire, so a damaged one would fail all later checks.
+    // Replace all ownership marks. Marks never expire, so a damaged mark would fail all later checks.
     await repository.mark(mark);
     await repository.forget(snapshots.filter(({ tags }) => tags.includes("mark")).map(({ id }) => id));
   } catch (cause) {
@@ -467,8 +496,9 @@ async function repair(
 }
 
 /**
- * Lets the nodes take the snapshots of each application at one moment, also if it is down. Skips the applications with `pending` volumes.
- * Returns the names of the volumes by application, and the problems; the volumes of a failed run get moments of their own.
+ * Makes the nodes snapshot all volumes of each application at the same point in time, even if the application
+ * is down. Skips applications with `pending` volumes. Returns the volume names by application, and any
+ * problems. If this fails for an application, its volumes are snapshotted separately later.
  */
 async function stageApplications(
   { core, apps, inventory, connect }: ClusterSources,
@@ -492,10 +522,11 @@ async function stageApplications(
       const value = { label, volumes: volumes.map(({ name }) => name) };
       return [nodeId, { order: { case: "offsite" as const, value } }];
     }));
-    // The first round begins when the application has its turn on all its nodes.
+    // The deadline starts with the first round, which begins once all of the application's nodes are ready
+    // for it.
     const { promise: begun, resolve: onRound } = Promise.withResolvers<void>();
     const work = (signal: AbortSignal) => runInLockstep(tasks, { connect, onRound: () => onRound(), signal });
-    // The node on which the work fails logs the reason.
+    // Late errors are ignored here, because the node on which the work fails logs the reason.
     const timing = { volumes: names, deadlineMs: deadlineOf(settings), begun, signal, onLateError() {} };
     return await places.run(() => late.run(work, timing), signal).then(
       () => [],
@@ -508,13 +539,19 @@ async function stageApplications(
   return { applications, problems: problems.flat() };
 }
 
-/** Adds the other volumes of their applications to late volumes, so that no backup has an application's volumes from different times. */
+/**
+ * Returns the late volumes plus all other volumes of the same applications, so that no backup contains an
+ * application's volumes from different times.
+ */
 function withApplications(late: readonly string[], applications: ReadonlyMap<string, string[]>): Set<string> {
   const affected = applications.values().filter((names) => names.some((name) => late.includes(name)));
   return new Set([...late, ...affected.flatMap((names) => names)]);
 }
 
-/** Returns a problem for each application that is no longer late, but for which a node has taken a new snapshot, as after its restart. */
+/**
+ * Returns a problem for each application whose late upload has finished, but whose volumes are from different
+ * times. This happens if a node had to take a new snapshot, for example after a restart.
+ */
 function splitApplications(
   uploaded: readonly SavedVolume[],
   { applications, before, pending }: {
@@ -531,7 +568,10 @@ function splitApplications(
   });
 }
 
-/** Lets nodes upload. Only a full target is an error; all others become problems. */
+/**
+ * Makes the nodes upload their volumes. Throws only if the target is full; all other errors are returned as
+ * problems.
+ */
 async function uploadAll(
   { core, upload }: ClusterSources,
   { nodeIds, label, pending, signal }: {
@@ -572,13 +612,17 @@ async function uploadAll(
   return { ...all, answered, late };
 }
 
-/** Returns the uploaded volumes that have arrived, by id, with the ids that their snapshots have in the target. */
+/**
+ * Returns the uploaded volumes that have arrived in the target, by volume id, each with the id that its
+ * snapshot has in the target.
+ */
 function copiedVolumes(
   uploaded: readonly SavedVolume[],
   snapshots: readonly Snapshot[],
 ): Map<string, SavedVolume> {
   const copies = new Map(snapshots.map(({ id, original }) => [original, id]));
-  // If two nodes have uploaded a volume, it has moved, and the later epoch counts.
+  // If two nodes have uploaded the same volume, the volume has moved, and the upload with the later epoch
+  // wins.
   const inOrder = uploaded.toSorted((a, b) => a.generation - b.generation || a.epoch - b.epoch);
   return new Map(
     inOrder.filter(({ snapshot }) => copies.has(snapshot))

@@ -1,6 +1,6 @@
 /**
- * Deletes an application from the offsite backups. A backup covers the whole cluster, so each one gets a new description without that
- * application, and stays usable for everything else.
+ * Deletes an application from the offsite backups. A backup contains the whole cluster, so each backup gets a
+ * new description without that application, and stays usable for everything else.
  *
  * @module
  */
@@ -18,10 +18,13 @@ import { isRecordOf } from "./saved_records.ts";
 import { backupsIn, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
-/** What to delete of an application. */
+/** Which of an application's data to delete from the offsite backups. */
 export type Deletion = Omit<DeleteOffsiteApplicationRequest, "$typeName">;
 
-/** Performs a deletion on the node that coordinates the offsite backups. Throws the errors of the target. */
+/**
+ * Performs a deletion on the node that coordinates the offsite backups. Throws the errors of the offsite
+ * target.
+ */
 export type DeleteApplication = (deletion: Deletion, signal: AbortSignal) => Promise<void>;
 
 /** Deletes the volumes and records of an application from a target, and frees their space. Can be repeated after an interruption. */
@@ -32,7 +35,8 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
   );
   const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
   const replaced: string[] = [];
-  // An interrupted deletion has left both descriptions of a backup. A third one would make the oldest backup expire early.
+  // Group by label, because an interrupted deletion leaves both the old and the new description of a backup.
+  // Writing a third would make the oldest backup expire early.
   for (const backups of Map.groupBy(backupsIn(snapshots), ({ label }) => label).values()) {
     const outdated: { id: string; after: SavedCluster }[] = [];
     for (const { id } of backups) {
@@ -50,7 +54,7 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
       tags.filter((tag) => !deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "")),
     );
   }
-  // The descriptions go first, so that an interruption leaves no backup without its parts.
+  // Remove the old descriptions first, so that an interruption leaves no backup with missing parts.
   await repository.forget(replaced);
   await repository.forget(deleted.map(({ id }) => id));
   await repository.prune();

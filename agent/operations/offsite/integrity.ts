@@ -1,8 +1,8 @@
 /**
- * What the checks of a target mean, and which part of its data is read when.
+ * Interprets the integrity checks of an offsite target, and decides which part of its data to read back when.
  *
- * restic uploads nothing that the index of the repository lists, even if the file is gone. Without a check, all later backups of
- * that data would succeed, and none could be restored.
+ * restic does not upload data that the repository's index lists, even if the file is gone. Without a check,
+ * all later backups of that data would succeed, and none could be restored.
  *
  * @module
  */
@@ -13,19 +13,28 @@ import { dueParts } from "../../storage/backups/integrity/schedule.ts";
 export const LOST_FILE = /^pack [0-9a-f]+: (does not exist|unexpected file size)/m;
 const VERDICT = /^Fatal: (repository contains errors|LoadIndex returned errors)/m;
 const UNINDEXED = /not found in (index|repository)$/;
-/** Matches the lines that name no damage by themselves. */
+/** Matches lines in the output of `restic check` that only give context and do not name any damage. */
 const CONTEXT =
   /^(error for tree|The repository is damaged|Fatal: |subprocess ssh: )|returned error, retrying|operation successful after/;
 const MAX_REASON_LENGTH = 200;
 
-/** What a check has found. */
+/** The damage that a check of the offsite target has found. */
 export type Damage =
-  /** Snapshots refer to data that the index does not list. A new snapshot is sound, because restic uploads such data again. */
+  /**
+   * Snapshots refer to data that the index does not list. New snapshots are intact, because restic uploads
+   * such data again.
+   */
   | { kind: "snapshots" }
-  /** Files are missing or unreadable, and any snapshot may need them. `reason` is restic's first complaint. */
+  /**
+   * Files are missing or unreadable, and any snapshot may need them. `reason` is restic's first error
+   * message.
+   */
   | { kind: "files"; reason: string };
 
-/** Returns the damage in the error output of a failed `restic check`; undefined if it has failed for another reason. */
+/**
+ * Parses the damage from the error output of a failed `restic check`. Returns undefined if the check failed
+ * for another reason.
+ */
 export function parseDamage(stderr: string): Damage | undefined {
   if (!VERDICT.test(stderr) && !LOST_FILE.test(stderr)) return undefined;
   const lines = stderr.split("\n").map((line) => line.trim()).filter((line) =>
@@ -39,7 +48,7 @@ export function parseDamage(stderr: string): Damage | undefined {
     : { kind: "files", reason: reason.slice(0, MAX_REASON_LENGTH) };
 }
 
-/** Describes damage that a repair has left, with the way out. */
+/** Describes damage that remains after a repair, with the remedy. */
 export function damageText(damage: Damage): string {
   return damage.kind === "files"
     ? `the target has a damaged file (${damage.reason}); move that file out of the target, or set another target`
@@ -47,12 +56,17 @@ export function damageText(damage: Damage): string {
       "put the lost files back, let those backups expire, or set another target";
 }
 
-/** Returns the part of the data that is due to be read; undefined if none is. */
+/**
+ * Returns the number of the part of the target's data that is due to be read back; undefined if none is due.
+ */
 export function duePart(progress: OffsiteProgress, nowMs: number): number | undefined {
   return progress.readPart === 0 ? 1 : dueParts(progress, nowMs).at(0);
 }
 
-/** Returns the progress after a check that has read `part`, if any. A part with a damaged file stays due, so that no later check hides it. */
+/**
+ * Returns the progress record, updated with a check that has read `part`, if any. A part with a damaged file
+ * stays due, so that a later check of another part does not hide the damage.
+ */
 export function withCheck(
   progress: OffsiteProgress,
   { damage, part, nowMs }: { damage?: Damage; part?: number; nowMs: number },

@@ -1,20 +1,23 @@
 import { AbortScope, sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { MAX_DEADLINE_MS, MAX_LATE_TASKS } from "./limits.ts";
 
-/** Returns how long an offsite backup waits for the reading of one application, or for the upload of one volume, in milliseconds. */
+/**
+ * Returns how long an offsite backup waits for one application to be read, or for one volume to be uploaded,
+ * in milliseconds.
+ */
 export function deadlineOf({ everySeconds }: { everySeconds: number }): number {
   return Math.min(everySeconds * 1000 / 2, MAX_DEADLINE_MS);
 }
 
-/** Work on volumes, and how long its caller waits for it. */
+/** Options for work on volumes that has a deadline. */
 export interface TimedWork {
   /** Names of the volumes. */
   volumes: readonly string[];
-  /** Milliseconds; `Infinity` to wait until the work ends. */
+  /** How long the caller waits for the work, in milliseconds. `Infinity` waits until the work finishes. */
   deadlineMs: number;
-  /** The deadline counts from when this resolves; at once by default. */
+  /** The deadline is counted from when this promise resolves. By default, it is counted from the start. */
   begun?: Promise<void>;
-  /** Aborts the work, but only until the deadline. */
+  /** Aborts the work. Has no effect after the deadline. */
   signal: AbortSignal;
   /** Receives an error that the work throws after the deadline. */
   onLateError(error: unknown): void;
@@ -36,7 +39,10 @@ export class LateWork {
     return this.#tasks.size === 0;
   }
 
-  /** Whether {@linkcode MAX_LATE_TASKS} is reached. Further work then has no deadline. */
+  /**
+   * Whether {@linkcode MAX_LATE_TASKS} tasks are already running in the background. Further work then has no
+   * deadline.
+   */
   get isFull(): boolean {
     return this.#tasks.size >= MAX_LATE_TASKS;
   }
@@ -59,7 +65,7 @@ export class LateWork {
       return this.isFull ? await done : false;
     };
     try {
-      // After an abort, the work must have ended before the caller goes on.
+      // After an abort, wait for the work to finish before the caller continues.
       if (await (deadlineMs === Infinity ? done : Promise.race([done, expire().catch(() => done)]))) {
         return true;
       }
@@ -74,7 +80,7 @@ export class LateWork {
     return false;
   }
 
-  /** Aborts the work in the background, and waits until it has ended. */
+  /** Aborts all background work, and waits until it has finished. */
   async cancel(): Promise<void> {
     for (const { abort } of this.#tasks) abort.abort();
     await Promise.all(Array.from(this.#tasks, ({ ended }) => ended));

@@ -1,28 +1,38 @@
 /** Limits and defaults of offsite backups. */
 
-/** Settings of a new target. */
+/** Default schedule and retention for a new offsite target. */
 export const DEFAULT_OFFSITE = { everySeconds: 3_600, keep: 24, keepDaily: 30 } as const;
-/** Maximum size of the credentials of a target, and of its SSH key, bytes. A request beyond the limit gets `invalid_argument`. */
+/**
+ * Maximum size of a target's credentials, and of its SSH key, in bytes. A request beyond the limit gets
+ * `invalid_argument`.
+ */
 export const MAX_CREDENTIAL_BYTES = 16_384;
-/** Minimum length of a recovery key that the operator has chosen, characters. */
+/** Minimum length of a recovery key that the operator chooses, in characters. */
 export const MIN_KEY_LENGTH = 16;
 /**
- * Number of times that restic may repeat one request to the target. Recent versions would go on for 15 minutes. After these
- * retries, the backup fails.
+ * Number of times that restic may retry one request to the target before the backup fails. Without this
+ * limit, recent versions of restic retry for 15 minutes.
  */
 export const MAX_TARGET_RETRIES = 6;
-/** Timeout of restic commands that transfer little data, milliseconds. */
+/** Timeout of restic commands that transfer little data, in milliseconds. */
 export const QUERY_TIMEOUT_MS = 600_000;
-/** Maximum size of the list of snapshots, and of the description of a backup with all records, bytes. */
+/** Maximum size of the list of snapshots, and of a backup's description including all records, in bytes. */
 export const MAX_QUERY_BYTES = 268_435_456;
-/** Maximum length of the stored problem of a backup, characters. */
+/** Maximum length of the stored error message of a backup, in characters. */
 export const MAX_PROBLEM_LENGTH = 1_000;
-/** Maximum number of its earlier ids whose marks a cluster may replace. Beyond it, the oldest is forgotten. */
+/**
+ * Maximum number of former owner ids that a cluster remembers, so that it may replace their marks in the
+ * target. If there are more, the oldest is forgotten.
+ */
 export const MAX_FORMER_OWNERS = 16;
 /**
- * Maximum number of applications and volumes that a node reads or uploads in the background, after they have missed their deadline. Each
- * needs the memory of a restic process. Beyond the limit, a backup waits for the next slow one.
+ * Maximum number of applications and volumes that a node keeps reading or uploading in the background after
+ * they have missed their deadline. Each needs the memory of a restic process. At the limit, a backup waits
+ * for any further slow application or volume.
  */
 export const MAX_LATE_TASKS = 4;
-/** Longest time for which a backup waits for one application, in milliseconds. Below that, it waits for half its interval. */
+/**
+ * Maximum time that a backup waits for one application, in milliseconds. The wait is half the backup
+ * interval, up to this limit.
+ */
 export const MAX_DEADLINE_MS = 43_200_000;

@@ -1,7 +1,8 @@
 /**
- * Backups of the whole cluster in a restic repository outside it, and the recovery from there after the loss of all nodes.
- * One node coordinates a backup (coordinator.ts), and each uploads its own volumes (uploader.ts).
- * offsite.ts manages the target, and recovery.ts brings a cluster back.
+ * Offsite backups: backups of the whole cluster in an external restic repository (the target), and recovery
+ * from that repository after the loss of all nodes. One node coordinates a backup (coordinator.ts), and each
+ * node uploads its own volumes (uploader.ts). offsite.ts manages the target, and recovery.ts restores a
+ * cluster.
  */
 
 import { fromBinary } from "@bufbuild/protobuf";
@@ -57,7 +58,10 @@ export interface NodeOffsiteOptions {
   log: Log;
 }
 
-/** Opens offsite backups. Their start removes what an earlier run of the agent has left, and begins the periodic backups. */
+/**
+ * Opens the offsite backups. Starting the returned feature removes leftovers from an earlier run of the
+ * agent, and begins the periodic backups.
+ */
 export function openOffsite(
   options: NodeOffsiteOptions,
 ): Feature & { offsite: Offsite; offsiteRecords: OffsiteRecords; deleteApplication: DeleteApplication } {
@@ -163,7 +167,8 @@ export function openOffsite(
         recordSync,
       }),
       access: {
-        // A target receives all secrets. Its address is not recorded, because a malformed one may contain a password.
+        // Requires the role "admin", because a target receives all secrets. The target's address is not
+        // recorded in the audit log, because a malformed address may contain a password.
         set: { ...changes("admin"), isOverridable: true },
         remove: { ...changes("admin"), isOverridable: true },
         showKey: changes("admin"),

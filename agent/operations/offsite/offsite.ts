@@ -30,42 +30,44 @@ export interface OffsiteOptions extends ResticNode {
   offsiteRecords: OffsiteRecords;
   volumes: Pick<NodeVolumes, "create" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders">;
-  /** Clock by which backups become due, milliseconds since the epoch. */
+  /** Clock that decides when backups are due, in milliseconds since the Unix epoch. */
   scheduleClock: () => number;
   /** Aborts when the agent stops. */
   signal: AbortSignal;
 }
 
-/** State of the offsite backups. All times are milliseconds since the epoch. */
+/** State of the offsite backups. All times are in milliseconds since the Unix epoch. */
 export interface OffsiteState {
-  /** Address of the target, which has no credentials. */
+  /** Address of the offsite target, without credentials. */
   target: string;
   everyMs: number;
   /** Time of the latest change of the settings. */
   setAtMs: number;
-  /** Time of the newest backup that lacks nothing; absent before the first. */
+  /** Time of the newest complete backup; absent until there is one. */
   completeAtMs?: number;
-  /** Why the latest attempt failed, or what it lacks; empty after a success. */
+  /** Why the latest backup attempt failed or is incomplete; empty after a success. */
   problem: string;
-  /** Whether no backup was complete for two intervals. */
+  /** Whether there has been no complete backup for two backup intervals. */
   isLate: boolean;
   /** Time of each volume's data in the newest backup, by volume id. */
   volumes: ReadonlyMap<string, number>;
 }
 
-/** Selects a backup of a volume: the newest one up to `atMs`, in milliseconds since the epoch. */
+/**
+ * Selects a backup of a volume: the newest backup at or before `atMs`, in milliseconds since the Unix epoch.
+ */
 export interface BackupChoice {
   atMs?: number;
   signal: AbortSignal;
 }
 
-/** A {@linkcode BackupChoice} among the listed snapshots of a target. */
+/** The input for finding a backup among the already listed snapshots of a target. */
 interface BackupSearch extends Pick<BackupChoice, "atMs"> {
   repository: TargetRepository;
   snapshots: Snapshot[];
 }
 
-/** The offsite target of the cluster: its settings, its state, and the backups of single volumes in it. */
+/** The cluster's offsite target: its settings, its state, and access to the backups of individual volumes. */
 export class Offsite {
   readonly #options: OffsiteOptions;
   readonly #changes = new KeyedLock();
@@ -74,7 +76,10 @@ export class Offsite {
     this.#options = options;
   }
 
-  /** Returns the state by the records, without contacting the target; undefined if none is set. */
+  /**
+   * Returns the state of the offsite backups according to the records, without contacting the target. Returns
+   * undefined if no target is set.
+   */
   state(): OffsiteState | undefined {
     const { offsiteRecords, scheduleClock } = this.#options;
     const settings = offsiteRecords.settings();
@@ -89,8 +94,9 @@ export class Offsite {
   }
 
   /**
-   * Sets the target or changes its settings. Returns the recovery key if it is new. Throws `invalid`, the errors of the target, and
-   * `precondition` if another cluster writes there; nothing has changed then.
+   * Sets the target or changes its settings. Returns the recovery key if it is new. Throws `invalid`, the
+   * errors of the target, or `precondition` if another cluster writes to the target. Nothing is changed if it
+   * throws.
    */
   set(request: SetOffsiteRequest, signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
@@ -119,8 +125,9 @@ export class Offsite {
   }
 
   /**
-   * Makes the nodes that were declared lost stop writing to the target. Call it after they were revoked, so that they never get the
-   * new settings. Returns the reason if the target cannot be marked now; the next backup marks it then.
+   * Writes a new ownership mark to the target, so that nodes that were declared lost stop writing to it. Call
+   * it after those nodes were revoked, so that they never get the new settings. If the target cannot be
+   * marked now, returns the reason, and the next backup marks it.
    */
   markTarget(signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
@@ -142,7 +149,10 @@ export class Offsite {
     });
   }
 
-  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found`, and the errors of the target. */
+  /**
+   * Finds the backup of a volume. Returns the backup's time, and the means to restore its data. Throws
+   * `not-found`, and the errors of the target.
+   */
   async openBackup(
     volume: BackedUpVolume,
     { atMs, isExact, signal }: BackupChoice & { isExact?: boolean },
@@ -153,7 +163,7 @@ export class Offsite {
     return backup;
   }
 
-  /** Implements `OffsiteBackups.listBackups`. */
+  /** Lists the offsite backups and their volumes. Implements `OffsiteBackups.listBackups`. */
   async listBackups(signal: AbortSignal): Promise<OffsiteBackup[]> {
     await using repository = await this.#openFor("list the offsite backups", signal);
     const snapshots = await repository.list();
@@ -167,7 +177,10 @@ export class Offsite {
     }));
   }
 
-  /** Implements `OffsiteBackups.readContexts`. */
+  /**
+   * Returns the context that an offsite backup has stored for each volume, by volume id. Implements
+   * `OffsiteBackups.readContexts`.
+   */
   async readContexts(backupId: string, signal: AbortSignal): Promise<Map<string, BackupContext>> {
     await using repository = await this.#openFor("read the offsite backup", signal);
     const { volumes } = await repository.readCluster(backupId);
@@ -175,8 +188,9 @@ export class Offsite {
   }
 
   /**
-   * Creates a volume on this node from a backup. A name means the existing volume that has it, or else a removed one. Throws like
-   * {@linkcode openBackup}, and `precondition` if `newName` is taken or several volumes fit.
+   * Creates a volume on this node from an offsite backup. A name refers to the existing volume with that
+   * name, or else to a removed volume. Throws like {@linkcode openBackup}, and `precondition` if `newName` is
+   * taken or several volumes match.
    */
   async restore(
     nameOrId: string,
@@ -199,7 +213,10 @@ export class Offsite {
     return { name, atMs };
   }
 
-  /** Finds the backup of a volume, given as for {@linkcode restore}, to read single files. Throws like {@linkcode openBackup}. */
+  /**
+   * Opens the backup of a volume for reading individual files. `nameOrId` is resolved as in {@linkcode
+   * restore}. Throws like {@linkcode openBackup}.
+   */
   async openSnapshot(nameOrId: string, { atMs, signal }: BackupChoice): Promise<ReadableSnapshot> {
     const { dir, containerdNamespace, volumeRecords } = this.#options;
     await using repository = await this.#open(nameOrId, signal);
@@ -310,7 +327,7 @@ export class Offsite {
           reason: `a new recovery key needs at least ${MIN_KEY_LENGTH} characters`,
         });
       }
-      // Not interrupted by the client, because nobody would have the key of the new repository.
+      // The client cannot abort the creation, because nobody would then have the key of the new repository.
       await using creator = await TargetRepository.open(
         { ...target, hostKey: await repository.hostKey() },
         { dir, containerdNamespace, signal: this.#options.signal },
@@ -353,7 +370,10 @@ function findVolume(
   throw notRestored(nameOrId, `${NO_BACKUP}${hint}`);
 }
 
-/** Returns the settings of a request, with those that it omits from `before`. Throws `invalid`. */
+/**
+ * Returns the schedule and retention settings of a request. Omitted values are taken from `before`. Throws
+ * `invalid`.
+ */
 function scheduleOf(
   request: SetOffsiteRequest,
   before: Pick<Settings, "everySeconds" | "keep" | "keepDaily">,
@@ -373,7 +393,10 @@ function scheduleOf(
   };
 }
 
-/** Returns the target of a request. It keeps the credentials that the request omits, unless it has another address. */
+/**
+ * Returns the target of a request. Credentials that the request omits are taken from the previous target,
+ * unless the address has changed.
+ */
 function withCredentials(given: Target | undefined, before: Target | undefined): Omit<Target, "recoveryKey"> {
   const { credentials = {}, sshKey = "" } = given ?? {};
   const url = given?.url || before!.url;
@@ -392,11 +415,11 @@ function isSameAccess(a: Target, b: Target): boolean {
 }
 
 /**
- * Throws `precondition` unless a folder exists outside the data directory, and is empty or has a repository. A missing one is often a
- * disk that is not mounted.
+ * Throws `precondition` unless the directory exists, lies outside the data directory, and is either empty or
+ * a restic repository. A missing directory is not created, because it often means that a disk is not mounted.
  */
 async function requireDirectory(url: string, dataDir: string): Promise<void> {
-  const path = await Deno.realPath(url).catch(() => undefined); // it does not exist
+  const path = await Deno.realPath(url).catch(() => undefined); // the directory does not exist
   const reason = path === undefined || !(await Deno.stat(path)).isDirectory
     ? "it is not a directory on this node; create or mount it first"
     : `${path}/`.startsWith(`${await Deno.realPath(dataDir)}/`)

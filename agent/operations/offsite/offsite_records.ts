@@ -13,11 +13,11 @@ import type { Target } from "./target.ts";
 const PROGRESS = "offsite/progress";
 const RECOVERY = "offsite/recovery";
 
-/** Why nothing is backed up while {@linkcode OffsiteRecords.isSuspended}. */
+/** Message that explains why nothing is backed up while the offsite settings are quarantined. */
 export const QUARANTINED =
   'the offsite target is quarantined, because a revoked node set it; see "hypercore node review"';
 
-/** The target of a cluster, and how it is used. */
+/** A cluster's offsite target, with its schedule, retention and ownership. */
 export type Settings = Omit<OffsiteSettings, "$typeName" | "$unknown" | "target"> & { target: Target };
 
 /** Typed access to the records of offsite backups, which all members store. */
@@ -31,15 +31,18 @@ export class OffsiteRecords {
   }
 
   /**
-   * Returns the settings; undefined without a target. Also returns suspended ones, with which backups can still be read.
-   * Throws `unavailable` if they cannot be decrypted.
+   * Returns the offsite settings; undefined if no target is set. Also returns quarantined settings, with
+   * which backups can still be read. Throws `unavailable` if the settings cannot be decrypted.
    */
   settings(): Settings | undefined {
     const record = this.#records.table.get(OFFSITE_SETTINGS);
     return record?.value && fromBinary(OffsiteSettingsSchema, this.#records.open(record)) as Settings;
   }
 
-  /** Whether a revoked node wrote the settings. Nothing is backed up then: the target may be an attacker's. */
+  /**
+   * Whether the settings are quarantined because a revoked node wrote them. Nothing is backed up then,
+   * because the target may belong to an attacker.
+   */
   get isSuspended(): boolean {
     return this.#revokedWriter !== undefined;
   }
@@ -49,7 +52,7 @@ export class OffsiteRecords {
     return record && this.#records.writers.unconfirmedWriter(record);
   }
 
-  /** Throws `precondition` if the settings are suspended. `action` follows "Cannot" in the message. */
+  /** Throws `precondition` if the settings are quarantined. `action` follows "Cannot" in the message. */
   requireConfirmed(action: string): void {
     if (this.isSuspended) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
   }
@@ -64,7 +67,7 @@ export class OffsiteRecords {
     );
   }
 
-  /** Stores the settings. Suspended ones stay so. */
+  /** Stores the settings. Quarantined settings stay quarantined. */
   async putSettings(settings: Settings): Promise<void> {
     const value = toBinary(OffsiteSettingsSchema, create(OffsiteSettingsSchema, settings));
     await this.#records.put(OFFSITE_SETTINGS, value, { isSecret: true, revokedWriter: this.#revokedWriter });
@@ -94,7 +97,10 @@ export class OffsiteRecords {
     );
   }
 
-  /** Id of the snapshot whose recovery has begun to change the cluster, and has not ended; undefined for none. */
+  /**
+   * Id of the snapshot whose recovery has started to change the cluster and has not finished; undefined if
+   * there is none.
+   */
   get recovery(): string | undefined {
     const value = this.#records.get(RECOVERY)?.value;
     return value && new TextDecoder().decode(value);

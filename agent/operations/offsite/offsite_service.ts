@@ -21,7 +21,7 @@ export interface OffsiteServiceOptions {
   nodeName: string;
   offsite: Offsite;
   offsiteRecords: OffsiteRecords;
-  /** See `UnprotectedPath`. */
+  /** Returns the host paths of applications that no backup includes; see `UnprotectedPath`. */
   unprotected: () => { application: string; path: string }[];
   coordinator: Pick<Coordinator, "nodeId" | "backUp" | "deleteApplication">;
   recovery: Pick<Recovery, "run">;
@@ -30,8 +30,8 @@ export interface OffsiteServiceOptions {
 }
 
 /**
- * Returns the service through which other nodes let this one take part in offsite backups. Each call begins with the records of the
- * caller, because a client may have changed the target, or anything else, just before.
+ * Returns the service through which other nodes involve this node in offsite backups. Each call first fetches
+ * the caller's records, because a client may have just changed the target or other records.
  */
 export function offsiteNodeService(
   { coordinator, uploader, recordSync }: Pick<OffsiteServiceOptions, "coordinator" | "recordSync"> & {
@@ -59,7 +59,7 @@ export function offsiteNodeService(
   };
 }
 
-/** Returns the service for clients. No answer has the credentials of the target. */
+/** Returns the offsite backup service for clients. No response contains the target's credentials. */
 export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<typeof OffsiteService> {
   const { nodeId, nodeName, offsite, offsiteRecords, coordinator, recovery, network, recordSync } = options;
   const status = () => {
@@ -97,7 +97,8 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       const { signal } = context;
       const other = coordinator.nodeId;
       if (other === nodeId) return summaryOf(await coordinator.backUp(signal));
-      // So that the status on this node has the result.
+      // Forward the call to the coordinator, then fetch its records, so that the status on this node includes
+      // the result.
       return await network.client(OffsiteNodeService, other).coordinate(request, forwarded(context))
         .finally(() => recordSync.catchUpAll(other));
     },

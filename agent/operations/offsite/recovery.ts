@@ -32,7 +32,7 @@ import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./sn
 import { indexAsOf } from "../../storage/backups/catalog.ts";
 import type { Target } from "./target.ts";
 
-/** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
+/** How often to check the rollouts of the recovered applications, in milliseconds. */
 const POLL_MS = 200;
 
 export interface RecoveryOptions extends ResticNode, SavedImagesOptions, RecoveredRecordsOptions {
@@ -48,20 +48,20 @@ export interface RecoveryOptions extends ResticNode, SavedImagesOptions, Recover
   volumes: Pick<NodeVolumes, "restores" | "copies" | "operations">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers">;
   placer: Pick<Placer, "place">;
-  /** Clock by which backups become due, milliseconds since the epoch. */
+  /** Clock that decides when backups are due, in milliseconds since the Unix epoch. */
   scheduleClock: () => number;
   /** Aborts when the agent stops. */
   signal: AbortSignal;
 }
 
 export interface RecoverOptions {
-  /** Selects the newest backup up to this time, milliseconds since the epoch. */
+  /** Selects the newest backup at or before this time, in milliseconds since the Unix epoch. */
   atMs?: number;
-  /** Whether nothing is written to the target, now or later. */
+  /** If set, nothing is written to the target, either during the recovery or by later backups. */
   isReadOnly: boolean;
   client?: Principal;
   onStep: (step: string) => void;
-  /** Ends the downloads, and the wait for the applications. What lies between them is not interrupted. */
+  /** Aborts the downloads, and the wait for the applications. The steps in between are not interrupted. */
   signal: AbortSignal;
 }
 
@@ -74,7 +74,7 @@ interface Run extends RecoverOptions {
   outcome: RecoverOutcome;
 }
 
-/** Brings an offsite backup back to an empty cluster, with all volumes on this node. */
+/** Restores an offsite backup into an empty cluster, with all volumes on this node. */
 export class Recovery {
   readonly #options: RecoveryOptions;
   readonly #lock = new Mutex();
@@ -84,10 +84,12 @@ export class Recovery {
   }
 
   /**
-   * Recovers, and waits until the applications run or have failed, and the possible mirrors are in sync and have the images.
-   * Nothing changes before all data is on this node's disk. After a
-   * later error, or a crash, another call continues. Throws `precondition` if the cluster is not empty, `not-found` without a matching
-   * backup, `exhausted` if the disk is too small, and the errors of the target.
+   * Recovers the cluster. Waits until the applications are running or have failed, and until any mirrors are
+   * in sync and have the images. Nothing is changed before all data is on this node's disk. After a later
+   * error or a crash, calling it again continues the recovery.
+   *
+   * Throws `precondition` if the cluster is not empty, `not-found` without a matching backup, `exhausted` if
+   * the disk is too small, and the errors of the target.
    */
   async run(target: Target, options: RecoverOptions): Promise<RecoverOutcome> {
     if (this.#lock.isLocked()) throw refusal("precondition", "another recovery is in progress");
@@ -191,14 +193,15 @@ export class Recovery {
           `${reason}; the volume was skipped because no workload uses it, and restic can read its files until this backup expires`,
         );
       };
-      // The image of a mirror that was set aside can be as large as its former disk, because a restore fills its holes.
+      // Recover set-aside volumes last, and only if they fit. The disk image of a set-aside mirror can be as
+      // large as its former disk, because a restore fills the holes of a sparse file.
       if (!volume.isUsed && workload === "" && endsWithTime(name)) setAside.push({ ...recovered, onNoSpace });
       else volumes.push(recovered);
     }
     return [...volumes, ...setAside];
   }
 
-  /** Recovers all that is no volume. Returns the names of the applications. */
+  /** Recovers everything other than volumes. Returns the names of the applications. */
   async #complete(run: Run): Promise<string[]> {
     const { repository, snapshots, backup, saved, outcome, isReadOnly, onStep } = run;
     const { nodeId, nodeName, images, imageRecords, offsiteRecords, scheduleClock, signal } = this.#options;
@@ -206,7 +209,8 @@ export class Recovery {
     const ownership = newOwnership(former === undefined ? [] : [former]);
     if (!isReadOnly) {
       onStep("marking the target, so that the old cluster stops writing there");
-      // A full or locked target must not keep the applications down.
+      // Only warn if the target cannot be marked. A full or locked target must not keep the applications
+      // down.
       await claimTarget(repository, { ownership, snapshots }).catch((error) => {
         outcome.warnings.push(
           "the old cluster is not locked out of the target yet; the next backup tries again: " +
@@ -221,7 +225,8 @@ export class Recovery {
     }
     const applications = await recoverRecords(saved.records, this.#options);
     for (const { id, request } of saved.workloads) await this.#start(id, request!, run);
-    // Last, because a backup of a cluster that is half recovered would become the newest one.
+    // Enable offsite backups last, because a backup of a half-recovered cluster would become the newest
+    // backup.
     if (!isReadOnly) {
       const target = { ...repository.target, hostKey: await repository.hostKey() };
       const { everySeconds, keep, keepDaily } = saved;
@@ -246,7 +251,8 @@ export class Recovery {
     const name = request.name || id;
     onStep(`starting workload ${name}`);
     outcome.warnings.push(...directoryWarnings(name, request));
-    // The node that it names is gone. With folders, only the operator knows where their data is.
+    // Drop the node that the request names, because that node is gone. Keep it if the workload has pinned
+    // directories, because only the operator knows where their data is.
     const node = pinnedDirectories(request).length > 0 ? request.node : "";
     try {
       if (core.find(id).kind !== "found") await placer.place({ ...request, node }, { id, signal });
@@ -257,7 +263,7 @@ export class Recovery {
     }
   }
 
-  /** Waits for the end of an application's rollout, and adds it to the outcome. */
+  /** Waits for an application's rollout to finish, and adds the result to the outcome. */
   async #follow(
     name: string,
     { outcome, onStep, signal }: Pick<Run, "outcome" | "onStep" | "signal">,
@@ -298,7 +304,7 @@ export class Recovery {
     }
   }
 
-  /** Throws `precondition` if the cluster has anything that a recovery could replace, or that could be in its way. */
+  /** Throws `precondition` if the cluster has anything that a recovery could overwrite or conflict with. */
   #requireEmpty(): void {
     const { apps, core, volumeRecords, schedules, records, offsiteRecords } = this.#options;
     const found = Object.entries({
@@ -325,7 +331,10 @@ function chooseBackup(backups: readonly ClusterSnapshot[], atMs = Infinity): Clu
   throw refusal("not-found", `all backups are newer than the requested time; the oldest is from ${oldest}`);
 }
 
-/** Renames the volumes that have the name of another one, as after a partition. One that is in use keeps its name. */
+/**
+ * Renames volumes with duplicate names, which can occur after a partition. A volume that is in use keeps its
+ * name.
+ */
 function withUniqueNames(volumes: readonly SavedVolume[]): SavedVolume[] {
   const taken = new Set<string>();
   return volumes.toSorted((a, b) => Number(b.isUsed) - Number(a.isUsed)).map((volume) => {

@@ -28,20 +28,26 @@ export interface SavedImagesOptions {
 
 /** A version of an image that no registry has. */
 export interface LoadedVersion extends Pick<SavedImage, "digest" | "names"> {
-  /** A name that it has, or had. */
+  /** A current or former name of the image. */
   reference: string;
-  /** Whether something runs it now. Others may have been deleted from all nodes. */
+  /**
+   * Whether a workload, schedule or serving revision uses this version. Unused versions may have been deleted
+   * from all nodes.
+   */
   isNeeded: boolean;
 }
 
-/** Returns the images that were loaded from archives, with the earlier versions to which anything refers. */
+/**
+ * Returns the images that were loaded from archives, including earlier versions that anything still refers
+ * to.
+ */
 export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesOptions): LoadedVersion[] {
   const versions = new Map<string, LoadedVersion>();
   const versionOf = (digest: string, reference: string) => {
     if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
     return versions.get(digest)!;
   };
-  // A recovery would put a suspended name in force.
+  // Skip quarantined image names, because a recovery would release them from quarantine.
   for (const { name, digest, isSuspended } of imageRecords.list()) {
     if (!isSuspended) versionOf(digest, name).names.push(name);
   }
@@ -50,7 +56,8 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     if (loaded === undefined) return;
     const version = versionOf(imageDigest || loaded.digest, imageRef);
     version.isNeeded ||= isNeeded;
-    // Several repositories can have the same version, such as those of two services with one Dockerfile.
+    // Record a name for each repository. Several repositories can have the same version, for example two
+    // services built from one Dockerfile.
     const name = versionName(imageRef, version.digest);
     const isNamed = version.digest === loaded.digest && !loaded.isSuspended;
     if (!isNamed && !version.names.includes(name)) version.names.push(name);
@@ -71,13 +78,19 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
   return [...versions.values()];
 }
 
-/** Returns the newest snapshot of an image, because a repair replaces earlier ones; undefined if there is none. */
+/**
+ * Returns the newest snapshot of an image; undefined if there is none. The newest is used because a repair
+ * supersedes earlier snapshots.
+ */
 export function imageSnapshot(snapshots: readonly Snapshot[], digest: string): Snapshot | undefined {
   return snapshots.filter((snapshot) => tagOf(snapshot, "image") === digest)
     .sort((a, b) => compareLabels(tagOf(a, "backup") ?? "", tagOf(b, "backup") ?? "")).at(-1);
 }
 
-/** Stores an image in a target. Returns the reason if this node cannot get it, and throws the errors of the target. */
+/**
+ * Uploads an image to the target. Returns the reason if this node cannot get the image. Throws the errors of
+ * the target.
+ */
 export async function uploadImage(
   { digest, reference }: LoadedVersion,
   { images, repository, label }: Pick<SavedImagesOptions, "images"> & {
@@ -104,7 +117,10 @@ export async function downloadImage({ snapshot }: SavedImage, repository: Target
   await repository.restoreFile(snapshot);
 }
 
-/** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform, or its backup is malformed. */
+/**
+ * Loads an image that {@linkcode downloadImage} has downloaded. Returns the reason if the image is for
+ * another platform, or its backup is malformed.
+ */
 export async function loadImage(
   { snapshot, digest, names }: SavedImage,
   { nodeId, nodeName, images, imageRecords, repository, signal }:

@@ -19,7 +19,10 @@ import { awayFromHome } from "../../spec/home/home_paths.ts";
 const APP = "app/";
 const ROLLOUT = "app-rollout/";
 const APP_PARTS = ["content/", "app-revision/"];
-/** Prefixes of the other records that a backup has, in the order of their recovery. The rest is about nodes, which are gone then. */
+/**
+ * Key prefixes of the records that a backup includes besides applications and settings, in the order of their
+ * recovery. All other records are about nodes, which no longer exist at a recovery.
+ */
 const COPIED = [
   "secret/",
   "registry/",
@@ -52,7 +55,8 @@ export function savedRecords(
       isSecret: record.isSealed,
       revokedWriter,
     });
-  // Suspended settings too: without the trusted proxies, lists of allowed addresses could admit all clients of a load balancer.
+  // Include quarantined settings too. Without the list of trusted proxies, an IP allow list could admit all
+  // clients of a load balancer.
   const settings = records.table.withPrefix(SETTING_PREFIX).filter(({ value }) => value !== undefined);
   return [
     ...settings.map((record) => saved(record, records.writers.unconfirmedWriter(record))),
@@ -63,8 +67,9 @@ export function savedRecords(
 }
 
 /**
- * Returns an application to which root has given paths of a node in this cluster, also one that is down. A backup could replace its
- * home and its services. `copied` are the records that an interrupted recovery may have stored itself.
+ * Returns the name of an application that root has given access to host paths in this cluster, even if the
+ * application is down. Recovering a backup could replace that application's home node and services. `copied`
+ * are the records that an interrupted recovery may have stored itself.
  */
 export function applicationOfRoot(
   apps: Pick<AppStore, "allDirectories">,
@@ -78,15 +83,19 @@ export function applicationOfRoot(
   }
 }
 
-/** Reports whether a record of a backup describes an application. Its secrets and schedules have keys of their own. */
+/**
+ * Returns whether a record in a backup belongs to an application. Secrets and schedules do not count, because
+ * their keys are independent of applications.
+ */
 export function isRecordOf(application: string, { key }: SavedRecord): boolean {
   const [kind, owner] = key.split("/");
   return owner === application && /^(app|app-.+|content)$/.test(kind);
 }
 
 /**
- * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services in the order of their
- * dependencies. Applications and settings that exist already are left as they are. Returns the names of all.
+ * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services
+ * in dependency order. Existing applications and settings are left unchanged. Returns the names of all
+ * applications in the backup.
  */
 export async function recoverRecords(
   saved: readonly SavedRecord[],
@@ -128,7 +137,8 @@ async function rollOutAgain(
   const { revision, phase, serving, completedIds, failures } = fromBinary(AppRolloutSchema, saved.rollout);
   const hasFailed = phase === "failed" && revision === saved.desired;
   const revisions = apps.revisions(name);
-  // The revision may not have reached the node that made the backup.
+  // Fall back to other revisions, because the wanted revision may not have reached the node that made the
+  // backup.
   const base = [hasFailed ? serving : saved.desired, serving, saved.desired]
     .map((wanted) => revisions.find(({ key }) => key === wanted)).find((each) => each !== undefined);
   if (base === undefined) return;
@@ -136,7 +146,8 @@ async function rollOutAgain(
   const key = revisionKey(number, newId());
   const value = create(AppRevisionSchema, {
     ...base.value,
-    // A new node may have the name of the home, but does not have its files.
+    // Treat all services as away from their home node. A new node may have the home node's name, but does not
+    // have its files.
     services: base.value.services.map((release) => ({
       ...release,
       service: { ...release.service!, template: awayFromHome(release.service!.template!) },
@@ -146,7 +157,8 @@ async function rollOutAgain(
     cause: "recovery",
     previous: base.key,
   });
-  // No replica serves, but completed jobs must not run again.
+  // Start from a rollout without serving replicas, but keep the completed jobs, so that they do not run
+  // again.
   const before = create(AppRolloutSchema, { revision, phase: "done", completedIds, failures });
   const addresses = applicationAddresses(name, value.services.map(({ service }) => service!))
     .map(({ kind, value }) => `${kind}/${value}`);

@@ -14,7 +14,10 @@
  */
 import { isHash } from "../../storage/backups/repository.ts";
 
-/** Value of restic's `--host` for all snapshots. Others in the repository are left alone. */
+/**
+ * Value of restic's `--host` for all snapshots. Snapshots with another host in the same repository are
+ * ignored.
+ */
 export const SNAPSHOT_HOST = "hypercore";
 /** Number of characters by which a tag refers to a snapshot, as in restic's listings. */
 const SHORT_ID = 8;
@@ -24,11 +27,11 @@ const DAY_MS = 86_400_000;
 export interface Snapshot {
   id: string;
   tags: readonly string[];
-  /** Id of the snapshot of which `restic copy` has made this one. */
+  /** If this snapshot was made by `restic copy`, the id of the source snapshot. */
   original?: string;
 }
 
-/** The right of one cluster to write to a target. */
+/** An ownership mark, which says which cluster may write to a target. */
 export interface Mark {
   generation: number;
   owner: string;
@@ -36,16 +39,16 @@ export interface Mark {
 
 /** A backup of the cluster. */
 export interface ClusterSnapshot {
-  /** Id of the snapshot with its description. */
+  /** Id of the snapshot that contains the backup's description. */
   id: string;
-  /** "GENERATION.NUMBER". Unlike their times, the labels of backups always increase. */
+  /** The backup's label, "GENERATION.NUMBER". Unlike backup times, labels always increase. */
   label: string;
-  /** Time of its youngest data, milliseconds since the epoch. */
+  /** Time of the backup's newest data, in milliseconds since the Unix epoch. */
   atMs: number;
   isComplete: boolean;
-  /** Short ids of the snapshots of earlier backups that it includes. */
+  /** Short ids of the snapshots that this backup reuses from earlier backups. */
   uses: ReadonlySet<string>;
-  /** Time of each volume's data, by its id. */
+  /** Time of each volume's data, by volume id. */
   volumesAtMs: ReadonlyMap<string, number>;
   /** Ids of the volumes for which the description records the images of an application. */
   withImages: ReadonlySet<string>;
@@ -67,7 +70,10 @@ export function markTags({ generation, owner }: Mark): string[] {
   return ["mark", `generation=${generation}`, `owner=${owner}`];
 }
 
-/** Returns the mark that counts; undefined if there is none. The owners decide between marks that were written at once. */
+/**
+ * Returns the ownership mark with the highest generation; undefined if there is none. The owner id breaks
+ * ties between marks that were written concurrently.
+ */
 export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
   return snapshots.filter(({ tags }) => tags.includes("mark"))
     .map((each) => ({ generation: Number(tagOf(each, "generation")), owner: tagOf(each, "owner") ?? "" }))
@@ -75,7 +81,10 @@ export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
     .sort((a, b) => a.generation - b.generation || (a.owner < b.owner ? -1 : 1)).at(-1);
 }
 
-/** Returns the tags for the description of a backup. `earlier` are the ids of the snapshots of earlier backups that it includes. */
+/**
+ * Returns the tags for the description of a backup. `earlier` are the ids of the snapshots that the backup
+ * reuses from earlier backups.
+ */
 export function clusterTags(
   { label, atMs, isComplete, volumesAtMs, withImages }: Omit<ClusterSnapshot, "id" | "uses">,
   earlier: readonly string[],
@@ -116,8 +125,9 @@ export function isLabel(text: string): boolean {
 }
 
 /**
- * Returns the label of the next backup of a generation. It differs from those of failed attempts, whose snapshots must not become parts
- * of it: by the time for those that are still on the nodes.
+ * Returns the label for the next backup of a generation. The label must differ from the labels of failed
+ * attempts, whose snapshots must not become part of this backup. It is therefore at least the current time,
+ * because such snapshots may still be on the nodes and not yet in the target.
  */
 export function nextLabel(
   snapshots: readonly Snapshot[],
@@ -134,8 +144,9 @@ export function isPartOf(snapshot: Snapshot, { label, uses }: ClusterSnapshot): 
 }
 
 /**
- * Returns the ids of the snapshots that no retained backup includes. Retained are the newest `keep` backups, and the last one of each
- * of the newest `keepDaily` days (UTC) that have any. The same goes for the complete ones alone, so that retries never evict them.
+ * Returns the ids of the snapshots that no retained backup includes. The newest `keep` backups are retained,
+ * and so is the last backup of each of the newest `keepDaily` days (UTC) that have any. The same rule is
+ * applied again to only the complete backups, so that incomplete retries never displace them.
  */
 export function expiredSnapshots(
   snapshots: readonly Snapshot[],
@@ -154,7 +165,7 @@ export function expiredSnapshots(
   const used = new Set(kept.flatMap(({ uses }) => [...uses]));
   return snapshots.filter((snapshot) => {
     const label = tagOf(snapshot, "backup") ?? "";
-    // A later label belongs to a backup in progress.
+    // Keep snapshots with a label newer than the last backup, because they belong to a backup in progress.
     return isLabel(label) && compareLabels(label, all[0].label) < 0 && !labels.has(label) &&
       !used.has(snapshot.id.slice(0, SHORT_ID));
   }).map(({ id }) => id);

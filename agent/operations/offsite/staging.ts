@@ -9,7 +9,10 @@ import { Restic } from "../../storage/backups/restic.ts";
 import type { Target } from "./target.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
-/** File in the repository with each volume's newest backup, as `[volume id, snapshot, mount]`. It also shows that the repository is complete. */
+/**
+ * File in the staging repository that lists each volume's newest backup, as `[volume id, snapshot, mount]`.
+ * Its presence also shows that the repository was fully created.
+ */
 const NEWEST_FILE = "newest.json";
 
 export interface StagingOptions {
@@ -20,8 +23,9 @@ export interface StagingOptions {
 }
 
 /**
- * The repository on this node's own disk in which its volumes are backed up before they are copied to the target, so that no workload
- * is paused for a slow or silent target. It keeps only the newest snapshot of each volume, and can be deleted at any time.
+ * A restic repository on this node's own disk, in which volumes are backed up before they are copied to the
+ * offsite target. This way, no workload is paused for a slow or unresponsive target. The repository keeps
+ * only the newest snapshot of each volume, and can be deleted at any time.
  */
 export class Staging {
   readonly restic: Restic;
@@ -45,7 +49,10 @@ export class Staging {
     this.access = { repository, files: this.#store.files(repository), password: target.recoveryKey };
   }
 
-  /** Opens the repository for a target. Creates it if necessary, in place of that for another target. */
+  /**
+   * Opens the staging repository for a target. Creates it if necessary, replacing any staging repository for
+   * another target.
+   */
   static async open(target: TargetRepository, options: StagingOptions): Promise<Staging> {
     const staging = new Staging(target, options);
     const newest = await readNewest(`${staging.path}/${NEWEST_FILE}`);
@@ -63,7 +70,7 @@ export class Staging {
     return staging;
   }
 
-  /** Deletes the repository of a node, if there is one. */
+  /** Deletes this node's staging repository, if there is one. */
   static async remove(dir: string): Promise<void> {
     await removeAll(`${dir}/staging`);
   }
@@ -96,7 +103,10 @@ export class Staging {
     if (old.length > 0) await this.restic.run(["prune"], { ...this.access, signal });
   }
 
-  /** Deletes the repository after an error that may come from damage to it. The next backup reads all files again. */
+  /**
+   * Deletes the staging repository after an error that suggests that it is damaged. The next backup reads all
+   * files again.
+   */
   async discard(): Promise<void> {
     await removeAll(`${this.path}/${NEWEST_FILE}`);
     await Staging.remove(this.#dir);
@@ -107,7 +117,7 @@ function stagingName({ url, recoveryKey }: Target): string {
   return `offsite@${createHash("sha256").update(`${url}\n${recoveryKey}`).digest("hex").slice(0, 16)}`;
 }
 
-/** Returns undefined if the file is missing or damaged. */
+/** Reads the list of each volume's newest backup. Returns undefined if the file is missing or damaged. */
 async function readNewest(path: string): Promise<Map<string, VolumeBackup> | undefined> {
   try {
     const rows: string[][] = JSON.parse(await Deno.readTextFile(path));
