@@ -50,7 +50,7 @@ export class FakeClock {
     return () => this.#clock.clearTimeout(timer);
   };
 
-  /** Remaining delays of pending timers, milliseconds. */
+  /** Remaining delays of pending timers, in milliseconds. */
   get pending(): number[] {
     return [...this.#clock.timers?.values() ?? []].map(({ callAt }) => callAt! - this.nowMs).sort((a, b) =>
       a - b
@@ -93,7 +93,10 @@ export class FakeSleepingWorkloads implements SleepingWorkloads {
   }
 }
 
-/** Fake of the kernel's gates, which tests drive like {@linkcode FakeSleepingWorkloads}. */
+/**
+ * Fake of the kernel gates that hold connections to sleeping workloads. Tests drive it like {@linkcode
+ * FakeSleepingWorkloads}.
+ */
 export class FakeSleepGates extends FakeSleepingWorkloads {
   open(address: string): SleepGate {
     return {
@@ -233,7 +236,7 @@ const NO_POLICIES: WorkloadManagerOptions["policies"] = {
   networkRules: () => undefined,
 };
 
-/** Volumes that always exist and are current. They cannot move. */
+/** A fake volume provider whose volumes always exist and are current. They cannot move. */
 export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   areMirrored: () => false,
   check: done,

@@ -3,16 +3,22 @@ import type { ContainerMount } from "../../runtime/engine.ts";
 import type { StoredVolume } from "../../runtime/volumes/mod.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 
-/** What workloads need of this node's volumes. `NodeVolumes` in agent/storage/volumes/node_volumes.ts implements it, and names the errors. */
+/**
+ * The interface through which workloads use this node's volumes. `NodeVolumes` in
+ * agent/storage/volumes/node_volumes.ts implements it, and documents the errors.
+ */
 export interface VolumeProvider {
   /** Throws unless this node can provide these mounts. Creates nothing. */
   check(
     mounts: readonly ContainerMount[],
     options?: Containment & { application?: string; volumeCopies?: number; volumeMinCopies?: number },
   ): Promise<void>;
-  /** Returns those of these paths at which this node has files that the workloads of an application, or of none, may mount. */
+  /**
+   * Filters `paths` down to the ones that exist on this node and that the application's workloads may mount.
+   * Without `application`, checks for standalone workloads.
+   */
   findSources(paths: readonly string[], application?: string): Promise<string[]>;
-  /** Returns the path at which this node has, or would have, the files of a volume. */
+  /** Returns the path at which this node stores, or would store, the files of a volume. */
   dataPath(name: string): string;
   /** Prepares the mounts of a workload that is about to start, and creates missing volumes. */
   acquire(
@@ -30,7 +36,7 @@ export interface VolumeProvider {
   requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void>;
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */
   areMirrored(mounts: readonly ContainerMount[]): boolean;
-  /** Returns a message for each of these volumes that went back to a backup. */
+  /** Returns a notice for each of these volumes that was restored from a backup. */
   restoreNotices(mounts: readonly ContainerMount[]): string[];
   /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */
   copyWarning(
@@ -43,19 +49,28 @@ export interface VolumeProvider {
   /** Deletes a volume and its data. It must not be mounted. */
   remove(name: string): Promise<void>;
   readonly handover: VolumeHandover;
-  /** See `ReadDirectories` in agent/storage/volumes/read_directories.ts. */
+  /**
+   * Checks and records the host directories that a workload reads; see `ReadDirectories` in
+   * agent/storage/volumes/read_directories.ts.
+   */
   readonly readDirectories?: Record<"require" | "note", (request: VmSpawnRequest) => Promise<void>>;
 }
 
-/** The step of a move at which volumes change their node. Implemented by `Handover` in agent/storage/volumes/handover.ts. */
+/**
+ * The step of a move in which volumes pass from one node to another. Implemented by `Handover` in
+ * agent/storage/volumes/handover.ts.
+ */
 export interface VolumeHandover {
-  /** On the old node: stores that it gives up its copies. */
+  /** On the old node: durably records that this node releases its copies of the volumes. */
   release(names: readonly string[]): Promise<void>;
   /** On the old node: deletes a released copy. */
   discard(name: string): Promise<void>;
-  /** On the new node: takes the volumes that node `from` has sent. Returns the names of those that it now owns. */
+  /**
+   * On the new node: takes ownership of the volumes that node `from` has sent. Returns the names of the
+   * volumes that it now owns.
+   */
   accept(names: readonly string[], from: string): Promise<string[]>;
-  /** On the new node: takes the copies of a failed move out of use. */
+  /** On the new node: makes the copies that it received in a failed move unavailable. */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void>;
   /** Reports whether this node has accepted all of these volumes. Throws `unavailable` if it cannot tell yet. */
   areOwn(names: readonly string[]): Promise<boolean>;
@@ -77,19 +92,22 @@ export interface ListedVolume extends StoredVolume {
   id: string;
   /** Path of the volume's data; absent if the data is missing. */
   path?: string;
-  /** Absent unless it is mirrored, or should be. */
+  /** The state of the volume's mirroring. Absent unless the volume is mirrored, or is set to be. */
   mirror?: MirrorStatus;
 }
 
-/** What only the holder knows about a mirrored volume. */
+/** The state of a mirrored volume that only its primary node knows. */
 export interface MirrorStatus {
-  /** Why it is not mounted, or its writes wait. */
+  /** Why the volume is not mounted, or why its writes are blocked. */
   problem?: string;
   /** Error messages of failing repairs, conversions and comparisons. */
   warnings: string[];
-  /** Progress of the copies that catch up, from 0 to 1, by their id. */
+  /** Progress of each copy that is being resynced, from 0 to 1, by copy id. */
   progress: ReadonlyMap<string, number>;
-  /** How its writes reach the copies, and why; absent without a mount. */
+  /**
+   * Which data path carries the volume's writes to its copies, and why that one was chosen. Absent while the
+   * volume is not mounted.
+   */
   dataPath?: { kind: string; reason: string };
 }
 
@@ -97,10 +115,13 @@ export interface MirrorStatus {
 export interface VolumeUser {
   id: string;
   volumes: readonly string[];
-  /** Reports whether a volume belongs to its group, even if no workload mounts it; absent if the group has only `volumes`. */
+  /**
+   * Whether a volume belongs to the workload's group, even if no workload currently mounts it. Absent if the
+   * group has no volumes besides `volumes`.
+   */
   isOfGroup?: (name: string) => boolean;
-  /** Whether mirrors take over its volumes if this node fails. The volumes then need leases. */
+  /** Whether mirrors take over the workload's volumes if this node fails. The volumes then need leases. */
   mayFailOver: boolean;
-  /** Whether it has a process, also in a suspended virtual machine. */
+  /** Whether the workload has a process, even one in a suspended microVM. */
   isRunning: boolean;
 }

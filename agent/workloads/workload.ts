@@ -17,7 +17,7 @@ import type { Routable } from "./routes.ts";
 export interface WorkloadEvent {
   atMs: number;
   id: string;
-  /** See `eventName`. */
+  /** The workload's name as shown in events; see `eventName`. */
   name?: string;
   type:
     | "spawned"
@@ -50,16 +50,16 @@ export interface WorkloadHealth {
 
 /** Status of the backups of a workload's volumes. */
 export interface WorkloadBackup {
-  /** Time of the newest backup, milliseconds since the epoch; absent before the first one. */
+  /** Time of the newest backup, in milliseconds since the epoch; absent before the first one. */
   atMs?: number;
   /** Reason why the latest attempt failed; empty if it succeeded. */
   problem: string;
 }
 
-/** Why a node cannot serve a workload, and asks the others to take it over. */
+/** Why a node has evicted a workload: it cannot serve the workload, and asks other nodes to take it over. */
 export interface WorkloadEviction {
   reason: string;
-  /** Whether its processes have ended, which the runtime may be unable to report. */
+  /** Whether the workload's processes have exited, which the runtime may be unable to report. */
   hasEnded: boolean;
 }
 
@@ -71,21 +71,23 @@ export interface Successor {
 
 /** Lease that keeps a workload's process stopped while its successor copies the latest changes of the volumes. */
 export interface Hold extends Successor {
-  /** Id of the workload whose move this is. The other workloads of its group are held with it. */
+  /** Id of the workload that is being moved. The other workloads of its group are held with it. */
   leaderId: string;
-  /** Whether the workload is being given away. The end of the lease then releases nothing. */
+  /** Whether the workload is being handed over. If so, an expiring lease no longer releases the hold. */
   isEnding?: boolean;
   /** Names of all volumes that move. */
   volumes: readonly string[];
-  /** Incarnation of the successor's agent when the hold began; absent if that did not count as live. */
+  /**
+   * Incarnation of the successor's agent when the hold began. Absent if that agent was not considered alive.
+   */
   incarnation?: bigint;
   /** Cancels the timer of the lease. */
   cancel(): void;
 }
 
 /**
- * In-memory state of a workload on this node. Only the code of this folder modifies it; other code sets only
- * `proof` and `givenUp`.
+ * In-memory state of a workload on this node. Only code in this directory modifies it, except that other code
+ * sets `proof` and `givenUp`.
  */
 export class Workload {
   phase: Phase = "starting";
@@ -97,15 +99,19 @@ export class Workload {
   /** Result of the health checks; absent while the workload does not run, and if it has neither a health check nor a probation. */
   health?: WorkloadHealth;
   /**
-   * Probation of an instance that a move has started: without a health check, its health is "starting" until one run has lasted this
-   * long, in milliseconds. Until then the old instance continues to serve. 0 if there is no probation.
+   * Probation period of an instance that a move has started, in milliseconds; 0 for none. Without a health
+   * check, its health stays "starting" until one run has lasted this long. Until then, the old instance keeps
+   * serving.
    */
   probationMs = 0;
   /** Status of the periodic backups; absent if the workload has none, or while the status is unknown. */
   backup?: WorkloadBackup;
-  /** Time of the next restart, milliseconds since the epoch. Valid only in the phase "backing-off". */
+  /** Time of the next restart, in milliseconds since the epoch. Valid only in the phase "backing-off". */
   restartAtMs?: number;
-  /** Whether its dependencies have returned since its last start began, so that its next restart is immediate. */
+  /**
+   * Whether the next restart skips the backoff, because the workload's dependencies have recovered since its
+   * last start began.
+   */
   skipsBackoff = false;
   /** Incremented by each change. A reconciliation skips workloads whose version has changed since it read their state. */
   version = 0;
@@ -113,15 +119,21 @@ export class Workload {
   proof?: WorkloadProof;
   /** Why the kernel's OOM killer has killed a process of the current run, if it has. */
   oomReason: string | undefined;
-  /** Number of times that its process has ended by itself since this agent's start. */
+  /** Number of times that the workload's process has exited on its own since this agent started. */
   crashes = 0;
-  /** When its virtual machine began to boot, milliseconds since the epoch; absent unless this agent has started one. */
+  /**
+   * When the workload's microVM began to boot, in milliseconds since the epoch. Absent unless this agent has
+   * started one.
+   */
   bootedFromMs?: number;
   /** Warning that the workload is near its disk limit; absent otherwise. */
   diskWarning?: string;
-  /** Set while a fault of the node keeps it from serving. */
+  /** Set while the workload is evicted, because a fault of the node keeps it from serving. */
   givenUp?: WorkloadEviction;
-  /** Set while one of its mirrored volumes takes no writes, or the runtime has missed the end of its process. */
+  /**
+   * Set while one of the workload's mirrored volumes accepts no writes, or if the runtime has missed the exit
+   * of its process.
+   */
   stall?: Stall;
   /** Stop in progress, shared by concurrent stop calls; absent otherwise. */
   stopping?: Promise<void>;
@@ -129,7 +141,7 @@ export class Workload {
   hold?: Hold;
   /** Whether the outcome of a move to this node is unknown, because the former node has not confirmed the handover. */
   isUndecided = false;
-  /** True from the boot of the node until the first attempt to start the workload has ended. */
+  /** True from the node's boot until the first attempt to start the workload has finished. */
   isBooting = false;
   /** Number of consecutive failed stops. */
   stopFailures = 0;
@@ -157,14 +169,20 @@ export class Workload {
     return this.#record;
   }
 
-  /** Keeps the later end of the time to live, because an operation may have read its record before an extension. */
+  /**
+   * Replaces the record, but keeps the later expiry time, because an operation may have read the record
+   * before the time to live was extended.
+   */
   set record(record: WorkloadRecord) {
     const { expiresAtMs } = this.#record.request;
     const isOutdated = record.request.expiresAtMs < expiresAtMs;
     this.#record = isOutdated ? { ...record, request: { ...record.request, expiresAtMs } } : record;
   }
 
-  /** Postpones the end of its time to live to `untilMs` (milliseconds since the epoch), unless it is later already. */
+  /**
+   * Postpones the workload's expiry to `untilMs`, in milliseconds since the epoch. A later expiry time is
+   * kept.
+   */
   extend(untilMs: number): void {
     this.record = { ...this.record, request: { ...this.record.request, expiresAtMs: BigInt(untilMs) } };
     this.version++;
@@ -199,7 +217,10 @@ export class Workload {
     this.#changed(this);
   }
 
-  /** Whether it receives requests whatever its health. That ends with the first check that passes. */
+  /**
+   * Whether the workload receives requests regardless of its health. This ends with the first check that
+   * passes.
+   */
   get healthIsOptional(): boolean {
     return this.record.request.replica?.healthIsOptional === true;
   }
@@ -244,7 +265,10 @@ export class Workload {
     this.#changed(this);
   }
 
-  /** Replaces the request by one whose mounts have other sources. `mounts` are those of that request. */
+  /**
+   * Replaces the request with one whose mounts have different sources. `mounts` are the parsed mounts of the
+   * new request.
+   */
   changeSources(request: VmSpawnRequest, mounts: WorkloadSpec["mounts"]): void {
     this.spec = { ...this.spec, mounts };
     this.record = { ...this.record, request };
@@ -293,12 +317,18 @@ export class Workload {
     this.#cancelTimer = cancel;
   }
 
-  /** Share of the node's memory that its container has got, bytes; undefined if it has a limit of its own, or no container yet. */
+  /**
+   * The share of the node's memory that the workload's container was given, in bytes. Undefined if the
+   * workload has its own limit, or no container yet.
+   */
   get memoryShareBytes(): number | undefined {
     return this.spec.usesFreeMemory ? this.container?.memoryLimitBytes : undefined;
   }
 
-  /** IP address of the workload's container; undefined before its first start since the machine's boot, and once it has ended for good. */
+  /**
+   * IP address of the workload's container. Undefined before its first start since the machine booted, while
+   * it is stopped, and once it has exited for good.
+   */
   get address(): string | undefined {
     const { container, record, phase } = this;
     const hasEnded = record.outcome !== undefined || phase === "completed" || phase === "failed";
@@ -308,8 +338,8 @@ export class Workload {
   }
 
   /**
-   * Input for the proxy's routes. `address` is set only while the workload can receive requests: it runs and its start is over,
-   * or it sleeps.
+   * Input for the proxy's routes. `address` is set only while the workload can receive requests: when it is
+   * running and has finished starting, or is asleep.
    */
   get routable(): Routable {
     const { id, spec, record, phase, health } = this;
@@ -318,7 +348,7 @@ export class Workload {
       ? this.container?.address
       : undefined;
     const isServing = health?.status !== "starting" ||
-      // During a move, the old instance serves until the new one has a result.
+      // During a move, the old instance keeps serving until the new one has a health result.
       (this.healthIsOptional && this.probationMs === 0);
     return {
       id,

@@ -6,7 +6,10 @@ import { slotVolumeName } from "../../runtime/volumes/generated_names.ts";
 import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
-/** Returns the names of a workload's volumes, including those that its image declares, and those of its group that move with it. */
+/**
+ * Returns the names of a workload's volumes, including volumes that its image declares, and its group's
+ * volumes that move with it.
+ */
 export async function volumesOf(
   { options }: WorkloadContext,
   { id, spec, record }: Workload,
@@ -15,7 +18,10 @@ export async function volumesOf(
   return [...new Set([...own, ...record.groupVolumes ?? []])];
 }
 
-/** Returns the workloads that mount one of these volumes and have not ended permanently, or that move with one. */
+/**
+ * Returns the workloads that mount one of these volumes, or are moving with one. Excludes workloads that have
+ * exited for good.
+ */
 export function usersOfAny({ workloads }: WorkloadContext, names: readonly string[]): Workload[] {
   return [...workloads.values()].filter(({ spec, record }) =>
     record.outcome === undefined &&
@@ -25,12 +31,13 @@ export function usersOfAny({ workloads }: WorkloadContext, names: readonly strin
 }
 
 /**
- * Throws `unavailable` if one of these volumes is about to leave this node. Before the handover, what a new workload wrote to it would
- * stay behind. After it, the start would take the volume back, which cancels a move whose old instance is already gone.
+ * Throws `unavailable` if one of these volumes is about to move away from this node. Before the handover,
+ * anything that a new workload wrote to it would be left behind. After the handover, starting a workload
+ * would take the volume back, and so cancel a move whose old instance is already gone.
  */
 export function requireStaying({ workloads }: WorkloadContext, names: readonly string[]): void {
   for (const { hold, record, stopFailures } of names.length > 0 ? workloads.values() : []) {
-    // After a failed stop the new node may be dead, and must not keep the volumes from being used.
+    // After a failed stop, the new node may be dead, so the handover must not keep blocking the volumes.
     const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
     const name = (hold?.volumes ?? given)?.find((each) => names.includes(each));
     if (name === undefined) continue;
@@ -127,8 +134,8 @@ export class SlotVolumes {
 }
 
 /**
- * Deletes the anonymous volumes of a removed `run --rm`, run of a schedule, or workload with a time to live. Those of other workloads
- * stay, as in Docker.
+ * Deletes the anonymous volumes of a removed workload, if it was a `run --rm` job, a scheduled run, or had a
+ * time to live. Other workloads' anonymous volumes are kept, as in Docker.
  */
 export async function removeVolumesOfRun(
   { options: { volumes } }: WorkloadContext,

@@ -14,15 +14,16 @@ const STORE_AGAIN_MS = 1_000;
 const UNANSWERED: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled"];
 
 export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes" | "incarnation">> {
-  /** Ids of the other workloads of its group. */
+  /** Ids of the other workloads in the moving workload's volume group. */
   companionIds?: readonly string[];
   leaseMs: number;
 }
 
 /**
- * Stops the processes of a workload and its companions, so that its successor on another node can copy the latest changes of the
- * volumes. They start again, regardless of the restart policy, if the lease is not renewed within `leaseMs`. Returns the successor's
- * generation, which is unique to this hold. Throws `precondition` if one of them cannot be held, or another workload uses the volumes.
+ * Stops the processes of a workload and its group members, so that its successor on another node can copy the
+ * last changes of the volumes. They restart, regardless of their restart policy, if the lease is not renewed
+ * within `leaseMs`. Returns the successor's generation, which is unique to this hold. Throws `precondition`
+ * if one of them cannot be held, or another workload uses the volumes.
  */
 export async function holdWorkload(
   context: WorkloadContext,
@@ -36,8 +37,9 @@ export async function holdWorkload(
   const members = [...groupMembers, workload];
   for (const { id, spec, hold, record } of members) {
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
-    // The restart after an earlier hold is still pending. It would get the same generation as the successor.
-    // With mirrored volumes it may be pending for good, because this node's disk has failed.
+    // Reject the hold while the restart after an earlier hold is pending, because that restart would get the
+    // same generation as the successor. Mirrored volumes are exempt: their restart may be pending forever
+    // because this node's disk has failed.
     if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) {
       throw refusal(id, "it is starting again after another move");
     }
@@ -56,7 +58,7 @@ export async function holdWorkload(
       await endRun(context, member, { reason: "the rest of its data is being moved" });
     });
   try {
-    // The companions may depend on the workload.
+    // Stop the other group members first, because they may depend on the workload.
     await allDone(groupMembers.map((each) => end(each)));
     await end(workload);
     renewHold(context, workload, { ...successor, leaseMs });
@@ -67,7 +69,10 @@ export async function holdWorkload(
   return successor.generation;
 }
 
-/** Reports whether a workload was stopped for a move, and has neither run since nor begun to be removed. This outlasts the agent. */
+/**
+ * Whether a workload was stopped for a move, and has since neither run nor begun to be removed. This state
+ * survives an agent restart.
+ */
 export function awaitsSuccessor({ record, phase }: Workload): boolean {
   return record.isHeld === true && record.isMoving === true && phase === "backing-off";
 }
@@ -80,14 +85,17 @@ export function renewHold(
 ): void {
   const members = heldFor(context, workload.id, successor);
   if (!members.includes(workload)) throw refusal(workload.id, "its node has canceled the move");
-  // Each has a timer, because the stop of a workload cancels its own.
+  // Give each group member its own lease timer, because stopping a workload cancels that workload's timer.
   for (const { hold } of members) {
     hold!.cancel();
     hold!.cancel = context.options.setTimer(() => releaseHold(context, workload.id, successor), leaseMs);
   }
 }
 
-/** Releases the hold of a workload's move, so that it and its companions start again. Does nothing if there is none for this successor. */
+/**
+ * Releases the hold for a workload's move, so that the workload and its group members start again. Does
+ * nothing if there is no hold for this successor.
+ */
 export function releaseHold(context: WorkloadContext, leaderId: string, successor: Successor): void {
   for (const workload of heldFor(context, leaderId, successor)) {
     if (workload.hold!.isEnding) continue;
@@ -99,8 +107,9 @@ export function releaseHold(context: WorkloadContext, leaderId: string, successo
 }
 
 /**
- * Releases a held workload and the volumes of its group for its successor, which can then begin their next epoch. After one durable
- * write, this node never starts the workload again. Its companions are removed. Returns false if the workload stays on this node.
+ * Hands a held workload and its group's volumes over to the successor, which can then begin the volumes' next
+ * epoch. After one durable write, this node never starts the workload again. The other group members are
+ * removed. Returns false if the workload stays on this node.
  */
 export function giveWorkload(
   context: WorkloadContext,
@@ -116,7 +125,8 @@ export function giveWorkload(
     if (!isHeld) return false;
     const holds = members.map(({ hold }) => hold!);
     const { volumes } = workload.hold!;
-    // A companion that started again would write to volumes that are about to be released.
+    // Keep the lease from expiring now. A group member that restarted would write to volumes that are about
+    // to be released.
     for (const hold of holds) hold.isEnding = true;
     try {
       const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];
@@ -155,7 +165,7 @@ async function storeSurely(context: WorkloadContext, write: () => Promise<void>)
   });
 }
 
-/** Returns the workloads that are held for the move of the workload `leaderId`, including that one. */
+/** Returns all workloads that are held for the move of the workload `leaderId`, including that workload. */
 function heldFor(context: WorkloadContext, leaderId: string, { nodeId, generation }: Successor): Workload[] {
   return [...context.workloads.values()].filter(({ hold }) =>
     hold?.leaderId === leaderId && hold.nodeId === nodeId && hold.generation === generation

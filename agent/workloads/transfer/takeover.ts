@@ -11,7 +11,7 @@ import { volumesOf } from "../workload_volumes.ts";
 
 /** Timeout for the first successful health check after a move, in milliseconds. */
 const MAX_HEALTH_WAIT_MS = 600_000;
-/** Poll interval for the result of the health check, milliseconds. */
+/** Poll interval for the result of the health check, in milliseconds. */
 const HEALTH_POLL_MS = 100;
 /** Minimum run time after which a workload without a health check counts as healthy, in milliseconds. */
 const UP_MS = 500;
@@ -19,19 +19,20 @@ const UP_MS = 500;
 const [ASK_TIMES, ASK_AGAIN_MS] = [2, 1_000];
 /** Maximum grace period for stopping this node's instance while the outcome of the move is unknown, in milliseconds. */
 const UNDECIDED_GRACE_MS = 3_000;
-/** Maximum delay of the exponential backoff between later calls to the former node, milliseconds. */
+/** Maximum delay of the exponential backoff between later calls to the former node, in milliseconds. */
 const ASK_MAX_MS = 30_000;
 
 /** Thrown if the outcome of a move is unknown, because the workload's former node does not respond. */
 export class UndecidedMove extends RuntimeError {}
 
 /**
- * Completes a move that has stopped the old instance, on the new node. Waits until the workload is healthy, then takes ownership of it from the former
- * node. The workload receives no requests before that. With `needsOthers` it does not wait, because only afterwards its companions
- * start, and the other members of its stateful set reach it.
+ * Completes, on the new node, a move whose old instance has been stopped. Waits until the workload is
+ * healthy, then takes ownership of it from the former node. The workload receives no requests before that.
+ * With `needsOthers`, does not wait for health, because its group members start, and the other members of its
+ * stateful set can reach it, only after the move is complete.
  *
- * Throws if the former node keeps the workload. Throws {@linkcode UndecidedMove} if the former node does not respond;
- * {@linkcode decideLater} then completes or reverts the move in the background.
+ * Throws if the former node keeps the workload. Throws {@linkcode UndecidedMove} if the former node does not
+ * respond; {@linkcode decideLater} then completes or reverts the move in the background.
  */
 export async function completeMove(
   context: WorkloadContext,
@@ -78,7 +79,8 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
           "backing-off",
           `waits for node "${record.takenFrom}" to confirm the move`,
         );
-        // Short, because the former node may start the workload again before this instance has stopped.
+        // Keep the grace period short, because the former node may restart the workload before this instance
+        // has stopped.
         const graceMs = Math.min(workload.spec.stopGraceMs, UNDECIDED_GRACE_MS);
         await engine.end(id, { graceMs, signal: context.closing.signal });
       }),
@@ -90,13 +92,16 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
 export interface IncomingMove {
   /** Id of the workload. */
   id: string;
-  /** Id of its former node. */
+  /** Id of the node that the workload is moving from. */
   from: string;
-  /** Names of the volumes that move with it. */
+  /** Names of the volumes that move with the workload. */
   volumes: string[];
 }
 
-/** Returns the undecided moves from these nodes. First waits for those in progress, which end within seconds if their node is silent. */
+/**
+ * Returns the undecided moves from these nodes. First waits for moves in progress, which end within seconds
+ * if their source node is unresponsive.
+ */
 export async function undecidedMoves(
   context: WorkloadContext,
   { nodeIds, signal }: { nodeIds: readonly string[]; signal: AbortSignal },
@@ -151,13 +156,14 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
   }
 }
 
-/** Makes this node the owner of a workload whose volumes it holds. Idempotent. */
+/** Makes this node the owner of a moved workload whose volumes it has already accepted. Idempotent. */
 async function complete(context: WorkloadContext, workload: Workload): Promise<void> {
   const { engine, volumes } = context.options;
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
   await volumes.requireCurrent(workload.spec.mounts, context.closing.signal);
-  // An instance that `decideLater` has stopped must start regardless of its restart policy, even if this agent ends first.
+  // An instance that `decideLater` has stopped must start again regardless of its restart policy, even if
+  // this agent exits first.
   const isHeld = workload.phase === "backing-off";
   const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true, isHeld };
   await engine.setLabels(id, encodeState(own));
@@ -174,8 +180,8 @@ async function askPatiently(context: WorkloadContext, workload: Workload): Promi
 }
 
 /**
- * Takes the volumes if the former node has released them, or has lost them. Reports whether this node holds them. Throws if the former node or their
- * voters do not answer.
+ * Accepts a moving workload's volumes if the former node has released or lost them. Returns whether this node
+ * now owns them. Throws if the former node or the volumes' voters do not respond.
  */
 async function isGiven(context: WorkloadContext, workload: Workload): Promise<boolean> {
   const { handover } = context.options.volumes;
@@ -185,11 +191,13 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
   if (await handover.areOwn(names)) return true;
   workload.isUndecided = true;
   const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
-    // Without data, waiting for a node that may be dead would only keep the workload down. This is then a failover.
+    // Proceed without the former node if there are no volumes, or their voters have already decided. Waiting
+    // for a node that may be dead would only keep the workload down, so the move becomes a failover.
     if (names.length === 0 || await handover.areDecided(names, takenFrom)) return true;
     throw error;
   });
-  // The former node also returns false once it has removed the workload. In that case, this node already holds the volumes.
+  // The former node also returns false once it has removed the workload. In that case, this node already owns
+  // the volumes.
   const isAccepted = isReleased && (await handover.accept(names, takenFrom)).length === names.length;
   const isHeld = isAccepted || await handover.areOwn(names);
   workload.isUndecided = false;
@@ -197,8 +205,8 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
 }
 
 /**
- * Waits until the workload is healthy or, if its health check is absent or optional, has run for {@linkcode UP_MS}. Throws if the workload is
- * unhealthy or ends, and on timeout.
+ * Waits until the workload is healthy or, if its health check is absent or optional, has run for {@linkcode
+ * UP_MS}. Throws if the workload is unhealthy or exits, and on timeout.
  */
 async function requireUp(context: WorkloadContext, workload: Workload, signal: AbortSignal): Promise<void> {
   const { engine, steadyMs } = context.options;
