@@ -61,7 +61,7 @@ export interface AttestationsOptions {
    * Called after each response with a valid signature. `deed` is `contradiction` if the response contradicts the state that the
    * node has published.
    */
-  onReputationEvent?(nodeId: string, deed: "attested" | "contradiction"): void;
+  onReputationEvent?(nodeId: string, reputationEvent: "attested" | "contradiction"): void;
 }
 
 type Response = MessageInitShape<typeof AttestResponseSchema>;

@@ -92,7 +92,7 @@ export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
         nowMs: Date.now,
         elapsedMs: () => performance.now(),
         observe,
-        onReputationEvent: (id, deed) => beacon.note(id, deed),
+        onReputationEvent: (id, reputationEvent) => beacon.note(id, reputationEvent),
       });
       beacon.connect(membership, { nodes, sampleProof });
       return {

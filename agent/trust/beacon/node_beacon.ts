@@ -59,7 +59,7 @@ export interface BeaconSources {
    * Verifies the published proof of a random workload on another node. Returns the node's id and the result; undefined if no node
    * has published a proof.
    */
-  sampleProof?(): { nodeId: string; deed: ReputationEvent } | undefined;
+  sampleProof?(): { nodeId: string; reputationEvent: ReputationEvent } | undefined;
 }
 
 export interface NodeBeaconOptions {
@@ -144,8 +144,8 @@ export class NodeBeacon implements AsyncDisposable {
   }
 
   /** Records an event that improves or worsens the reputation of another node. */
-  note(nodeId: string, deed: ReputationEvent): void {
-    this.#reputation.note(nodeId, deed, performance.now());
+  note(nodeId: string, reputationEvent: ReputationEvent): void {
+    this.#reputation.note(nodeId, reputationEvent, performance.now());
   }
 
   /** Returns the reputation of a node from this node's point of view. */
@@ -249,7 +249,7 @@ export class NodeBeacon implements AsyncDisposable {
     if (nowMs - this.#sampledMs < SAMPLE_MS) return;
     this.#sampledMs = nowMs;
     const sample = this.#sources?.sampleProof?.();
-    if (sample !== undefined) this.note(sample.nodeId, sample.deed);
+    if (sample !== undefined) this.note(sample.nodeId, sample.reputationEvent);
   }
 
   /** Updates the observations that this node shares, if they have changed significantly. */

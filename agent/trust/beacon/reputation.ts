@@ -121,10 +121,10 @@ export class Reputation {
   }
 
   /** Adds an event that this node has observed. */
-  note(nodeId: string, deed: ReputationEvent, nowMs: number): void {
+  note(nodeId: string, reputationEvent: ReputationEvent, nowMs: number): void {
     if (nodeId === this.#selfId) return;
     const { good, bad } = this.#evidence(nodeId, nowMs);
-    const counts = EVENT_WEIGHTS[deed];
+    const counts = EVENT_WEIGHTS[reputationEvent];
     const next = {
       good: good + ("good" in counts ? counts.good : 0),
       bad: bad + ("bad" in counts ? counts.bad : 0),

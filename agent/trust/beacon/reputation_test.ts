@@ -13,8 +13,13 @@ import {
 
 const reputation = () => new Reputation({ selfId: "me" });
 
-function many(to: Reputation, nodeId: string, deed: Parameters<Reputation["note"]>[1], times: number): void {
-  for (let i = 0; i < times; i++) to.note(nodeId, deed, 0);
+function many(
+  to: Reputation,
+  nodeId: string,
+  reputationEvent: Parameters<Reputation["note"]>[1],
+  times: number,
+): void {
+  for (let i = 0; i < times; i++) to.note(nodeId, reputationEvent, 0);
 }
 
 const says = (by: string, nodeId: string, score: number, weight = 100): PeerReport => ({
@@ -33,14 +38,14 @@ Deno.test("a node without events has its initial reputation", () => {
 });
 
 Deno.test("an invalid signed statement outweighs a long good record", () => {
-  for (const deed of ["proof-invalid", "contradiction"] as const) {
+  for (const reputationEvent of ["proof-invalid", "contradiction"] as const) {
     const mine = reputation();
     many(mine, "a", "spawn-kept", 10_000);
     assert.equal(mine.judge("a", 1, 0).ownWeight, MAX_EVIDENCE);
     assert.equal(mine.judge("a", 1, 0).score, 1);
-    mine.note("a", deed, 0);
+    mine.note("a", reputationEvent, 0);
     assert.ok(mine.judge("a", 1, 0).score < 0.55);
-    mine.note("a", deed, 0);
+    mine.note("a", reputationEvent, 0);
     assert.ok(mine.judge("a", 1, 0).score < 0.3);
   }
 });

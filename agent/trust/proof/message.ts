@@ -110,7 +110,7 @@ export interface ProofSampleOptions {
  */
 export function sampleProof(
   options: ProofSampleOptions,
-): { nodeId: string; deed: ReputationEvent } | undefined {
+): { nodeId: string; reputationEvent: ReputationEvent } | undefined {
   const proven = options.list().filter(({ isSelf, isLive, workload }) =>
     !isSelf && isLive && workload.proof !== undefined
   );
@@ -119,5 +119,5 @@ export function sampleProof(
   const claim = options.claimOf(nodeId);
   if (claim === undefined) return undefined;
   const verdict = verifyMessage(workload.proof!, { claim, workload: workload.id });
-  return { nodeId, deed: "reason" in verdict ? "proof-invalid" : "proof-valid" };
+  return { nodeId, reputationEvent: "reason" in verdict ? "proof-invalid" : "proof-valid" };
 }

@@ -110,10 +110,10 @@ function sample(proof: typeof genuine | undefined, init: Partial<ListedInstance>
 }
 
 Deno.test("a sampled proof affects its node's reputation", () => {
-  assert.deepEqual(sample(genuine), { nodeId: identity.nodeId, deed: "proof-valid" });
+  assert.deepEqual(sample(genuine), { nodeId: identity.nodeId, reputationEvent: "proof-valid" });
   const metrics = { ...genuine.metrics, cpu_us: `${genuine.metrics.cpu_us}0` };
   const changed = create(WorkloadProofSchema, { ...genuine, metrics });
-  assert.deepEqual(sample(changed), { nodeId: identity.nodeId, deed: "proof-invalid" });
+  assert.deepEqual(sample(changed), { nodeId: identity.nodeId, reputationEvent: "proof-invalid" });
 });
 
 Deno.test("own proofs and those of unknown nodes are not sampled", () => {

@@ -107,8 +107,8 @@ export function openProofs(
         announced: (id) => announcedProof(findWorkload(view, id)?.workload.proof),
         observe,
         onVerdict(nodeId, result) {
-          const deed = EVENT_OF_VERDICT[result];
-          if (deed !== undefined) beacon.note(nodeId, deed);
+          const reputationEvent = EVENT_OF_VERDICT[result];
+          if (reputationEvent !== undefined) beacon.note(nodeId, reputationEvent);
         },
       });
       const inspect: AccessRule = { role: "read", scope: "request" };
