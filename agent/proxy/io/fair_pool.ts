@@ -87,7 +87,7 @@ export class FairPool {
 /** Callbacks through which a slot reports changes to the pool. */
 type Ledger = Record<"add" | "move" | "remove", (slot: PoolSlot) => void>;
 
-/** A slot in a {@linkcode Shares} pool. */
+/** A slot in a {@linkcode FairPool}. */
 export class PoolSlot implements PoolUser, Disposable {
   client: string;
   workload: string;

@@ -12,8 +12,8 @@ const MAX_RETRY_MS = 250;
 /** Retry delay, as a fraction of the time since the first attempt; at least one millisecond. */
 const RETRY_SHARE = 1 / 8;
 /**
- * How long the pacing of new connections ({@linkcode Rush}) continues after a workload's startup period, or
- * after a health check that passes later, in milliseconds.
+ * How long the pacing of new connections ({@linkcode ConnectionPacer}) continues after a workload's startup
+ * period, or after a health check that passes later, in milliseconds.
  */
 const PACING_MS = 10_000;
 /**

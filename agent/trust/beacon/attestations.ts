@@ -58,8 +58,8 @@ export interface AttestationsOptions {
   elapsedMs(): number;
   observe?(observation: BeaconObservation): void;
   /**
-   * Called after each response with a valid signature. `deed` is `contradiction` if the response contradicts the state that the
-   * node has published.
+   * Called after each response with a valid signature. `reputationEvent` is `contradiction` if the response
+   * contradicts the state that the node has published.
    */
   onReputationEvent?(nodeId: string, reputationEvent: "attested" | "contradiction"): void;
 }
