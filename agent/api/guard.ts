@@ -16,7 +16,7 @@ export interface GuardPolicy {
    * Reports whether a token is quarantined, that is, refused only because the node that created it has been
    * revoked.
    */
-  isSuspended?: (token: string) => boolean;
+  isQuarantined?: (token: string) => boolean;
   /**
    * Returns the API token that a request's browser session contains (see `http/logins.ts`); undefined if the request has
    * no valid session.
@@ -147,7 +147,7 @@ export function localToken(token: string): NonNullable<GuardPolicy["principalOf"
 
 function authenticate(
   auth: AuthHeaders,
-  { principalOf, isSuspended, tokenOfSession }: GuardPolicy,
+  { principalOf, isQuarantined, tokenOfSession }: GuardPolicy,
 ): Principal | AccessRefusal {
   const bearer = bearerOf(auth) ?? tokenOfSession?.(auth);
   if (bearer === undefined) {
@@ -158,7 +158,7 @@ function authenticate(
   }
   const principal = principalOf!(bearer);
   if (principal !== undefined) return principal;
-  if (!isSuspended?.(bearer)) {
+  if (!isQuarantined?.(bearer)) {
     return { kind: "wrong-token", reason: "Cannot accept the API token: this agent does not know it" };
   }
   const remedy = 'on any node, root can run "hypercore node review" and confirm it';

@@ -103,9 +103,9 @@ export function apiHandler(options: ApiHandlerOptions): ApiHandler {
   });
   for (const { service, methods } of apis) router.service(service, methods);
   const handlers = new Map(router.handlers.map((handler) => [handler.requestPath, handler]));
-  const room = new ConnectionCapacity();
+  const capacity = new ConnectionCapacity();
   return (request, response, accepted = () => {}) => {
-    answer(request, response, { guard, table, view, audit, handlers, room, count, accepted }).catch(
+    answer(request, response, { guard, table, view, audit, handlers, capacity, count, accepted }).catch(
       (error) => {
         // The client caused this error, for example by disconnecting. Errors of handlers have already been converted to responses.
         log.debug("an API call was interrupted", { error: String(error) });
@@ -124,7 +124,7 @@ async function answer(
     view: ScopeView;
     audit: Audit;
     handlers: ReadonlyMap<string, UniversalHandler>;
-    room: ConnectionCapacity;
+    capacity: ConnectionCapacity;
     count: (outcome: CallOutcome) => void;
     accepted: (name?: string) => void;
   },
@@ -182,7 +182,7 @@ async function answer(
   const answered = isPlainRollout
     ? await answerRollout(handler, asked)
     : withReencodedGrpcMessage(await handler(asked));
-  const wait = "stream" in response ? () => options.room.wait(response) : () => {};
+  const wait = "stream" in response ? () => options.capacity.wait(response) : () => {};
   const pieces = answered.body && inPieces(answered.body, wait);
   // Closes the body's source together with the response. Otherwise, the source could stay open because of a pending write that
   // never resolves.

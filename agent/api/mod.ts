@@ -212,7 +212,7 @@ function guardPolicy(
   return {
     ...(isLocal && {
       principalOf: (given: string) => isLocal(given) ?? tokens.principalOf(given),
-      isSuspended: tokens.isSuspended,
+      isQuarantined: tokens.isQuarantined,
       tokenOfSession: sessions?.tokenOf,
       limits: new CallLimits(openCalls),
       openCalls,

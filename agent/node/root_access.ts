@@ -155,7 +155,7 @@ export class RootAccess {
   }
 
   /** Returns the application's covered folders on this node, also those that wait for a deployment. */
-  async covers(): Promise<ManagedDirectory[]> {
+  async managedDirectories(): Promise<ManagedDirectory[]> {
     return (await this.#managedDirectories.list()).filter(({ application }) =>
       application === this.application
     );
@@ -163,7 +163,7 @@ export class RootAccess {
 
   /** Returns the paths of the application's covered folders that no longer lead to their mounts, and where those are. */
   async strayPaths(): Promise<{ path: string; mountPath: string }[]> {
-    return (await this.covers()).flatMap((managed) => {
+    return (await this.managedDirectories()).flatMap((managed) => {
       if (!managed.isTaken) return [];
       const mountPath = mountsOfManagedDirectory(managed).failing?.path ?? managed.path;
       return leadsTo(managed.path, managed) ? [] : { path: managed.path, mountPath };
@@ -244,7 +244,7 @@ export class RootAccess {
   }
 
   async #managedDirectoriesAt(paths: readonly string[] | undefined): Promise<ManagedDirectory[]> {
-    return (await this.covers()).filter(({ path, movedTo }) =>
+    return (await this.managedDirectories()).filter(({ path, movedTo }) =>
       paths?.some((each) => each === path || each === movedTo) ?? true
     );
   }

@@ -63,7 +63,7 @@ export class NodeSettings {
   }
 
   /** Reports whether a revoked node wrote the cluster's value of a setting. */
-  isSuspended(name: SettingName): boolean {
+  isQuarantined(name: SettingName): boolean {
     return name in this.#cluster.suspended;
   }
 

@@ -233,7 +233,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     registry,
     log,
   }));
-  const managedDirectories = volumes.copies.covers = stack.add(
+  const managedDirectories = volumes.copies.managedDirectories = stack.add(
     new ManagedDirectories({
       nodeId,
       nodeName,

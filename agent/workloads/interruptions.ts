@@ -86,7 +86,7 @@ export function stopInPlace(
     const wasRunning = workload.phase === "running";
     try {
       await endRun(context, workload, { reason: STOPPED_ON_REQUEST, code: "stopped-on-request", graceMs });
-      const record = { ...workload.record, isSuspended: true, isHeld: false, isAsleep: false };
+      const record = { ...workload.record, isStoppedInPlace: true, isHeld: false, isAsleep: false };
       await context.options.engine.setLabels(workload.id, encodeState(record));
       workload.record = record;
     } catch (error) {
@@ -107,7 +107,7 @@ export function enterStopped({ ledger }: WorkloadContext, workload: Workload): v
 }
 
 async function leaveStopped(context: WorkloadContext, workload: Workload): Promise<void> {
-  const record = { ...workload.record, isSuspended: false, isHeld: true, failures: 0 };
+  const record = { ...workload.record, isStoppedInPlace: false, isHeld: true, failures: 0 };
   context.ledger.change(workload.id, workload.spec);
   try {
     await context.options.engine.setLabels(workload.id, encodeState(record));

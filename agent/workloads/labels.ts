@@ -55,7 +55,7 @@ export interface WorkloadRecord {
   /** With `isHeld`: whether the process was stopped for a move. */
   isMoving?: boolean;
   /** True while an operator keeps the process stopped. */
-  isSuspended?: boolean;
+  isStoppedInPlace?: boolean;
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
   /**
@@ -125,7 +125,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     outcome: record.outcome ?? "",
     health: record.health ?? "",
     held: record.isHeld ? "1" : "",
-    suspended: record.isSuspended ? "1" : "",
+    suspended: record.isStoppedInPlace ? "1" : "",
     asleep: record.isAsleep ? "1" : "",
     "last-sleep": record.lastSleep ?? "",
     "taken-from": record.takenFrom ?? "",
@@ -242,7 +242,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ...(labels[`${LABEL_PREFIX}held`] === "1" && { isHeld: true }),
       ...(labels[`${LABEL_PREFIX}moving`] === "1" && { isMoving: true }),
       ...(labels[`${LABEL_PREFIX}asleep`] === "1" && { isAsleep: true }),
-      ...(labels[`${LABEL_PREFIX}suspended`] === "1" && { isSuspended: true }),
+      ...(labels[`${LABEL_PREFIX}suspended`] === "1" && { isStoppedInPlace: true }),
       ...(givenTo !== "" && { givenTo }),
       ...(takenFrom !== "" && { takenFrom }),
       ...((givenTo || takenFrom) !== "" && groupVolumes.length > 0 && { groupVolumes }),

@@ -507,7 +507,7 @@ export class Supervisor {
         const { exitCode, exitedAtMs } = action.container;
         const workload = this.#know(action.container, action.record);
         if (workload.record.outcome !== undefined) return await this.#settle(workload);
-        if (workload.record.isSuspended) return enterStopped(context, workload);
+        if (workload.record.isStoppedInPlace) return enterStopped(context, workload);
         if (workload.record.isHeld) {
           workload.enter("backing-off", "its move was interrupted");
           return await this.#resume(workload);

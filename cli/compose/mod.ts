@@ -141,7 +141,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
     ownByDirectory: isNamedByFiles || isNamedByUser ? [] : own,
     sourcePaths: [...reaches.sourcePaths.values()].filter(({ isStream }) => !isStream),
     mountedPaths: [],
-    covered: reaches.covered,
+    managed: reaches.managed,
   };
 }
 

@@ -42,14 +42,14 @@ export class Reaches {
    * resolved only once.
    */
   readonly sourcePaths = new Map<string, ResolvedPath>();
-  readonly covered: readonly ManagedDirectorySpec[];
+  readonly managed: readonly ManagedDirectorySpec[];
 
   /** Takes the absolute path of the project directory. `home` is the user's home directory. */
   constructor(
     directory: string,
-    { home, covered }: { home?: string; covered: readonly ManagedDirectorySpec[] },
+    { home, managed }: { home?: string; managed: readonly ManagedDirectorySpec[] },
   ) {
-    this.covered = covered;
+    this.managed = managed;
     this.#given = directory;
     const resolved = STREAM_DIRECTORY.test(directory) ? undefined : this.source(directory);
     this.folder = resolved?.realPath ?? directory;

@@ -92,7 +92,7 @@ export interface ComposeApplication {
   /** Local paths that services mount or get copies of. Empty until the mounts are planned. */
   mountedPaths: readonly ResolvedPath[];
   /** The managed directories of all applications on this machine. */
-  covered: readonly ManagedDirectorySpec[];
+  managed: readonly ManagedDirectorySpec[];
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */

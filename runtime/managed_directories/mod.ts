@@ -109,7 +109,7 @@ export class ManagedMounts {
    * once.
    */
   unblock(managed: ManagedDirectory): void {
-    this.uncover(managed);
+    this.unmountLive(managed);
     for (let failing; (failing = mountsOfManagedDirectory(managed).failing);) this.#detach(failing);
   }
 
@@ -147,7 +147,7 @@ export class ManagedMounts {
    * Removes the live mounts of a managed directory, so that access to the path fails. Open files stay usable.
    * If no file is open for writing, a shell in the directory can no longer write either.
    */
-  uncover(managed: ManagedDirectory): void {
+  unmountLive(managed: ManagedDirectory): void {
     for (let live; (live = managedDirectoriesOf(managed).at(0));) {
       using opened = openMount(live);
       this.calls.makeReadOnly(opened);
@@ -168,7 +168,7 @@ export class ManagedMounts {
           throw busy(managed, await programsIn(live.path, { isWriting: true }));
         }
       }
-      this.uncover(managed);
+      this.unmountLive(managed);
       await stopContainers?.();
       using files = await this.openFiles(managed).catch(ignoreAbsentFiles);
       const writers = await remainingWriters(managed.id, files);

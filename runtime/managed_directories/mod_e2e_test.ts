@@ -221,7 +221,7 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
   const [a, b] = nodes, { path, cover, mounts } = site;
   for (const node of nodes) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a });
-  await a.copy.holder.catchUp(b, FULL_SPEED);
+  await a.copy.primary.resync(b, FULL_SPEED);
   const mount = async () => {
     await a.mount([b]);
     using files = openRoot(a.data);
@@ -232,7 +232,7 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
 
   await t.step("a planned unmount is clean, and keeps what they have not synced", async () => {
     for (const each of [user, other]) await each.run(`cd '${path}'; exec 3>>log; echo unsynced >&3`);
-    assert.equal(await a.copy.holder.unmount(), true);
+    assert.equal(await a.copy.primary.unmount(), true);
     for (const each of [user, other]) assert.match(await each.run("echo late >&3"), /Input\/output error/);
     assert.match(await site.photo(), FAILS);
     await a.assertEqualTo(b);
@@ -294,7 +294,7 @@ Deno.test("the root of a user namespace can neither reach nor plant a folder of 
   );
   const { mounts } = site, [own, planted] = ["own", "planted"].map((name) => `${site.dir}/site 1/${name}`);
   const open = async (path: string) => {
-    using parent = openRoot(path), _originals = await mounts.openOldDirectories(parent);
+    using parent = openRoot(path), _oldDirectories = await mounts.openOldDirectories(parent);
   };
   await shell('umask 077; mkdir -p "$1/draft"', `${planted}/${OLD_DIRECTORIES}`);
   for (let attempt = 0; attempt < 2; attempt++) {

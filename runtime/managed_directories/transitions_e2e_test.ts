@@ -160,7 +160,7 @@ Deno.test("shells in a folder and its subfolders fail until they enter it anew",
   assert.equal(await top.run("cd .; cat compose.yaml"), "file");
   assert.equal(await inner.run("cd .; cat rows"), "live");
   // As after a restore.
-  site.mounts.uncover(managed);
+  site.mounts.unmountLive(managed);
   await evictShells(site.volume);
   await assertShutOut();
   // As after a crash among the renames.
@@ -266,7 +266,7 @@ Deno.test("a folder's own disk is covered again if it is mounted late", async ()
   for (const isAway of [false, true]) {
     await using site = await copiedProject(OWN_DISK);
     const managed = await site.take();
-    if (isAway) site.mounts.uncover(managed);
+    if (isAway) site.mounts.unmountLive(managed);
     await shell('mount -c -t tmpfs tmpfs "$1"', site.path);
     assert(!leadsTo(site.path, managed));
     await site.restart();

@@ -100,7 +100,7 @@ export interface BlockCopy {
    * mounted with a data path that never frees such space. Does not wait for a stalled volume.
    */
   deletedSpace?(): Promise<DeletedSpace | undefined>;
-  readonly holder: Primary;
+  readonly primary: Primary;
   readonly mirror: Mirror;
 }
 
@@ -240,7 +240,7 @@ export interface Primary {
    * If the volume is not mounted, the peer is marked only with `isOutdated`. A peer that differs only in
    * unacknowledged writes can then still take over.
    */
-  catchUp(
+  resync(
     peer: Peer,
     options: PassOptions & { distrustsBitmap?: boolean; isOutdated?: boolean },
   ): Promise<void>;

@@ -16,14 +16,14 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
   const [a, b] = nodes;
   for (const node of nodes) node.restartAgent(NO_FLUSHES);
   for (const node of nodes) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a });
-  await a.copy.holder.catchUp(b, FULL_SPEED);
+  await a.copy.primary.resync(b, FULL_SPEED);
 
   for (const dataMode of ["ordered", "journaled"] as const) {
     await t.step(dataMode, async () => {
       await a.mount([b], { dataMode });
-      assert.equal((await a.copy.holder.fileSystem())?.dataMode, dataMode);
+      assert.equal((await a.copy.primary.fileSystem())?.dataMode, dataMode);
       for (const name of ["state", "log"]) await Deno.writeTextFile(`${a.data}/${name}`, OLD);
-      await a.copy.holder.flush();
+      await a.copy.primary.flush();
 
       // While the mirror is stopped, the journal's commit begins before the write of the new content has ended.
       const inFlight = `/sys/block/${loopDevices(a.site.dir)[0]}/inflight`;
@@ -37,14 +37,14 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
       await until("the commit has begun", () => pendingWrites() > writesBefore);
       await b.kill("export", "SIGCONT");
       await committed;
-      await a.copy.holder.abort();
+      await a.copy.primary.abort();
 
       // The other mode replays the journal, as after a failover to a node that runs 0.4.0.
       await b.mount([], { dataMode: dataMode === "ordered" ? "journaled" : "ordered" });
       assert.equal(await Deno.readTextFile(`${b.data}/state`), NEW);
       if (dataMode === "journaled") assert.equal(await Deno.readTextFile(`${b.data}/log`), OLD + NEW);
-      await b.copy.holder.unmount();
-      await b.copy.holder.catchUp(a, FULL_SPEED);
+      await b.copy.primary.unmount();
+      await b.copy.primary.resync(a, FULL_SPEED);
     });
   }
 
@@ -60,13 +60,13 @@ Deno.test("a failover leaves no zeros in files that were not synced", async (t) 
       "oflag=direct",
       "conv=notrunc,fsync",
     ]);
-    await a.copy.holder.grow(2 * MIN_COPY_BYTES, [b]);
-    assert.equal((await a.copy.holder.fileSystem())?.dataMode, "journaled");
+    await a.copy.primary.grow(2 * MIN_COPY_BYTES, [b]);
+    assert.equal((await a.copy.primary.fileSystem())?.dataMode, "journaled");
   });
 
   await t.step("a snapshot of a journaled volume has the latest data", async () => {
     const { signal } = FULL_SPEED;
-    await using snapshot = await a.copy.holder.prepareSnapshot(signal);
+    await using snapshot = await a.copy.primary.prepareSnapshot(signal);
     await Deno.writeTextFile(`${a.data}/state`, OLD);
     await snapshot.take(signal);
     await Deno.writeTextFile(`${a.data}/state`, NEW);

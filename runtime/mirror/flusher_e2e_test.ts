@@ -13,7 +13,7 @@ const OFTEN = { flushMs: 50, checkpointMs: Infinity };
 Deno.test("a closed file reaches the mirror without a sync or an agent", async (t) => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false, paths: ["two-trip", "one-trip"] });
   for (const node of nodes) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== nodes[0] });
-  await nodes[0].copy.holder.catchUp(nodes[1], FULL_SPEED);
+  await nodes[0].copy.primary.resync(nodes[1], FULL_SPEED);
 
   for (const [index, path] of ["two-trip", "one-trip"].entries()) {
     const a = nodes[index], b = nodes[1 - index], dir = `${a.site.dir}/mirrors/${a.id}`;
@@ -33,7 +33,7 @@ Deno.test("a closed file reaches the mirror without a sync or an agent", async (
     };
     a.restartAgent(OFTEN);
     await a.mount([b]);
-    assert.equal((await a.copy.holder.dataPath())?.kind, path);
+    assert.equal((await a.copy.primary.dataPath())?.kind, path);
     a.restartAgent(OFTEN);
 
     await step("a new, an overwritten and a renamed file arrive", async () => {
@@ -49,11 +49,11 @@ Deno.test("a closed file reaches the mirror without a sync or an agent", async (
       {
         using file = await Deno.open(`${a.data}/${path}`, { write: true });
         await until("the volume stays idle", async () => {
-          a.copy.holder.isIdle();
+          a.copy.primary.isIdle();
           await file.seek(0, Deno.SeekMode.Start);
           await file.write(new TextEncoder().encode("table"));
           await nextHeartbeat();
-          return a.copy.holder.isIdle();
+          return a.copy.primary.isIdle();
         });
       }
       await mirrorHas(path, "table");
@@ -64,7 +64,7 @@ Deno.test("a closed file reaches the mirror without a sync or an agent", async (
       await hasEnded(flusherPid());
       await Deno.writeTextFile(`${a.data}/missed-${path}`, "missed");
       await nextHeartbeat();
-      await a.copy.holder.check(DEADLINE_MS);
+      await a.copy.primary.check(DEADLINE_MS);
       await mirrorHas(`missed-${path}`, "missed");
     });
 
@@ -78,10 +78,10 @@ Deno.test("a closed file reaches the mirror without a sync or an agent", async (
       }
       await until("the flush waits", () => /[1-9]/.test(Deno.readTextFileSync(pending)));
       if (index === 0) {
-        assert.ok((await Promise.all([a.copy.holder.unmount(), b.kill("export", "SIGCONT")]))[0]);
+        assert.ok((await Promise.all([a.copy.primary.unmount(), b.kill("export", "SIGCONT")]))[0]);
       } else await a.kill("front");
       await hasEnded(pid);
-      await a.copy.holder.abort();
+      await a.copy.primary.abort();
       assert.deepEqual(loopDevices(a.site.dir), []);
     });
   }

@@ -22,7 +22,7 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
   };
   const [a, b] = stack.use(await copyNodes(2, { hasOwnDisks: false }));
   for (const node of [a, b]) await node.copy.create({ sizeBytes: MIN_COPY_BYTES, isBlank: node !== a });
-  await a.copy.holder.catchUp(b, FULL_SPEED);
+  await a.copy.primary.resync(b, FULL_SPEED);
   await a.mount([b]);
   const fence = new WatchdogFence({ stateDir: a.site.dir, containerdNamespace });
   stack.defer(() => fence.set(new Map()));
@@ -42,24 +42,24 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
   });
 
   await step("heartbeats and checks leave a volume idle, and a write does not", async () => {
-    const { holder } = a.copy;
+    const { primary } = a.copy;
     await until("the volume stays idle", async () => {
-      holder.isIdle();
-      await Promise.all([holder.check(DEADLINE_MS), nextHeartbeat()]);
-      return holder.isIdle();
+      primary.isIdle();
+      await Promise.all([primary.check(DEADLINE_MS), nextHeartbeat()]);
+      return primary.isIdle();
     });
     await Deno.writeTextFile(`${a.data}/row`, "1");
-    await holder.flush();
-    assert.equal(holder.isIdle(), false);
+    await primary.flush();
+    assert.equal(primary.isIdle(), false);
   });
 
   await step("an idle volume gets stamps, and a new bitmap only after a write", async () => {
     a.restartAgent({ checkpointMs: 0 });
-    const { holder } = a.copy;
+    const { primary } = a.copy;
     const bitmap = () => Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/bitmap-${b.id}`);
     const counter = async () => (await b.copy.mirror.inspect()).stamp!.counter;
     const checkUntil = (what: string, isDone: () => Promise<boolean>) =>
-      until(what, () => holder.check(DEADLINE_MS).then(isDone));
+      until(what, () => primary.check(DEADLINE_MS).then(isDone));
     let kept = "";
     await until("a bitmap outlasts two stamps", async () => {
       kept = await bitmap();
@@ -68,7 +68,7 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
       return await bitmap() === kept;
     });
     await Deno.writeTextFile(`${a.data}/row`, "2");
-    await holder.flush();
+    await primary.flush();
     await checkUntil("the bitmap is replaced", async () => await bitmap() !== kept);
   });
 
@@ -77,7 +77,7 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
     Deno.kill(pid, "SIGKILL");
     await until("it has ended", () => !existsSync(`/proc/${pid}`));
     a.restartAgent({ checkpointMs: Infinity });
-    await a.copy.holder.check(DEADLINE_MS);
+    await a.copy.primary.check(DEADLINE_MS);
     await nextHeartbeat();
   });
 
@@ -107,14 +107,14 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
 
   await step("a holder without a mirror has heartbeats until the unmount", async () => {
     await fence.set(new Map());
-    await a.copy.holder.serve([]);
+    await a.copy.primary.serve([]);
     await nextHeartbeat();
-    assert.ok(await a.copy.holder.unmount());
-    assert.deepEqual([await a.copy.holder.unansweredMs(), await a.store.active()], [Infinity, []]);
+    assert.ok(await a.copy.primary.unmount());
+    assert.deepEqual([await a.copy.primary.unansweredMs(), await a.store.active()], [Infinity, []]);
   });
 
   await step("waiting writes end after the deadline", async () => {
-    await a.copy.holder.catchUp(b, FULL_SPEED);
+    await a.copy.primary.resync(b, FULL_SPEED);
     await a.mount([b]);
     await fence.set(new Map([["db", [renewed(a.id, DEADLINE_MS)]]]));
     await b.copy.mirror.close();

@@ -26,10 +26,10 @@ Deno.test("zeros take no space in an image that skips them", async () => {
   await using nodes = await copyNodes(1, { hasOwnDisks: false });
   const [{ store, id, image, data }] = nodes, copy = store.copy(id, image, { skipsZeros: true });
   await copy.create({ sizeBytes });
-  await copy.holder.mount([], { mountId: "restore", epoch: 0 });
-  await copy.holder.bind(data);
+  await copy.primary.mount([], { mountId: "restore", epoch: 0 });
+  await copy.primary.bind(data);
   await Deno.writeFile(`${data}/zeros`, new Uint8Array(sizeBytes / 2));
-  assert.ok(await copy.holder.unmount());
+  assert.ok(await copy.primary.unmount());
   assert.ok((await copy.usage()).allocatedBytes < sizeBytes / 4);
 });
 
@@ -43,22 +43,22 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
   await a.mount([]);
   const writer = new Writer(`${a.data}/log`);
   const serve = async (...peers: Peer[]) => {
-    await a.copy.holder.serve(peers);
+    await a.copy.primary.serve(peers);
     await writer.continues();
   };
   const join = async (peer: CopyNode, ...others: Peer[]) => {
     peer.asked = { checksums: 0 };
-    await a.copy.holder.catchUp(peer, FULL_SPEED);
+    await a.copy.primary.resync(peer, FULL_SPEED);
     await serve(peer, ...others);
     const asked = { ...peer.asked };
-    assert.deepEqual(await a.copy.holder.compare(peer, FULL_SPEED), []);
+    assert.deepEqual(await a.copy.primary.compare(peer, FULL_SPEED), []);
     return asked;
   };
   const stalls = (peer: Peer) =>
     reaches(a, (state) => state.kind === "serving" && state.stalled.join() === peer.id);
 
   await step("blank copies join under load, and stay sparse", async () => {
-    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /has not finished its resync/ });
+    await assert.rejects(a.copy.primary.serve([b]), { peerId: b.id, message: /has not finished its resync/ });
     await join(b);
     await join(c, b);
     assert.ok((await b.copy.usage()).allocatedBytes < sizeBytes / 2);
@@ -67,7 +67,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
   await step("the next agent adopts the daemons", async () => {
     for (const node of nodes) node.restartAgent();
     assert.deepEqual(await a.store.active(), [a.id]);
-    assert.deepEqual(await a.copy.holder.check(DEADLINE_MS), {
+    assert.deepEqual(await a.copy.primary.check(DEADLINE_MS), {
       kind: "serving",
       peers: [b.id, c.id],
       stalled: [],
@@ -81,14 +81,14 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await writer.waits(() => stalls(c));
     // The probe of the front end must not take this for a hang.
     await run(["stat", "--file-system", a.device], { signal: AbortSignal.timeout(DEADLINE_MS) });
-    await assert.rejects(a.copy.holder.catchUp(c, FULL_SPEED), /already in sync/);
+    await assert.rejects(a.copy.primary.resync(c, FULL_SPEED), /already in sync/);
     await serve(b);
   });
 
   await step("an export that has ended is not continued; the bitmap catches it up", async () => {
     await b.kill("export", "SIGTERM");
     await stalls(b);
-    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /daemon has exited/ });
+    await assert.rejects(a.copy.primary.serve([b]), { peerId: b.id, message: /daemon has exited/ });
     await serve();
     assert.equal((await join(b)).checksums, 0);
   });
@@ -101,7 +101,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await stalls(b);
     await serve();
     await written;
-    await assert.rejects(a.copy.holder.catchUp(b, FULL_SPEED), { peerId: b.id, message: /its disk is full/ });
+    await assert.rejects(a.copy.primary.resync(b, FULL_SPEED), { peerId: b.id, message: /its disk is full/ });
     await b.site.disk!.free();
     await join(b);
   });
@@ -163,9 +163,9 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
       "count=1",
       "conv=notrunc",
     ]);
-    assert.deepEqual(await a.copy.holder.compare(b, FULL_SPEED), [1023]);
+    assert.deepEqual(await a.copy.primary.compare(b, FULL_SPEED), [1023]);
     await serve();
-    await a.copy.holder.catchUp(b, { ...FULL_SPEED, distrustsBitmap: true });
+    await a.copy.primary.resync(b, { ...FULL_SPEED, distrustsBitmap: true });
     await join(b);
   });
 
@@ -173,25 +173,25 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await b.copy.mirror.close();
     await stalls(b);
     await writer.waits(() => b.mount([]));
-    await a.copy.holder.abort();
+    await a.copy.primary.abort();
     await writer.failure;
     await writer.assertIn(`${b.data}/log`);
     assert.deepEqual([await a.store.active(), existsSync(a.data)], [[], false]);
   });
 
   await step("the former holder returns, and a clean end leaves equal copies", async () => {
-    await b.copy.holder.catchUp(a, FULL_SPEED);
-    await b.copy.holder.serve([a]);
-    assert.equal(await b.copy.holder.unmount(), true);
+    await b.copy.primary.resync(a, FULL_SPEED);
+    await b.copy.primary.serve([a]);
+    assert.equal(await b.copy.primary.unmount(), true);
     await a.assertEqualTo(b);
   });
 });
 
 Deno.test("a mirrored volume is converted, grown and mounted like a directory", async (t) => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
-  const [a, b] = nodes, { holder } = a.copy;
+  const [a, b] = nodes, { primary } = a.copy;
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
-  await holder.catchUp(b, FULL_SPEED);
+  await primary.resync(b, FULL_SPEED);
   await a.mount([b]);
 
   await t.step("files are copied in and out, also a change that keeps size and time", async () => {
@@ -199,11 +199,11 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     const put = (text: string) =>
       run(["sh", "-c", `mkdir -p $0 && echo ${text} >$0/f && touch -d @1 $0/f && chown -R 70 $0`, dir]);
     await put("one");
-    using copy = holder.copyFiles("in", dir);
+    using copy = primary.copyFiles("in", dir);
     await copy.prepare(signal);
     await put("two");
     await copy.finish(signal);
-    await holder.copyFiles("out", out).finish(signal);
+    await primary.copyFiles("out", out).finish(signal);
     await run(["diff", "-r", dir, out]);
     assert.equal((await Deno.stat(out)).uid, 70);
     await run([
@@ -213,7 +213,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
       `${a.site.dir}/mirrors/${a.id}/root/filler`,
     ]);
     await random(`${dir}/large`, 4);
-    await assert.rejects(holder.copyFiles("in", dir).prepare(signal), { code: "exhausted" });
+    await assert.rejects(primary.copyFiles("in", dir).prepare(signal), { code: "exhausted" });
   });
 
   await t.step("it can be mounted with mapped ids", async () => {
@@ -239,13 +239,13 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await run(["sync", "--file-system", a.data]);
     const before = await Deno.readTextFile(record);
     await until("the bitmap starts anew", async () => {
-      await holder.check(DEADLINE_MS);
+      await primary.check(DEADLINE_MS);
       return await Deno.readTextFile(record) !== before;
     });
-    await holder.serve([]);
+    await primary.serve([]);
     const formerBytes = await b.receivedBytes();
-    await holder.catchUp(b, FULL_SPEED);
-    await holder.serve([b]);
+    await primary.resync(b, FULL_SPEED);
+    await primary.serve([b]);
     const sentBytes = await b.receivedBytes() - formerBytes;
     assert.ok(sentBytes < 1 << 20, `${sentBytes}`);
   });
@@ -266,10 +266,10 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
       code: "exhausted",
     });
     const away: Peer = { ...b, open: () => Promise.reject(new Error("its agent restarts")) };
-    await assert.rejects(holder.grow(2 * sizeBytes, [away]), { peerId: b.id });
-    assert.equal((await holder.fileSystem())!.filledBytes, sizeBytes);
-    if (!await holder.grow(2 * sizeBytes, [b])) {
-      assert.ok(await holder.unmount());
+    await assert.rejects(primary.grow(2 * sizeBytes, [away]), { peerId: b.id });
+    assert.equal((await primary.fileSystem())!.filledBytes, sizeBytes);
+    if (!await primary.grow(2 * sizeBytes, [b])) {
+      assert.ok(await primary.unmount());
       await a.mount([b]);
     }
     assert.ok((await a.copy.usage()).level!.total.bytes > 1.5 * sizeBytes);
@@ -279,12 +279,12 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
   await t.step("after an error of the file system, it is checked and writable again", async () => {
     await raiseError(a.site.dir);
     await reaches(a, ({ kind }) => kind === "read-only");
-    await holder.abort();
-    assert.ok(await holder.hasErrors());
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.abort();
+    assert.ok(await primary.hasErrors());
+    await primary.resync(b, FULL_SPEED);
     await a.mount([b]);
     await random(`${a.data}/checked`, 1);
-    assert.equal((await holder.check(DEADLINE_MS)).kind, "serving");
+    assert.equal((await primary.check(DEADLINE_MS)).kind, "serving");
   });
 
   await t.step("after the front end's death, it is mounted again", async () => {
@@ -293,8 +293,8 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await a.kill("front");
     await writer.failure;
     await reaches(a, ({ kind }) => kind === "broken");
-    await holder.abort();
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.abort();
+    await primary.resync(b, FULL_SPEED);
     await a.mount([b]);
     await writer.assertIn(`${a.data}/log`);
     await a.store.end(a.id);
@@ -308,15 +308,15 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     const content = "unsynced".repeat(1 << 17);
     await Deno.writeTextFile(`${a.data}/closed`, content);
     await b.kill("export", "SIGSTOP");
-    await assert.rejects(a.copy.holder.unmount(), { code: "timeout" });
+    await assert.rejects(a.copy.primary.unmount(), { code: "timeout" });
     a.restartAgent({ stepMs: 700 });
-    await assert.rejects(a.copy.holder.unmount(), { code: "timeout", message: /does not respond/ });
+    await assert.rejects(a.copy.primary.unmount(), { code: "timeout", message: /does not respond/ });
     await b.kill("export", "SIGCONT");
     a.restartAgent();
-    assert.ok(await a.copy.holder.unmount());
+    assert.ok(await a.copy.primary.unmount());
     await b.mount([a]);
     assert.ok(await Deno.readTextFile(`${b.data}/closed`) === content);
-    assert.ok(await b.copy.holder.unmount());
+    assert.ok(await b.copy.primary.unmount());
   });
 
   await t.step("a front end that does not answer is killed", async () => {
@@ -334,18 +334,18 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
 
 Deno.test("a new back end finds the one of two mirrors whose disk hangs", async () => {
   await using nodes = await copyNodes(3, { hasOwnDisks: true });
-  const [a, ...mirrors] = nodes, [healthy, hanging] = mirrors, { holder } = a.copy;
+  const [a, ...mirrors] = nodes, [healthy, hanging] = mirrors, { primary } = a.copy;
   for (const node of nodes) await node.copy.create({ sizeBytes: 16 << 20, isBlank: node !== a });
-  for (const mirror of mirrors) await holder.catchUp(mirror, FULL_SPEED);
+  for (const mirror of mirrors) await primary.resync(mirror, FULL_SPEED);
   await a.mount(mirrors);
   await hanging.site.disk!.freeze();
   try {
     await reaches(a, (state) => state.kind === "serving" && state.stalled.includes(hanging.id));
     a.restartAgent({ stepMs: 8_000 });
-    await assert.rejects(a.copy.holder.serve(mirrors), { peerId: hanging.id });
+    await assert.rejects(a.copy.primary.serve(mirrors), { peerId: hanging.id });
     a.restartAgent();
-    await a.copy.holder.serve([healthy]);
-    await a.copy.holder.flush();
+    await a.copy.primary.serve([healthy]);
+    await a.copy.primary.flush();
   } finally {
     await hanging.site.disk!.thaw();
   }
@@ -366,7 +366,7 @@ Deno.test("a volume is mounted while another one hangs", async () => {
 
 Deno.test("a mount completes a growth, and keeps a damaged file system read-only", async () => {
   await using nodes = await copyNodes(1, { hasOwnDisks: false });
-  const [a] = nodes, { holder } = a.copy;
+  const [a] = nodes, { primary } = a.copy;
   const edit = (request: string) => run(["debugfs", "-w", "-R", request, a.image]);
   await a.copy.create({ sizeBytes });
   // As an interrupted resize2fs leaves it. The last MiB is too small for a block group.
@@ -374,18 +374,18 @@ Deno.test("a mount completes a growth, and keeps a damaged file system read-only
   await Deno.truncate(a.image, grownBytes);
   for (const request of ["clri <7>", "ssv state 3"]) await edit(request);
   await a.mount([]);
-  assert.ok((await holder.fileSystem())!.filledBytes >= grownBytes);
+  assert.ok((await primary.fileSystem())!.filledBytes >= grownBytes);
   for (const name of ["kept", "unlinked"]) await Deno.writeTextFile(`${a.data}/${name}`, name);
-  await holder.unmount();
+  await primary.unmount();
 
   for (const request of ["unlink data/unlinked", "ssv state 3", "ssv error_count 1"]) await edit(request);
   await a.mount([]);
   a.restartAgent();
-  assert.equal((await a.copy.holder.fileSystem())!.isDamaged, true);
-  assert.equal((await a.copy.holder.check(DEADLINE_MS)).kind, "serving");
+  assert.equal((await a.copy.primary.fileSystem())!.isDamaged, true);
+  assert.equal((await a.copy.primary.check(DEADLINE_MS)).kind, "serving");
   assert.equal(await Deno.readTextFile(`${a.data}/kept`), "kept");
   await assert.rejects(Deno.writeTextFile(`${a.data}/new`, ""), /Read-only/);
-  assert.ok(await a.copy.holder.unmount());
+  assert.ok(await a.copy.primary.unmount());
 
   await edit("clri <2>");
   await assert.rejects(a.mount([]), FileSystemError);
@@ -438,7 +438,10 @@ function record(index: number): string {
 
 async function reaches(node: CopyNode, isExpected: (state: PrimaryState) => boolean): Promise<void> {
   let state: PrimaryState;
-  await until(() => JSON.stringify(state), async () => isExpected(state = await node.copy.holder.check(300)));
+  await until(
+    () => JSON.stringify(state),
+    async () => isExpected(state = await node.copy.primary.check(300)),
+  );
 }
 
 function random(path: string, mebibytes: number): Promise<void> {

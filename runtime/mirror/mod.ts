@@ -85,8 +85,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
   }
 
   async abort(id: string): Promise<void> {
-    const { holder, mirror, dir } = this.#copy(id);
-    await holder.abort();
+    const { primary, mirror, dir } = this.#copy(id);
+    await primary.abort();
     await mirror.abort();
     if (await exists(dir)) await run(["rmdir", "--ignore-fail-on-non-empty", "--", dir]);
   }
@@ -96,15 +96,15 @@ export class QemuBlockStore implements BlockStore, Disposable {
    * `deadline` has not aborted.
    */
   async end(id: string, deadline?: AbortSignal): Promise<void> {
-    const { holder } = this.#copy(id);
-    await untilAborted(holder.flush().then(() => holder.unmount()), deadline).catch((error) =>
+    const { primary } = this.#copy(id);
+    await untilAborted(primary.flush().then(() => primary.unmount()), deadline).catch((error) =>
       this.#options.log.error(`a volume ${FORCED_UNMOUNT}`, { copy: id, reason: reasonOf(error) })
     );
     await this.abort(id);
   }
 
   [Symbol.dispose](): void {
-    for (const { holder } of this.#copies.values()) holder[Symbol.dispose]();
+    for (const { primary } of this.#copies.values()) primary[Symbol.dispose]();
   }
 
   #copy(id: string): QemuCopy {
@@ -132,14 +132,14 @@ export class QemuBlockStore implements BlockStore, Disposable {
 class QemuCopy implements BlockCopy {
   readonly dir: string;
   readonly image: Image;
-  readonly holder: PrimaryStack;
+  readonly primary: PrimaryStack;
   readonly mirror: MirrorExport;
 
   constructor(context: CopyContext, hashing: Hashing) {
     this.dir = context.dir;
     const image = this.image = new Image("", context.calls, hashing);
-    this.mirror = new MirrorExport(context, { image, isHeld: () => this.holder.isActive });
-    this.holder = new PrimaryStack(context, { image, mirror: this.mirror });
+    this.mirror = new MirrorExport(context, { image, isHeld: () => this.primary.isActive });
+    this.primary = new PrimaryStack(context, { image, mirror: this.mirror });
   }
 
   create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void> {
@@ -148,11 +148,11 @@ class QemuCopy implements BlockCopy {
 
   async usage(): Promise<CopyUsage> {
     const { blocks } = await Deno.stat(this.image.path);
-    const sizeBytes = await this.holder.capacityBytes();
-    return { sizeBytes, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
+    const sizeBytes = await this.primary.capacityBytes();
+    return { sizeBytes, allocatedBytes: 512 * blocks!, level: await this.primary.level() };
   }
 
   deletedSpace(): Promise<DeletedSpace | undefined> {
-    return this.holder.deletedSpace();
+    return this.primary.deletedSpace();
   }
 }

@@ -224,7 +224,7 @@ export class PrimaryStack implements Primary, Disposable {
     return heartbeatAgeMs(this.#context.dir);
   }
 
-  async catchUp(...[peer, options]: Parameters<Primary["catchUp"]>): Promise<void> {
+  async resync(...[peer, options]: Parameters<Primary["resync"]>): Promise<void> {
     using scope = new AbortScope([options.signal, this.#calls.signal]);
     const { signal } = scope;
     const openChannel = unmountedChannels(this.#context, this.#image);

@@ -10,7 +10,7 @@ const [MIB, GIB] = [2 ** 20, 2 ** 30];
 
 Deno.test("a volume that is larger than its disks takes only the space of its data", async (t) => {
   await using nodes = await copyNodes(2, { hasOwnDisks: true });
-  const [a, b] = nodes, { holder } = a.copy, disk = b.site.disk!.path;
+  const [a, b] = nodes, { primary } = a.copy, disk = b.site.disk!.path;
   const taken = async () => (await a.copy.usage()).allocatedBytes;
   const write = (name: string, mib: number) =>
     run(["dd", "if=/dev/urandom", `of=${a.data}/${name}`, "bs=1M", `count=${mib}`, "conv=fsync"]);
@@ -18,11 +18,11 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
   await a.mount([]);
 
   await t.step("a growth writes no inode tables", async () => {
-    if (!await holder.grow(18 * GIB, [])) {
-      await holder.unmount();
+    if (!await primary.grow(18 * GIB, [])) {
+      await primary.unmount();
       await a.mount([]);
     }
-    assert.ok((await holder.fileSystem())!.filledBytes >= 18 * GIB);
+    assert.ok((await primary.fileSystem())!.filledBytes >= 18 * GIB);
     assert.ok(await taken() < 16 * MIB);
   });
 
@@ -33,7 +33,7 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
       // Beyond a block group, without the cost of writing it.
       await run(["fallocate", "-l", "200M", `${a.data}/${file}`]);
       await Deno.remove(`${a.data}/${file}`);
-      await holder.flush();
+      await primary.flush();
     }
     assert.ok(await taken() - before < 8 * MIB);
   });
@@ -42,8 +42,8 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     await write("dump", 4);
     const before = await a.copy.deletedSpace!();
     await Deno.remove(`${a.data}/dump`);
-    await holder.flush();
-    if ((await holder.dataPath())!.kind === "one-trip") return assert.equal(before, undefined);
+    await primary.flush();
+    if ((await primary.dataPath())!.kind === "one-trip") return assert.equal(before, undefined);
     assert.ok((await a.copy.deletedSpace!())!.deletedBytes >= before!.deletedBytes + 3 * MIB);
   });
 
@@ -65,7 +65,7 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     await write("read", 1);
     const archive = packFiles(a.data, FULL_SPEED.signal);
     await archive.next();
-    const isClean = await holder.unmount();
+    const isClean = await primary.unmount();
     await assert.rejects(Array.fromAsync(archive), /interrupted/);
     assert.ok(isClean);
     await a.mount([]);
@@ -73,30 +73,30 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
 
   await t.step("a limit holds for root too, and can be raised", async () => {
     const allocate = () => run(["fallocate", "-l", "100M", `${a.data}/allocated`]);
-    await holder.limit(64 * MIB);
+    await primary.limit(64 * MIB);
     await assert.rejects(allocate(), { code: "exhausted" });
-    await holder.limit(GIB);
+    await primary.limit(GIB);
     await allocate();
   });
 
   await t.step("a mirror leaves half of the reserve, without an agent and in a catch-up", async () => {
     b.restartAgent({ diskReserve: 0.8 });
-    await holder.catchUp(b, FULL_SPEED);
-    await holder.serve([b]);
+    await primary.resync(b, FULL_SPEED);
+    await primary.serve([b]);
     const { free, total } = await diskLevelOf(disk);
     await run(["fallocate", "-l", String(Math.floor(free.bytes - 0.4 * total.bytes) - MIB), `${disk}/other`]);
     await Promise.all([
       write("first", 10),
       until("the export stops", async () => (await b.copy.mirror.state()).kind === "failed")
-        .finally(() => holder.serve([])),
+        .finally(() => primary.serve([])),
     ]);
     assert.deepEqual(await b.copy.mirror.state(), { kind: "failed", reason: "its disk is full" });
     await write("second", 1);
-    await assert.rejects(holder.catchUp(b, FULL_SPEED), /its disk is full/);
+    await assert.rejects(primary.resync(b, FULL_SPEED), /its disk is full/);
     await Deno.remove(`${disk}/other`);
     await b.site.disk!.sync();
-    await holder.catchUp(b, FULL_SPEED);
-    await holder.serve([b]);
-    assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+    await primary.resync(b, FULL_SPEED);
+    await primary.serve([b]);
+    assert.deepEqual(await primary.compare(b, FULL_SPEED), []);
   });
 });

@@ -13,18 +13,18 @@ const { signal } = FULL_SPEED;
 
 Deno.test("a copy that returns from a snapshot gets all writes again", async (t) => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
-  const [a, b] = nodes, { holder } = a.copy;
+  const [a, b] = nodes, { primary } = a.copy;
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   const write = (name: string) =>
     run(["dd", "if=/dev/urandom", `of=${a.data}/${name}`, "bs=256K", "count=1", "conv=fsync"]);
   /** Lets the mirror leave and join. Returns whether everything was compared. */
   const rejoin = async (peer: Peer = b) => {
     b.asked.checksums = 0;
-    await holder.serve([]);
-    await holder.catchUp(peer, FULL_SPEED);
-    await holder.serve([peer]);
+    await primary.serve([]);
+    await primary.resync(peer, FULL_SPEED);
+    await primary.serve([peer]);
     const isCompared = b.asked.checksums > 0;
-    assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+    assert.deepEqual(await primary.compare(b, FULL_SPEED), []);
     return isCompared;
   };
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
@@ -34,7 +34,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
       stdin: encodeStamp({ mountId: "of-a-workload", epoch: 1, counter: 9, atMs: 0 }),
     });
     assert.equal(await stampOf(a), undefined);
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.resync(b, FULL_SPEED);
     await a.mount([b]);
     const stamp = { ...await stampOf(a), counter: 2 };
     const { hashedBlocks: _, ...report } = await b.inspect(signal);
@@ -49,7 +49,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     const restore = await b.snapshot();
     await write("one");
     await until("a checkpoint has ended", async () => {
-      await holder.check(DEADLINE_MS);
+      await primary.check(DEADLINE_MS);
       return (await stampOf(b))!.counter > 3;
     });
     await restore();
@@ -57,16 +57,16 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
   });
 
   await step("an interrupted catch-up continues, but not with a snapshot of its target", async () => {
-    await holder.serve([]);
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.serve([]);
+    await primary.resync(b, FULL_SPEED);
     assert.ok((await stampOf(b))!.isIncomplete);
     const restore = await b.snapshot();
     await write("two");
     b.asked.checksums = 0;
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.resync(b, FULL_SPEED);
     assert.equal(b.asked.checksums, 0);
     await restore();
-    await assert.rejects(holder.serve([b]), {
+    await assert.rejects(primary.serve([b]), {
       peerId: b.id,
       message: /no longer accepts writes|has not finished its resync/,
     });
@@ -83,7 +83,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
   });
 
   await step("an image with a damaged superblock does not grow with each mount", async () => {
-    await holder.abort();
+    await primary.abort();
     await run(["dd", `of=${a.image}`, "bs=1", "seek=1028", "conv=notrunc"], { stdin: "huge" });
     const calls = new SystemCalls();
     await new Image(a.image, calls).addTrailer({ mountId: "next", epoch: 2 });

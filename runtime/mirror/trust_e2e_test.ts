@@ -20,7 +20,7 @@ print(f"holder: {greeting}, stranger connected: {bool(select.select([], [strange
 
 Deno.test("links in a copy's file system lead its holder to no folder of the node", async () => {
   await using nodes = await copyNodes(1, { hasOwnDisks: false });
-  const [node] = nodes, { holder } = node.copy, outside = `${node.site.dir}/outside`;
+  const [node] = nodes, { primary } = node.copy, outside = `${node.site.dir}/outside`;
   const edit = (request: string) => run(["debugfs", "-w", "-R", request, node.image]);
   await Deno.mkdir(outside);
   await Deno.writeTextFile(`${outside}/marker`, "");
@@ -29,12 +29,12 @@ Deno.test("links in a copy's file system lead its holder to no folder of the nod
   await edit(`symlink data ${outside}`);
   await assert.rejects(node.mount([]), /"data" in its file system is not a directory/);
   assert.equal(existsSync(`${node.data}/marker`), false);
-  assert.deepEqual(await holder.check(DEADLINE_MS), { kind: "unmounted" });
+  assert.deepEqual(await primary.check(DEADLINE_MS), { kind: "unmounted" });
 
   await edit("rm data");
   await edit(`symlink grow ${outside}/created`);
   await node.mount([]);
-  await holder.grow(2 * sizeBytes, []);
+  await primary.grow(2 * sizeBytes, []);
   assert.deepEqual(readdirSync(outside), ["marker"]);
   await run(["findmnt", "--options", "+nosuid,+nodev", node.data]);
 });
@@ -72,14 +72,14 @@ Deno.test("an export runs without privileges, and answers only its holder", asyn
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
 
   await t.step("it has a user of its own, and no capabilities", async () => {
-    await a.copy.holder.catchUp(b, FULL_SPEED);
+    await a.copy.primary.resync(b, FULL_SPEED);
     await a.mount([b]);
     const status = await Deno.readTextFile(`/proc/${await b.pid("export")}/status`);
     assert.match(status, /^Uid:(\t[1-9]\d+){4}\nGid:(\t[1-9]\d+){4}$/m);
     assert.match(status, /^(Cap\w+:\t0+\n){5}NoNewPrivs:\t1$/m);
     const { uid, gid, mode } = await Deno.stat(b.image);
     assert.deepEqual([uid, gid, mode! & 0o777], [0, 0, 0o600]);
-    assert.ok(await a.copy.holder.unmount());
+    assert.ok(await a.copy.primary.unmount());
   });
 
   for (const address of ["fd00:0:0:1::1", "fd00:0:0:2::1"]) {

@@ -195,9 +195,12 @@ export class DirectoryMounts {
       { path, access: mount.options.includes("ro") ? "ro" : "rw" },
       application,
     );
-    const covers = managedMounts().filter((managed) => needsManagedMount(path, managed));
-    if (covers.length > 0) {
-      return { copy: this.#mountWithManagedDirectories(mount, { covers, target }), hasSetuid: true };
+    const managedDirectories = managedMounts().filter((managed) => needsManagedMount(path, managed));
+    if (managedDirectories.length > 0) {
+      return {
+        copy: this.#mountWithManagedDirectories(mount, { managedDirectories, target }),
+        hasSetuid: true,
+      };
     }
     using outer = openWithoutLinks(directory);
     using inner = directory === path ? undefined : outer.open(posix.relative(directory, path));
@@ -217,18 +220,18 @@ export class DirectoryMounts {
    */
   #mountWithManagedDirectories(
     given: SpecMount,
-    { covers, target }: { covers: readonly ManagedMount[]; target: string },
+    { managedDirectories, target }: { managedDirectories: readonly ManagedMount[]; target: string },
   ): SpecMount {
     const { calls } = this.#options;
     const path = posix.resolve("/", given.source);
     // Replace `rshared` with `rslave`, so that the following mounts and unmounts do not propagate to the
     // host.
     const mount = { ...given, options: given.options.map((each) => each === "rshared" ? "rslave" : each) };
-    const outer = covers.find((managed) => isWithin(path, managed.path));
+    const outer = managedDirectories.find((managed) => isWithin(path, managed.path));
     using opened = outer ? this.#openLive(outer, path) : openWithoutLinks(path);
     const { copy, tree } = this.#copy(mount, { opened, target });
     using root = openRoot(target);
-    for (const [index, managed] of outer ? [] : covers.entries()) {
+    for (const [index, managed] of outer ? [] : managedDirectories.entries()) {
       const subpath = posix.relative(path, managed.path);
       // Unmount the managed directory's layers from the bind mount: the failing mount, which cannot be
       // ID-mapped, and possibly the live mount.

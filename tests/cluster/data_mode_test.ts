@@ -12,7 +12,7 @@ Deno.test("a volume journals its data once it has several writers", async (t) =>
   const mountOn = (node: TestNode) => {
     const copies = copiesOf(node.running.volumeRecords.registers(VOLUME)[0]);
     const { id } = copies.find(({ nodeName }) => nodeName === node.name)!;
-    return shop.blocksOf(node).copy(id, "").holder as MemoryPrimary;
+    return shop.blocksOf(node).copy(id, "").primary as MemoryPrimary;
   };
   const modeOn = async (node: TestNode) => (await mountOn(node).fileSystem())?.dataMode;
   const untilAllRun = (node: TestNode) =>

@@ -11,7 +11,7 @@ import { startNodes, type TestNode } from "./nodes.ts";
 import { UnsyncedWriter } from "./unsynced_writer.ts";
 
 /** Mirrors in memory have no file system to mount. */
-const COVER = "up --backup every=1h --yes";
+const MANAGE = "up --backup every=1h --yes";
 
 /** A project in a new folder, and its owner on a node. */
 function projectOn(node: TestNode, name: string) {
@@ -37,9 +37,9 @@ function projectOn(node: TestNode, name: string) {
       assert.equal(result.code, code, result.out + result.err);
       return result.out + result.err;
     },
-    covered: async () => (await root.covers()).map(({ path }) => path),
+    covered: async () => (await root.managedDirectories()).map(({ path }) => path),
     async dataOf(directory: string) {
-      const { volume } = (await root.covers()).find(({ path }) => path === directory)!;
+      const { volume } = (await root.managedDirectories()).find(({ path }) => path === directory)!;
       return `${node.dataDir}/volumes/${volume}/data`;
     },
     mounts: () =>
@@ -47,7 +47,7 @@ function projectOn(node: TestNode, name: string) {
         .flatMap(({ workload }) => workload.sourceRequest!.mounts)
         .map(({ target, type, subpath }) => `${target} ${type} ${subpath}`.trim()).sort(),
     async [Symbol.asyncDispose]() {
-      for (const { path } of await root.covers()) await root.endManagedDirectory(path);
+      for (const { path } of await root.managedDirectories()) await root.endManagedDirectory(path);
       await removeWithMounts(dir);
     },
   };
@@ -101,7 +101,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     site.define(services);
     await cli("up");
     using writer = await UnsyncedWriter.start(n1.engine, { image: "db:1", path: `${cwd}/rows/log` });
-    const said = await cli(COVER);
+    const said = await cli(MANAGE);
     assert.match(said, /^! converts \S+site .*, and stops db, web/m);
     assert.match(said, new RegExp(`Git will not find its repository .* run it in ${dir}$`, "m"));
     assert.match(said, /itself cannot be renamed[^]*run "cd \."[^\n]*\n$/);
@@ -164,15 +164,15 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
 
   await step("a folder outside is covered if it is written, and stays if it is only read", async () => {
     site.define({ ...services, mail: ["../spool:/spool", "../certs:/certs:ro"] });
-    assert.match(await cli(COVER, { code: 2 }), /--yes does not grant new access/);
-    await cli(`${COVER} --grant folder:${dir}/spool:rw --grant folder:${dir}/certs:ro`);
+    assert.match(await cli(MANAGE, { code: 2 }), /--yes does not grant new access/);
+    await cli(`${MANAGE} --grant folder:${dir}/spool:rw --grant folder:${dir}/certs:ro`);
     assert.deepEqual(await site.covered(), [cwd, `${dir}/spool`]);
   });
 
   await step("down --volumes can be repeated while the backups of a deleted volume remain", async () => {
     await using cache = projectOn(n1, "cache");
     cache.define({ db: ["./rows:/rows", "/cache"] });
-    for (const line of [COVER, "down --volumes", "down --volumes"]) await cache.cli(line);
+    for (const line of [MANAGE, "down --volumes", "down --volumes"]) await cache.cli(line);
     assert.match(await cache.cli("volume list"), /cache\.db\.\.cache .*only backups/);
   });
 
@@ -193,7 +193,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
   await step("another project mounts a covered path, and has its own subfolders covered", async () => {
     await using other = projectOn(n1, "other");
     other.define({ report: [`${cwd}/rows:/in:ro`, "./jobs:/jobs"] });
-    const output = await other.cli(COVER);
+    const output = await other.cli(MANAGE);
     assert.match(output, /^! report mounts the live files that site has/m);
     assert.match(output, /ties it to its node.*make it a service of site/);
     assert.deepEqual([await other.covered(), other.mounts()], [[`${other.cwd}/jobs`], [
@@ -209,7 +209,7 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
       shop.define({ db: services.db });
       if (wasRunning) await shop.cli("up");
       shop.define({ db: services.db }, { image: "broken:1" });
-      assert.match(await shop.cli(COVER, refused), /is now a managed directory[^]*run "cd \."/);
+      assert.match(await shop.cli(MANAGE, refused), /is now a managed directory[^]*run "cd \."/);
       write(`${shop.cwd}/rows/1`, "mended");
       shop.define({ db: services.db });
       if (!wasRunning) await shop.cli("up");
@@ -234,7 +234,7 @@ Deno.test("each deployment fails while a covered folder has no backup", async ()
   await using site = projectOn(node, "site");
   node.engine.onExec = withoutShell();
   site.define({ db: ["./rows:/rows"] });
-  for (const line of [COVER, "up"]) {
+  for (const line of [MANAGE, "up"]) {
     assert.match(await site.cli(line, { code: 1 }), /"site" is deployed, but its data has no backup yet/);
   }
 });
@@ -245,7 +245,7 @@ Deno.test("a folder for which the disk has no room is refused, and nothing chang
   await using site = projectOn(node, "site");
   site.define({ db: ["./rows:/rows", "/usr/bin:/bin:ro"] });
   assert.match(
-    await site.cli(COVER, { code: 1 }),
+    await site.cli(MANAGE, { code: 1 }),
     /^hypercore: .* MiB are free; free some space, or leave out \S+site .*--exclude-folder$/m,
   );
   assert.deepEqual([

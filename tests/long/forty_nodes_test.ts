@@ -19,7 +19,7 @@ const OVERLOAD_MS = 20 * 60_000;
 /** Time in which a needless start or end of a container would show, milliseconds. */
 const AFTERMATH_MS = 30_000;
 /** A line of an agent's log that gives a node up, with that node's name. */
-const GIVEN_UP = /Node \\?"(\w+)\\?" (?:failed|sends no heartbeats)/g;
+const DECLARED_FAILED = /Node \\?"(\w+)\\?" (?:failed|sends no heartbeats)/g;
 
 Deno.test("overloaded agents are only slower, also when a third of them dies", async (test) => {
   await using cluster = new Hypercore(await TestLan.create(SIZE));
@@ -36,7 +36,7 @@ Deno.test("overloaded agents are only slower, also when a third of them dies", a
     await work();
     const living = alive().map((i) => cluster.agents[i].name);
     const accusations = logs().flatMap((log, i) =>
-      [...log.slice(before.logs[i]?.length).matchAll(GIVEN_UP)]
+      [...log.slice(before.logs[i]?.length).matchAll(DECLARED_FAILED)]
         .filter(([, name]) => living.includes(name)).map(([line]) => `${cluster.agents[i].name}: ${line}`)
     );
     assert.deepEqual(accusations, []);

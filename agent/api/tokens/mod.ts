@@ -118,7 +118,7 @@ export class ApiTokens {
    * Reports whether a token is quarantined: it would be valid, except that the node that created it has been
    * revoked.
    */
-  readonly isSuspended = (text: string): boolean => {
+  readonly isQuarantined = (text: string): boolean => {
     const given = parseToken(text);
     if (given === undefined || this.#records.get(PREFIX + given.name) !== undefined) return false;
     const value = this.#records.table.get(PREFIX + given.name)?.value;

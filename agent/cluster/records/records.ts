@@ -504,16 +504,16 @@ export class RecordStore implements Records, AsyncDisposable {
    */
   #apply(batch: Batch): Map<string, StoredRecord | undefined> {
     const changesWriters = batch.keys.some((key) => this.writers.decidesAboutOthers(key));
-    const suspended = () => changesWriters ? this.writers.quarantinedKeys() : new Set<string>();
-    const before = suspended();
+    const quarantined = () => changesWriters ? this.writers.quarantinedKeys() : new Set<string>();
+    const before = quarantined();
     const changed = new Map([...batch.records, ...batch.evicted].map(({ key }) => [key, this.get(key)]));
     for (const entry of batch.entries) this.table.apply(entry);
-    for (const key of before.symmetricDifference(suspended())) changed.set(key, changed.get(key));
+    for (const key of before.symmetricDifference(quarantined())) changed.set(key, changed.get(key));
     return changed;
   }
 
   #isInForce(record: SignedRecord | undefined): record is SignedRecord {
-    return record?.value !== undefined && !this.writers.isSuspended(record);
+    return record?.value !== undefined && !this.writers.isQuarantined(record);
   }
 }
 

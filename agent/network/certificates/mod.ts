@@ -235,13 +235,13 @@ export class Certificates implements Feature {
   /** Reports whether the cluster serves domains without HTTPS only because nobody has chosen an authority. */
   #needsAuthority(): boolean {
     const { config, settings } = this.#options;
-    return !this.#hasAuthority() && !settings.isSuspended("acme") && config.proxyTls === undefined &&
+    return !this.#hasAuthority() && !settings.isQuarantined("acme") && config.proxyTls === undefined &&
       !this.#routes.isPortTaken;
   }
 
   /** Returns a message that explains why no certificates are ordered, and how to fix that. */
   #withoutAuthority(): string {
-    return this.#options.settings.isSuspended("acme")
+    return this.#options.settings.isQuarantined("acme")
       ? 'the setting acme is quarantined, because a revoked node changed it last; see "hypercore node review"'
       : 'no certificate authority is set; "hypercore settings set acme letsencrypt" sets one, and accepts its terms';
   }

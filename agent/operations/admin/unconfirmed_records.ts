@@ -62,16 +62,16 @@ export class UnconfirmedRecords {
         "it is not quarantined, and workloads may be using it; remove or replace it with the command that created it";
       throw new RuntimeError("precondition", `Cannot discard "${inForce.item.subject}": ${reason}`);
     }
-    const suspended = chosen.filter(({ item }) => item.suspended);
-    for (const { item, records } of suspended) {
+    const quarantined = chosen.filter(({ item }) => item.suspended);
+    for (const { item, records } of quarantined) {
       const { discardRefusal } = subjectOf(records[0], this.#options);
       if (discardRefusal === undefined) continue;
       throw new RuntimeError("precondition", `Cannot discard "${item.subject}": ${discardRefusal}`);
     }
     await Promise.all(
-      suspended.flatMap(({ records }) => records).map(({ key }) => this.#options.records.remove(key)),
+      quarantined.flatMap(({ records }) => records).map(({ key }) => this.#options.records.remove(key)),
     );
-    return suspended.map(({ item }) => item);
+    return quarantined.map(({ item }) => item);
   }
 
   #of(node: string): Found[] {
@@ -100,7 +100,7 @@ export class UnconfirmedRecords {
       if (nodeId === undefined) continue;
       const { subject, detail } = subjectOf(record, this.#options);
       const key = `${nodeId} ${subject}`;
-      const item = { node: nodeId, subject, detail, suspended: records.writers.isSuspended(record) };
+      const item = { node: nodeId, subject, detail, suspended: records.writers.isQuarantined(record) };
       if (!found.has(key)) found.set(key, { nodeId, item, records: [] });
       found.get(key)!.records.push(record);
     }

@@ -168,7 +168,7 @@ export class Coordinator implements AsyncDisposable {
   /** Whether this node makes the periodic backups. */
   get #isResponsible(): boolean {
     const { offsiteRecords, nodeId } = this.#options;
-    return offsiteRecords.settings() !== undefined && this.nodeId === nodeId && !offsiteRecords.isSuspended;
+    return offsiteRecords.settings() !== undefined && this.nodeId === nodeId && !offsiteRecords.isQuarantined;
   }
 
   /**

@@ -85,7 +85,7 @@ export class Offsite {
     const settings = offsiteRecords.settings();
     if (settings === undefined) return undefined;
     const { url, volumesAtMs, ...progress } = offsiteRecords.progress(settings.target);
-    const problem = offsiteRecords.isSuspended ? QUARANTINED : progress.problem;
+    const problem = offsiteRecords.isQuarantined ? QUARANTINED : progress.problem;
     const [everyMs, setAtMs] = [settings.everySeconds * 1000, Number(settings.setAtMs)];
     const completeAtMs = Number(progress.completeAtMs) || undefined;
     const isLate = Math.abs(scheduleClock() - (completeAtMs ?? setAtMs)) > 2 * everyMs;

@@ -43,7 +43,7 @@ export class OffsiteRecords {
    * Whether the settings are quarantined because a revoked node wrote them. Nothing is backed up then,
    * because the target may belong to an attacker.
    */
-  get isSuspended(): boolean {
+  get isQuarantined(): boolean {
     return this.#revokedWriter !== undefined;
   }
 
@@ -54,7 +54,7 @@ export class OffsiteRecords {
 
   /** Throws `precondition` if the settings are quarantined. `action` follows "Cannot" in the message. */
   requireConfirmed(action: string): void {
-    if (this.isSuspended) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
+    if (this.isQuarantined) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
   }
 
   /** Like {@linkcode settings}, but throws `not-found` without a target. `action` follows "Cannot" in the message. */

@@ -48,8 +48,8 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     return versions.get(digest)!;
   };
   // Skip quarantined image names, because a recovery would release them from quarantine.
-  for (const { name, digest, isSuspended } of imageRecords.list()) {
-    if (!isSuspended) versionOf(digest, name).names.push(name);
+  for (const { name, digest, isQuarantined } of imageRecords.list()) {
+    if (!isQuarantined) versionOf(digest, name).names.push(name);
   }
   const useImage = ({ imageRef, imageDigest }: ImageVersion, isNeeded: boolean) => {
     const loaded = imageRecords.get(imageRef);
@@ -59,7 +59,7 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     // Record a name for each repository. Several repositories can have the same version, for example two
     // services built from one Dockerfile.
     const name = versionName(imageRef, version.digest);
-    const isNamed = version.digest === loaded.digest && !loaded.isSuspended;
+    const isNamed = version.digest === loaded.digest && !loaded.isQuarantined;
     if (!isNamed && !version.names.includes(name)) version.names.push(name);
   };
   const use = (request: VmSpawnRequest, isNeeded: boolean) => {

@@ -12,7 +12,7 @@ import { versionName } from "../../storage/images/image_records.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
 import type { Belongings, User } from "./core/removal_plan.ts";
-import { isSuspended, observe } from "../../scheduling/apps/core/problems.ts";
+import { isStoppedInPlace, observe } from "../../scheduling/apps/core/problems.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
 /** Returns what this node has, after it has caught up with the live members. Throws if one of them does not answer. */
@@ -94,7 +94,7 @@ function stoppedMemberOf(
   if (replica === undefined) return undefined;
   const observed = observe(core.replicas(replica.application), apps.rollout(replica.application)?.value);
   const member = apps.otherMembers(replica, storage.registers.records).find(({ id }) =>
-    isSuspended(id, observed)
+    isStoppedInPlace(id, observed)
   );
   return member && replicaName({ ...replica, service: member.release.service!.name, slot: member.slot });
 }

@@ -35,7 +35,7 @@ import { lastComplete } from "./core/partial_revision.ts";
 import { replicaCount, survivorsOf } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import {
-  isSuspended,
+  isStoppedInPlace,
   observe,
   type Observed,
   type Problem,
@@ -144,7 +144,7 @@ export class AppStates {
       image: template.imageRef,
       replicas: replicaIds.length,
       ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
-      stopped: replicaIds.filter((id) => isSuspended(id, observed)).length,
+      stopped: replicaIds.filter((id) => isStoppedInPlace(id, observed)).length,
       workloadIds: replicaIds,
       volumes: Object.fromEntries([
         ...primaries.map(({ name, nodeName }) => [name, nodeName]),

@@ -158,9 +158,9 @@ export class ImageChoice {
         { template },
       ) => [template!.imageRef, template!.imageDigest]),
     );
-    for (const { name, digest, isSuspended, isFromAdmin } of this.#options.imageRecords.list()) {
+    for (const { name, digest, isQuarantined, isFromAdmin } of this.#options.imageRecords.list()) {
       const image = name.replace(/:latest$/, "");
-      const isTrusted = !isSuspended && (isFromAdmin || !isAdmin || digests.get(image) === digest);
+      const isTrusted = !isQuarantined && (isFromAdmin || !isAdmin || digests.get(image) === digest);
       digests.set(image, isTrusted ? digest : "");
     }
     return Object.fromEntries(

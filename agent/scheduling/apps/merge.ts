@@ -10,7 +10,7 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { commonDirectory, writtenDirectories } from "../../spec/directories.ts";
 import { applicationAddresses } from "./check_application.ts";
 import { sharesMounts } from "./core/start_plan.ts";
-import { isSuspended, type Observed } from "./core/problems.ts";
+import { isStoppedInPlace, type Observed } from "./core/problems.ts";
 
 /** The services of an application after a merge. */
 export interface Merged {
@@ -100,7 +100,7 @@ export function orphanProblem(
 export function runningServices(releases: readonly ServiceRelease[], observed: Observed): string[] {
   const runs = (id: string) => {
     const workload = observed.instances.get(id)?.workload;
-    return !observed.completedIds.includes(id) && !isSuspended(id, observed) &&
+    return !observed.completedIds.includes(id) && !isStoppedInPlace(id, observed) &&
       !(workload && hasEnded(workload));
   };
   return releases.filter(({ replicaIds }) => replicaIds.some(runs)).map(({ service }) => service!.name);

@@ -222,7 +222,7 @@ export function openApps(options: AppsOptions): Apps {
     core,
     volumeRecords,
     isCutOff: (path, home) =>
-      home.nodeId === nodeId && options.volumes.copies.covers?.isCutOff(path) === true,
+      home.nodeId === nodeId && options.volumes.copies.managedDirectories?.isCutOff(path) === true,
   });
   const appsView = new LiveAppsView({
     nodeId,

@@ -75,7 +75,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   /** The name of the node on which each service should start, by service name. */
   sourceNodes?: ReadonlyMap<string, string>;
   /** Set if the deployed project's directory is a managed directory with mirrors. */
-  covered?: ManagedProject;
+  managed?: ManagedProject;
   /** The volumes that will be moved before the rollout. */
   left?: readonly LeftGroup[];
 }
@@ -132,8 +132,8 @@ export class Preflight {
         `service "${idle.service!.name}": no schedulable node meets its constraints`,
       );
     }
-    if (subject.covered !== undefined) {
-      await this.#requireFailover(application, { ...subject, covered: subject.covered });
+    if (subject.managed !== undefined) {
+      await this.#requireFailover(application, { ...subject, managed: subject.managed });
     }
     const turnover = await this.#turnover(application, subject);
     if (turnover.starts.length === 0) {
@@ -155,13 +155,13 @@ export class Preflight {
     for (;;) {
       await Promise.all(
         unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
-          const { room, usedMemoryMib, sharedData = [], warnings } = await this.#survey(nodeId, {
+          const { capacity, usedMemoryMib, sharedData = [], warnings } = await this.#survey(nodeId, {
             ...turnover,
             vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
             pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
             signal: subject.signal,
           });
-          if (room !== undefined) freeCapacities.set(nodeId, room);
+          if (capacity !== undefined) freeCapacities.set(nodeId, capacity);
           // Ignore the measured memory use if all old replicas stop first. Such an update adds no load, and
           // may be the fix for a node that is out of memory.
           if (turnover.ending.length < turnover.replaced.length) Object.assign(usedMib, usedMemoryMib);
@@ -230,10 +230,10 @@ export class Preflight {
    */
   async #requireFailover(
     application: string,
-    { covered, key, value, action, signal }: Subject & { covered: ManagedProject },
+    { managed, key, value, action, signal }: Subject & { managed: ManagedProject },
   ): Promise<void> {
     const { store, core, nodeId } = this.#options;
-    const requests = covered.services.map((service) => {
+    const requests = managed.services.map((service) => {
       const release = value.services.find((each) => each.service === service)!;
       const request = replicaRequest({ id: "", slot: 1, release }, {
         application,
@@ -242,7 +242,7 @@ export class Preflight {
       });
       return withoutSecrets(withoutVolumes(request));
     });
-    const others = covered.services.flatMap(needsOfNode).length === 0
+    const others = managed.services.flatMap(needsOfNode).length === 0
       ? []
       : core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
     const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
@@ -254,8 +254,8 @@ export class Preflight {
         : undefined;
       return requests.map((_, index) => answer?.verdicts[index].refusal ?? "");
     }));
-    const isNew = !store.folders(application).volumes.some(({ volume }) => volume === covered.volume);
-    const problem = failoverProblem(covered, { refusals, isNew });
+    const isNew = !store.folders(application).volumes.some(({ volume }) => volume === managed.volume);
+    const problem = failoverProblem(managed, { refusals, isNew });
     if (problem !== undefined) throw refusal(action, "precondition", problem);
   }
 
@@ -371,7 +371,7 @@ export class Preflight {
     options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
   ): Promise<
     {
-      room?: FreeCapacity;
+      capacity?: FreeCapacity;
       usedMemoryMib?: Record<string, number>;
       sharedData?: SharedData[];
       warnings: string[];
@@ -410,7 +410,7 @@ export class Preflight {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
         }
       }
-      return { room: freeCapacityOf(answer), usedMemoryMib: answer.usedMemoryMib, sharedData, warnings };
+      return { capacity: freeCapacityOf(answer), usedMemoryMib: answer.usedMemoryMib, sharedData, warnings };
     } catch (error) {
       signal?.throwIfAborted();
       for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));

@@ -81,11 +81,11 @@ async function moveAll(
 /** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
 function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
   const respawns = membership.self.tags[TAG.respawn] !== undefined;
-  return manager.list().filter(({ id, spec, record: { request, isSuspended } }) => {
+  return manager.list().filter(({ id, spec, record: { request, isStoppedInPlace } }) => {
     const replica = request.replica ?? apps.adopted({ id, name: spec.name });
     const failover = decideFailover({ ...request, replica }, {
       isMirrored: manager.isMirrored({ spec }),
-      status: isSuspended ? "stopped" : "running",
+      status: isStoppedInPlace ? "stopped" : "running",
       respawns,
     });
     // A job that moves would run twice.

@@ -87,7 +87,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       }
       // Block access to the managed directories until the hold is in place. From then on, the hold keeps the
       // volumes from being mounted at their paths.
-      using _sealed = await volumes.copies.covers?.sealPlain(names);
+      using _sealed = await volumes.copies.managedDirectories?.sealPlain(names);
       return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },
     renew({ id, generation, leaseMs }, context) {

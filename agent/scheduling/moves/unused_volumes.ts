@@ -28,7 +28,7 @@ export async function sendUnused(names: readonly string[], options: SendOptions)
   if (used !== undefined) throw refusal(used, "it is in use");
   for (const name of names) copies.reserved.set(name, BEING_SENT);
   try {
-    using _sealed = await copies.covers?.sealPlain(names);
+    using _sealed = await copies.managedDirectories?.sealPlain(names);
     const receiver = network.client(TransferService, to);
     for (const [isMirrored, volumes] of Map.groupBy(described, ({ isMirrored }) => isMirrored)) {
       await receiver.take({ volumes }, { signal, timeoutMs: 0, headers: onBehalfOf(by) });

@@ -63,16 +63,16 @@ export class Eligibility implements GroupEligibility {
       this.ofEach(requests, asked),
       this.#lackOfFiles(requests, asked),
     ]);
-    const room = { milliCpus: answer.freeMilliCpus, memoryBytes: Number(answer.freeMemoryBytes) };
+    const capacity = { milliCpus: answer.freeMilliCpus, memoryBytes: Number(answer.freeMemoryBytes) };
     const needs = { milliCpus: 0, memoryBytes: 0 };
     for (const request of requests) {
       needs.milliCpus += reservedMilliCpus(request);
       needs.memoryBytes += allocatedMib(request) * 2 ** 20;
     }
-    const hasCapacity = needs.milliCpus <= room.milliCpus && needs.memoryBytes <= room.memoryBytes;
+    const hasCapacity = needs.milliCpus <= capacity.milliCpus && needs.memoryBytes <= capacity.memoryBytes;
     const refusal = answer.verdicts.find(({ refusal }) => refusal !== "")?.refusal ?? lack ??
       (hasCapacity ? undefined : "it has no capacity for all services that share the volumes");
-    return { refusal, needs, room };
+    return { refusal, needs, capacity };
   }
 
   /**

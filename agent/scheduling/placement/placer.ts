@@ -270,14 +270,14 @@ export class Placer {
     const round = await this.#round(request, { ...options, nodes, isSure: true });
     const { groupMemberRequests, to, signal } = options;
     const hasChoice = nodes.length > 1 && to === undefined;
-    const room = new GroupCapacity(round, {
+    const capacity = new GroupCapacity(round, {
       companions: groupMemberRequests ?? (hasChoice ? plannedGroupMembers(request, this.#options.apps) : []),
       isRequired: groupMemberRequests !== undefined,
       offer: async (each, to) => (await this.choose(each, { to, isFollowing: true, signal })).response.offer,
       signal,
     });
     try {
-      return await this.#tryNodes(round, { ...options, room });
+      return await this.#tryNodes(round, { ...options, capacity });
     } catch (error) {
       options.signal?.throwIfAborted();
       const isOnce = request.job !== undefined || options.directoryLock !== undefined;
@@ -294,14 +294,14 @@ export class Placer {
 
   async #tryNodes(
     round: Round,
-    { room, directoryLock, ...options }: PlaceOptions & {
-      room: GroupCapacity;
+    { capacity, directoryLock, ...options }: PlaceOptions & {
+      capacity: GroupCapacity;
       directoryLock?: AsyncDisposable;
     },
   ): Promise<Placed> {
     const { request } = round;
     for (;;) {
-      const nodeId = await room.next();
+      const nodeId = await capacity.next();
       options.onTry?.(nodeId);
       const use = directoryLock === undefined
         ? undefined

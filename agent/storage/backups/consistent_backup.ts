@@ -268,7 +268,7 @@ class Capture {
 
   async #managedDirectories(): Promise<VolumeSource[]> {
     const paths = await Promise.all(
-      this.#directories.map(({ volume }) => this.#options.volumes.copies.covers?.pathsOf(volume)),
+      this.#directories.map(({ volume }) => this.#options.volumes.copies.managedDirectories?.pathsOf(volume)),
     );
     return this.#directories.filter((_, at) => paths[at]?.length);
   }

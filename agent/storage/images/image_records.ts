@@ -20,7 +20,7 @@ export type LoadedImage = Omit<ImageRecord, "$typeName">;
 /** A loaded image, and whether its name is quarantined. */
 export interface NamedImage extends LoadedImage {
   /** Whether a revoked node wrote the record. The name then cannot be used, but the image is kept for workloads that refer to its digest. */
-  isSuspended: boolean;
+  isQuarantined: boolean;
 }
 
 /**
@@ -46,7 +46,7 @@ export class ImageRecords {
    */
   resolve(reference: string): string | undefined {
     const image = this.get(reference);
-    if (!image?.isSuspended) return image?.digest;
+    if (!image?.isQuarantined) return image?.digest;
     throw new RuntimeError(
       "precondition",
       `Cannot use image "${reference}": its name is quarantined, because a revoked node set it; load it again, or see "hypercore node review"`,
@@ -84,7 +84,7 @@ export class ImageRecords {
 
   #decode({ key, value }: StoredRecord): NamedImage | undefined {
     return value &&
-      { ...fromBinary(ImageRecordSchema, value), isSuspended: this.#records.get(key) === undefined };
+      { ...fromBinary(ImageRecordSchema, value), isQuarantined: this.#records.get(key) === undefined };
   }
 }
 

@@ -112,7 +112,7 @@ Deno.test("in a large cluster a few nodes are asked for an image, and further on
     stack.use(await startPeer({ nodeId, directory, routes }));
   }
   const own = stack.use(await startPeer({ nodeId: "own", directory }));
-  const loaded = { name: "app", digest: DIGEST, nodeId: "loader", nodeName: "loader", isSuspended: false };
+  const loaded = { name: "app", digest: DIGEST, nodeId: "loader", nodeName: "loader", isQuarantined: false };
   const images = new MemberImages({
     nodeId: "own",
     core: { lockManagers: () => ranked, lifeOf: (id) => id === "dead" ? "failed" : "live", list: () => [] },

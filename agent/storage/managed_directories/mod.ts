@@ -195,11 +195,11 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     );
   }
 
-  uncover(name: string): void {
+  unmountLive(name: string): void {
     using _ban = this.#reconciler.ban([name]);
     for (const managed of this.#known.filter(({ volume }) => volume === name)) {
       try {
-        this.#mounts.uncover(managed);
+        this.#mounts.unmountLive(managed);
       } catch (error) {
         this.#report(managed, error);
       }

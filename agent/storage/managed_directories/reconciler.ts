@@ -106,7 +106,7 @@ export class Reconciler {
     if (live && source && isCurrent(live, { source, table })) {
       return mounts.setUnbindable(live, this.#barsDocker);
     }
-    if (live !== undefined) mounts.uncover(managed);
+    if (live !== undefined) mounts.unmountLive(managed);
     this.leased.delete(id);
     if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(managed, volume);
   }

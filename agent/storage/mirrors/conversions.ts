@@ -57,7 +57,7 @@ export class Conversions {
     if (!mount.isOpen) return false;
     // Check the file system's size. The image grows before its file system does, so the image's size does not
     // show that a resize is complete.
-    const state = await mount.copy.holder.fileSystem();
+    const state = await mount.copy.primary.fileSystem();
     return state !== undefined && !state.isDamaged && state.filledBytes < sizeBytes;
   }
 
@@ -108,7 +108,7 @@ export class Conversions {
       if (await this.insufficientMode() === undefined || !isUnused()) return;
       await this.#turn.run(async () => {
         // Throws while a program of the node is writing to the managed directory, whose open files the unmount would make fail.
-        using _sealed = await directories.covers?.seal([name]);
+        using _sealed = await directories.managedDirectories?.seal([name]);
         await this.#remount();
       });
     } finally {
@@ -122,7 +122,7 @@ export class Conversions {
    */
   async insufficientMode(): Promise<"ordered" | "of-0.4.0" | undefined> {
     const mount = this.#mount;
-    const state = mount.isOpen ? await mount.copy.holder.fileSystem() : undefined;
+    const state = mount.isOpen ? await mount.copy.primary.fileSystem() : undefined;
     if (state === undefined || state.isDamaged || suffices(state.dataMode, mount.wantedDataMode)) {
       return undefined;
     }
@@ -182,7 +182,7 @@ export class Conversions {
       throw failure(`${reasonOf(error)}; its node keeps trying`);
     });
     if (!isGrown) await pause(() => this.#remount());
-    if (((await mount.copy.holder.fileSystem())?.filledBytes ?? 0) >= sizeBytes) return;
+    if (((await mount.copy.primary.fileSystem())?.filledBytes ?? 0) >= sizeBytes) return;
     this.#failedGrowth = failure(
       `its file system has not grown; the log of node "${mount.value.holderName}" has the reason`,
     );
@@ -210,19 +210,19 @@ export class Conversions {
     await files.create(nextCopy(register, primary.copyId), { sizeBytes });
     let isProposed = false;
     try {
-      const { holder } = mount.copy;
+      const { primary: primaryCopy } = mount.copy;
       using operation = operations.begin(name, { kind: "conversion", totalBytes: dataBytes });
-      using copy = holder.copyFiles("in", dir, { onProgress: operation.report });
+      using copy = primaryCopy.copyFiles("in", dir, { onProgress: operation.report });
       if (pause !== UNUSED) {
         // Unmounting after this pass drops the files from the kernel's cache, so that the unmount during the
         // pause is fast.
         await this.#fillImage(copy.prepare);
-        await holder.mount([]);
+        await primaryCopy.mount([]);
         // Verify that the register can be changed before pausing. Without a majority of voters, the workloads
         // could not start again.
         await mount.change(amend(primary, {}));
       }
-      using _sealed = await directories.covers?.seal([name]);
+      using _sealed = await directories.managedDirectories?.seal([name]);
       await pause(async () => {
         await this.#fillImage(copy.finish);
         await this.#remount(async () => {
@@ -243,18 +243,18 @@ export class Conversions {
   /** Runs one copy pass into the new disk image, and leaves the image unmounted. */
   async #fillImage(pass: (signal: AbortSignal) => Promise<void>): Promise<void> {
     const { store, signal } = this.#context;
-    const { name, directory, copy: { holder } } = this.#mount;
+    const { name, directory, copy: { primary: primaryCopy } } = this.#mount;
     const failure = (reason: string) => refusal(name, { action: "convert", reason });
     if (!await exists(directory.data)) {
       if ((await store.get(name))?.workload !== "") throw failure("its data is missing");
-      return void await holder.unmount();
+      return void await primaryCopy.unmount();
     }
-    if (await holder.fileSystem() === undefined) await holder.mount([]);
+    if (await primaryCopy.fileSystem() === undefined) await primaryCopy.mount([]);
     // Flush periodically to detect a stall. Nothing else supervises this mount, whose writes would otherwise
     // hang forever.
-    const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => holder.flush(signal) };
-    await guarded(pass, { checks: [this.#spaceCheck, flush], unblock: () => holder.abort(), signal });
-    if (!await holder.unmount()) throw failure("its copy cannot be written");
+    const flush = { everyMs: FLUSH_CHECK_MS, check: (signal: AbortSignal) => primaryCopy.flush(signal) };
+    await guarded(pass, { checks: [this.#spaceCheck, flush], unblock: () => primaryCopy.abort(), signal });
+    if (!await primaryCopy.unmount()) throw failure("its copy cannot be written");
   }
 
   /** A periodic check that aborts a conversion before it uses up the disk reserve that the workloads need. */
@@ -275,7 +275,7 @@ export class Conversions {
     const pass = { checks: [this.#spaceCheck], signal: scope.signal };
     const totalBytes = (await imageUsage(directory.data))?.bytes;
     using operation = this.#context.operations.begin(mount.name, { kind: "conversion", totalBytes });
-    using copy = mount.copy.holder.copyFiles("out", directory.plain, { onProgress: operation.report });
+    using copy = mount.copy.primary.copyFiles("out", directory.plain, { onProgress: operation.report });
     let isProposed = false;
     try {
       await makeDirectory(directory.plain);
@@ -283,7 +283,7 @@ export class Conversions {
         await guarded(copy.prepare, pass);
         await mount.change(amend(primary, {}));
       }
-      using _sealed = await this.#context.directories.covers?.seal([mount.name]);
+      using _sealed = await this.#context.directories.managedDirectories?.seal([mount.name]);
       await pause(async () => {
         await guarded(copy.finish, pass);
         pass.signal.throwIfAborted();

@@ -251,7 +251,7 @@ export class CopyFiles {
 
   /** Aborts the mount of a copy immediately, if it is mounted. Pending writes then fail. */
   async abortMount(id: string): Promise<void> {
-    if (this.#files.has(id)) await this.get(id).holder.abort();
+    if (this.#files.has(id)) await this.get(id).primary.abort();
     else await this.#options.blocks.abort(id);
   }
 

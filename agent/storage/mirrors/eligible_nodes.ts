@@ -29,7 +29,7 @@ export interface EligibilityAnswer {
   refusal?: string;
   /** The resources that the workloads reserve together. `room` is the node's free capacity. */
   needs: Capacity;
-  room: Capacity;
+  capacity: Capacity;
 }
 
 /** Asks other nodes whether they could run this node's workloads. */
@@ -137,9 +137,11 @@ export class EligibleNodes {
     if (eligible !== undefined && this.#refusal(group, { nodeId: id, eligible }) === undefined) {
       return candidate;
     }
-    const hasCapacity = (room?: Capacity) =>
-      eligible && room && this.#hasCapacity(group, { nodeId: id, needs: eligible.needs, room });
-    const graceMs = hasCapacity(formerCapacity) && !hasCapacity(eligible?.room) ? CROWDED_MS : INELIGIBLE_MS;
+    const hasCapacity = (capacity?: Capacity) =>
+      eligible && capacity && this.#hasCapacity(group, { nodeId: id, needs: eligible.needs, capacity });
+    const graceMs = hasCapacity(formerCapacity) && !hasCapacity(eligible?.capacity)
+      ? CROWDED_MS
+      : INELIGIBLE_MS;
     return {
       ...candidate,
       isEligible: false,
@@ -163,7 +165,7 @@ export class EligibleNodes {
       log.info("a node would not be able to take over mirrored volumes", { node: nodeId, of: key, reason });
     }
     const formerCapacity = eligible && reason === undefined
-      ? eligible.room
+      ? eligible.capacity
       : answers.get(nodeId)?.formerCapacity;
     answers.set(nodeId, { eligible, askedMs, ineligibleMs, formerCapacity });
   }
@@ -194,7 +196,7 @@ export class EligibleNodes {
       );
     const isShort = (kind: keyof Capacity) =>
       eligible.needs[kind] > 0 &&
-      [eligible, ...rivals].reduce((sum, { needs }) => sum + needs[kind], 0) > eligible.room[kind];
+      [eligible, ...rivals].reduce((sum, { needs }) => sum + needs[kind], 0) > eligible.capacity[kind];
     return !isShort("milliCpus") && !isShort("memoryBytes");
   }
 }

@@ -13,7 +13,10 @@ import {
 } from "./eligible_nodes.ts";
 
 const NODE = { id: "pi", name: "pi", isEligible: true, isIneligible: false, hasGroup: false };
-const CAPACITY_FOR_TWO = { needs: { milliCpus: 0, memoryBytes: 2 }, room: { milliCpus: 0, memoryBytes: 5 } };
+const CAPACITY_FOR_TWO = {
+  needs: { milliCpus: 0, memoryBytes: 2 },
+  capacity: { milliCpus: 0, memoryBytes: 5 },
+};
 
 /** Returns a function that asks the node about a group, and tells what follows. */
 function judgeBy(ofGroup: () => Promise<EligibilityAnswer>) {
@@ -52,7 +55,7 @@ Deno.test("the groups of a node share the room of their mirror", async () => {
 Deno.test("a mirror outlasts a passing lack of room, but not a service that has outgrown it", async () => {
   using time = new FakeTime();
   const rows = [
-    [{ room: { milliCpus: 0, memoryBytes: 1 } }, CROWDED_MS],
+    [{ capacity: { milliCpus: 0, memoryBytes: 1 } }, CROWDED_MS],
     [{ needs: { milliCpus: 0, memoryBytes: 6 } }, INELIGIBLE_MS],
   ] as const;
   for (const [change, graceMs] of rows) {

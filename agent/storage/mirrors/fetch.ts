@@ -110,7 +110,7 @@ export class Fetch {
     const mount = this.#mount;
     using operation = this.#context.operations.begin(mount.name, { kind: "catch-up" });
     const dataBytes = options.dataBytes ?? (await mount.copy.usage()).allocatedBytes;
-    await mount.copy.holder.fetch(mount.peer(this.#mirror), {
+    await mount.copy.primary.fetch(mount.peer(this.#mirror), {
       ...options,
       dataBytes,
       onProgress: operation.report,

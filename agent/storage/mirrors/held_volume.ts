@@ -260,7 +260,7 @@ export class HeldVolume {
     if (!mount.isOpen) return await this.#reopen();
     this.#shortSinceMs = undefined;
     try {
-      if (mount.copy.holder.isIdle() && performance.now() < this.#healthyUntilMs) return;
+      if (mount.copy.primary.isIdle() && performance.now() < this.#healthyUntilMs) return;
       this.#healthyUntilMs = 0;
       const state = await mount.dropFailedMirrors();
       this.hasDiskFailed = state?.kind === "disk-hangs" || (state?.kind === "disk-failed" && !state.isFull);
@@ -292,7 +292,7 @@ export class HeldVolume {
         (isShort || performance.now() - this.#servedMs > MAX_WAIT_MS);
       const isHopeless = isShort && this.#hasLostNeededMirror();
       // The supervision can fail while writes go on, for example in a starved agent or without a majority.
-      const isOver = isHopeless || (hasWaited && await mount.copy.holder.unansweredMs() > MAX_WAIT_MS);
+      const isOver = isHopeless || (hasWaited && await mount.copy.primary.unansweredMs() > MAX_WAIT_MS);
       if (isOver && this.isHeld) {
         if (isShort && !isHopeless) this.#shortSinceMs = this.#servedMs;
         await this.#restart(reason);
@@ -425,7 +425,7 @@ export class HeldVolume {
     if (isLow !== undefined && isLow !== mount.value.mirroring!.isNearlyFull) {
       await mount.change(amend(mount.primary, { isNearlyFull: isLow }));
     }
-    const isDamaged = mount.isOpen ? (await mount.copy.holder.fileSystem())?.isDamaged : undefined;
+    const isDamaged = mount.isOpen ? (await mount.copy.primary.fileSystem())?.isDamaged : undefined;
     if (isDamaged !== undefined && isDamaged !== mount.value.mirroring!.isDamaged) {
       await mount.change(amend(mount.primary, { isDamaged }));
     }

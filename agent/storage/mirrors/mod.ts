@@ -246,7 +246,7 @@ function mirroredVolumes(
 ): MirroredVolumes {
   const primaryOf = (name: string) => {
     const mount = held.find(name)?.mount;
-    return mount?.isOpen ? mount.copy.holder : undefined;
+    return mount?.isOpen ? mount.copy.primary : undefined;
   };
   return {
     check: (request) => settings.check(request),

@@ -233,7 +233,7 @@ export class Repairs {
         onProgress: operation.report,
         signal: scope.signal,
       };
-      const blocks = await mount.copy.holder.compare(mount.peer(mirror), pass);
+      const blocks = await mount.copy.primary.compare(mount.peer(mirror), pass);
       differences.set(mirror.id, blocks);
       await mount.change(recordComparison(primary, { id: mirror.id, isEqual: blocks.length === 0 }));
     }
@@ -280,7 +280,7 @@ export class Repairs {
   #awaitsStop(id: string): boolean {
     const mount = this.#mount;
     const role = this.#movePeer?.role ?? "destination";
-    return role === "destination" && isSingleImage(mount.value) && mount.copy.holder.hasResynced(id);
+    return role === "destination" && isSingleImage(mount.value) && mount.copy.primary.hasResynced(id);
   }
 
   #resetBackoff(): void {
@@ -475,7 +475,7 @@ export class Repairs {
         signal: scope.signal,
       };
       do {
-        await mount.copy.holder.catchUp(mount.peer(copy), options);
+        await mount.copy.primary.resync(mount.peer(copy), options);
         this.#context.resyncs.end(copy.id);
         const isListed = () => copiesOf(mount.value).some(({ id }) => id === copy.id);
         while (isListed() && this.#awaitsStop(copy.id)) await sleep(POLL_MS, scope.signal);

@@ -52,24 +52,24 @@ export class RestoredImages implements ImageRestores {
       ? firstSize(dataBytes, [await files.freeBytes(), mirroring.sizeBytes || Infinity])
       : Math.max(mirroring.sizeBytes, leastSize(dataBytes));
     await using draft = files.openDraft(dir);
-    const { copy, copy: { holder } } = draft;
+    const { copy, copy: { primary } } = draft;
     await copy.create({ sizeBytes });
     const check = async () => {
-      const reason = await this.#problemOf(holder).catch(reasonOf);
+      const reason = await this.#problemOf(primary).catch(reasonOf);
       if (reason !== undefined) throw refusal(name, { action: "restore", reason });
     };
     await guarded(async (signal) => {
       // An epoch before the volume's history, so that the mirrors of an abandoned image do not count as diverged.
-      await holder.mount([], { mountId: randomId(), epoch: 0 });
-      await holder.bind(`${dir}/data`);
+      await primary.mount([], { mountId: randomId(), epoch: 0 });
+      await primary.bind(`${dir}/data`);
       await content.fill(dir, signal);
-      await holder.flush(signal);
+      await primary.flush(signal);
     }, {
       checks: [{ everyMs: WATCH_MS, check }],
-      unblock: () => holder.abort(),
+      unblock: () => primary.abort(),
       signal: this.#context.signal,
     });
-    if (!await holder.unmount()) {
+    if (!await primary.unmount()) {
       throw refusal(name, { action: "restore", reason: "its new disk image cannot be unmounted; try again" });
     }
     await writeAtomically(`${dir}/mirrored`, "");
@@ -117,7 +117,7 @@ export class RestoredImages implements ImageRestores {
       });
       try {
         await nodes.client(mirror.nodeId).create({ id: mirror.id, register }, { signal });
-        await draft.copy.holder.catchUp(mount.peer(mirror), {
+        await draft.copy.primary.resync(mount.peer(mirror), {
           bytesPerSecond: RESYNC_BYTES_PER_SECOND,
           isOutdated: true,
           dataBytes,

@@ -189,7 +189,7 @@ export class SettingsManager {
     }
     if (
       sizeBytes > 0 && hasImage(register) &&
-      (await files.get(register.copyId).holder.fileSystem())?.isDamaged
+      (await files.get(register.copyId).primary.fileSystem())?.isDamaged
     ) {
       throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
     }

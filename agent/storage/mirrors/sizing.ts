@@ -39,12 +39,12 @@ export class Sizing {
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
     // The disk of a missing copy may be full, and a growth would void its dirty bitmap.
     const mirrors = mirrorsInSync(value);
-    const state = await mount.copy.holder.fileSystem();
+    const state = await mount.copy.primary.fileSystem();
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);
     if (!isComplete || state === undefined || state.isDamaged) return;
     if (state.filledBytes < value.mirroring!.sizeBytes) return;
     // A growth that restarts the workloads, or ends a backup, waits while there is room.
-    const isHarmless = state.growsMounted && !mount.copy.holder.isSnapshotInUse;
+    const isHarmless = state.growsMounted && !mount.copy.primary.isSnapshotInUse;
     if (!isHarmless && !isNearlyFull(level)) return;
     const neededBytes = neededSpace({ sizeBytes, level });
     if (neededBytes > 0) await files.reclaim(neededBytes, value.copyId);

@@ -20,7 +20,7 @@ async function grows({ isSnapshotInUse, freeShare }: { isSnapshotInUse: boolean;
   const fileSystem = () => Promise.resolve({ filledBytes: sizeBytes, growsMounted: true });
   const mount = fake<VolumeMount>({
     value,
-    copy: { holder: { isSnapshotInUse, fileSystem } },
+    copy: { primary: { isSnapshotInUse, fileSystem } },
     change: () => Promise.resolve(value),
   });
   const context = fake<MirrorContext>({

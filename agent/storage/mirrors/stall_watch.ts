@@ -37,7 +37,7 @@ export class StallWatch implements Disposable {
   /** Marks the workloads at once, because the volume is about to be unmounted by force. Never throws. */
   async interrupted(cause: string): Promise<void> {
     // A mount that has failed may have no record of its heartbeats.
-    const waitedMs = await Promise.try(() => this.#mount.copy.holder.unansweredMs()).catch(() => Infinity);
+    const waitedMs = await Promise.try(() => this.#mount.copy.primary.unansweredMs()).catch(() => Infinity);
     this.#mark(cause, waitedMs < Infinity ? Math.max(0, waitedMs) : 0);
   }
 
@@ -52,7 +52,7 @@ export class StallWatch implements Disposable {
     // A new agent finds workloads on a mount that it has not opened yet.
     const isInherited = this.#wellMs === undefined && hasImage(mount.value);
     const isUsed = (mount.isOpen || isInherited) && this.#running().length > 0;
-    const unansweredMs = isUsed ? await mount.copy.holder.unansweredMs() : 0;
+    const unansweredMs = isUsed ? await mount.copy.primary.unansweredMs() : 0;
     if (unansweredMs < Infinity) this.#wellMs = Math.max(this.#wellMs ?? -Infinity, nowMs - unansweredMs);
     return nowMs - (this.#wellMs ??= nowMs);
   }

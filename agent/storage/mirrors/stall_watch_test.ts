@@ -15,7 +15,7 @@ async function firstStall(unansweredMs: number): Promise<Stall | undefined> {
       name: "data",
       isOpen: false,
       value: { copyId: "a", mirroring: { copies: [{ id: "a" }] } },
-      copy: { holder: { unansweredMs: () => Promise.resolve(unansweredMs) } },
+      copy: { primary: { unansweredMs: () => Promise.resolve(unansweredMs) } },
     }),
   );
   await watch.look();

@@ -178,7 +178,7 @@ export class VolumeMount {
         await (continued ? this.#mountCopy([], continued) : this.#mount());
       }
       this.#isUninterrupted = true;
-      await this.copy.holder.bind(directory.data);
+      await this.copy.primary.bind(directory.data);
       await this.#readDataPath();
       this.#mounted = new AbortController();
       await this.applySettings();
@@ -196,7 +196,7 @@ export class VolumeMount {
   async flush(signal?: AbortSignal): Promise<void> {
     if (!this.isOpen) return;
     using scope = this.whileOpen(signal);
-    await this.copy.holder.flush(scope.signal).catch((error) => {
+    await this.copy.primary.flush(scope.signal).catch((error) => {
       throw refusal(this.name, { action: "flush", reason: reasonOf(error), code: "unavailable" });
     });
   }
@@ -254,7 +254,7 @@ export class VolumeMount {
     const mirrors = mirrorsInSync(this.value);
     if (!this.isOpen || mirrors.length < 2) return;
     using scope = this.whileOpen();
-    await this.copy.holder.trackWrites(mirrors.map((each) => this.peer(each)), scope.signal);
+    await this.copy.primary.trackWrites(mirrors.map((each) => this.peer(each)), scope.signal);
   }
 
   /** Retries the writes that are blocked because this node's disk was full. */
@@ -283,7 +283,7 @@ export class VolumeMount {
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<boolean> {
     return this.#turn.runExclusive(async () => {
       signal.throwIfAborted();
-      if (!this.copy.holder.hasResynced(mirror.id)) return false;
+      if (!this.copy.primary.hasResynced(mirror.id)) return false;
       if (await this.#run(join(this.primary, mirror))) return true;
       throw this.#unavailable("a mirror has failed");
     });
@@ -299,7 +299,7 @@ export class VolumeMount {
       const { value } = this;
       const mirrors = mirrorsInSync(value);
       try {
-        return await this.copy.holder.grow(
+        return await this.copy.primary.grow(
           value.mirroring!.sizeBytes,
           mirrors.map((each) => this.peer(each)),
         );
@@ -326,7 +326,7 @@ export class VolumeMount {
     const { limitBytes } = this.value.mirroring!;
     if (!this.isOpen || !limitBytes || growsByItself(this.value)) return;
     try {
-      await this.copy.holder.limit(limitBytes);
+      await this.copy.primary.limit(limitBytes);
     } catch (error) {
       this.#context.note(`volume "${this.name}" can exceed its size: ${reasonOf(error)}`);
     }
@@ -335,7 +335,7 @@ export class VolumeMount {
   /** Makes the data path agree with the register. Silent mirrors stay; it returns their `drop`, which needs a verdict. */
   async #checkMirrors(): Promise<{ state?: PrimaryState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
-    const state = await this.copy.holder.check(STALL_MS);
+    const state = await this.copy.primary.check(STALL_MS);
     if (state.kind === "read-only") await this.#recordError();
     if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
     if (state.kind === "serving" && state.isGuess && performance.now() >= this.#reopenAtMs) {
@@ -367,7 +367,7 @@ export class VolumeMount {
 
   /** Reports whether the file system has had an error that no agent saw, as when the machine went down at once. */
   async #hasUnrecordedError(): Promise<boolean> {
-    if (isErrorOnRecord(this.value) || !await this.copy.holder.hasErrors()) return false;
+    if (isErrorOnRecord(this.value) || !await this.copy.primary.hasErrors()) return false;
     // An interrupted fetch leaves the superblock of a mirror.
     return !(await this.copy.mirror.inspect()).stamp?.isIncomplete;
   }
@@ -474,7 +474,7 @@ export class VolumeMount {
     using scope = new AbortScope([], { timeoutMs: SLOW_MIRROR_MS });
     const { signal } = scope;
     try {
-      await this.copy.holder.catchUp(peer, {
+      await this.copy.primary.resync(peer, {
         bytesPerSecond: Infinity,
         fullPassMs: FULL_PASS_MS,
         onlyIfEqual: isDisputed(this.value, mirror.id),
@@ -503,7 +503,7 @@ export class VolumeMount {
         (signal) => this.#context.nodes.requireSpace(mirror, { dataBytes, signal }),
         scope,
       );
-      await this.copy.holder.catchUp(this.peer(mirror), {
+      await this.copy.primary.resync(this.peer(mirror), {
         bytesPerSecond: Infinity,
         isOutdated: !mirror.isInSync,
         onlyIfEqual: isDisputed(this.value, mirror.id),
@@ -539,7 +539,7 @@ export class VolumeMount {
 
   async #find(): Promise<PrimaryState["kind"]> {
     const hasFile = await this.#context.files.has(this.primary.copyId);
-    return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
+    return hasFile ? (await this.copy.primary.check(STALL_MS)).kind : "unmounted";
   }
 
   /** `isCleared` means that the witnesses have allowed to drop the last mirrors. Throws if the procedure returns a reason to wait. */
@@ -593,7 +593,7 @@ export class VolumeMount {
         return await this.#mountCopy(effect.mirrors, effect.identity);
       case "serve":
         this.#isUnfinished = true;
-        await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
+        await this.copy.primary.serve(effect.mirrors.map((each) => this.peer(each)));
         return await this.#readDataPath();
       case "unmount": {
         const isClean = await this.#unmount();
@@ -605,7 +605,7 @@ export class VolumeMount {
 
   #mountCopy(mirrors: readonly MirrorCopy[], identity: MountIdentity): Promise<void> {
     const peers = mirrors.map((each) => this.peer(each));
-    return this.copy.holder.mount(peers, identity, { dataMode: this.wantedDataMode });
+    return this.copy.primary.mount(peers, identity, { dataMode: this.wantedDataMode });
   }
 
   /** If the flush stalls, the volume stays open, so that its supervision can drop the mirror that is the cause. */
@@ -613,7 +613,7 @@ export class VolumeMount {
     const { isOpen, dataPath } = this;
     this.#endMount();
     try {
-      return await this.copy.holder.unmount();
+      return await this.copy.primary.unmount();
     } catch (error) {
       const hasStalled = error instanceof RuntimeError && error.code === "timeout";
       if (isOpen && hasStalled) [this.#mounted, this.dataPath] = [new AbortController(), dataPath];
@@ -622,7 +622,7 @@ export class VolumeMount {
   }
 
   async #readDataPath(): Promise<void> {
-    const found = await this.copy.holder.dataPath();
+    const found = await this.copy.primary.dataPath();
     if (found === undefined) return;
     const node = copiesOf(this.value).find(({ id }) => id === found.peerId)?.nodeName;
     const { kind } = found;

@@ -25,5 +25,5 @@ export interface ManagedDirectoryVolumes {
   /** Keeps shells that are still inside a volume from reading it, after it was set aside under another name. */
   evictShells(volume: StoredVolume, keptAs: string): Promise<void>;
   /** Lets the paths of a volume fail, because this node's copy is outdated. Never throws. */
-  uncover(name: string): void;
+  unmountLive(name: string): void;
 }

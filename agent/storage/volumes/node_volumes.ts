@@ -80,7 +80,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       store,
       fence,
       leaseMs,
-      users: () => [...users(), ...copies.covers?.users() ?? []],
+      users: () => [...users(), ...copies.managedDirectories?.users() ?? []],
       // A covered folder needs no time to stop, and is left to the fence.
       interrupt: (id, how) =>
         id.startsWith(MANAGED_DIRECTORY_PREFIX) ? Promise.resolve() : interrupt(id, how),
@@ -300,7 +300,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         content,
         mirroring: isImage ? mirroring ?? SINGLE_IMAGE : undefined,
         // Checked again, because another node may have created a volume with this name in the meantime.
-        whenFilled: () => this.#requireUnused(name),
+        whenRestored: () => this.#requireUnused(name),
       });
     };
     await copies.lock.run(name, () => copies.register({ ...volume, mirroring }, write));
@@ -425,16 +425,16 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /** Releases the covered folder of a volume of this node if it is empty, and the volume can be removed next. Throws like {@linkcode remove}. */
   async releaseEmpty({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
-    const { covers, cluster: { registers } } = this.copies;
-    if (covers === undefined || (await covers.pathsOf(name)).length === 0) return;
+    const { managedDirectories, cluster: { registers } } = this.copies;
+    if (managedDirectories === undefined || (await managedDirectories.pathsOf(name)).length === 0) return;
     const { value, isCurrent } = await registers.read(registers.records.get(id)!);
     if (!isCurrent) throw noMajority(value);
-    await covers.releaseEmpty(name);
+    await managedDirectories.releaseEmpty(name);
   }
 
   /** Throws `precondition` if a volume is a covered folder of any node, even of a lost one. Only the user's `rm` deletes those files. */
   async #requireUnmanaged(name: string): Promise<void> {
-    const { covers, cluster: { registers } } = this.copies;
+    const { managedDirectories, cluster: { registers } } = this.copies;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot remove volume "${name}": ${reason}`);
     for (const { application, node, folders, isLost } of registers.records.homes.all()) {
@@ -445,7 +445,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         : `delete its files there first, or keep them: ${adviseEndOfHome(node)}`;
       throw refuse(`it is the managed directory ${directory.path} on ${node}; ${wayOut}`);
     }
-    const [path] = await covers?.pathsOf(name) ?? [];
+    const [path] = await managedDirectories?.pathsOf(name) ?? [];
     if (path === undefined) return;
     throw refuse(
       `its node still has it mounted as the managed directory ${path}; as root there, run "hypercore volume remove ${path}", which deletes only that path`,
@@ -590,7 +590,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
     await this.#leases.require(volume);
     if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
-    this.copies.covers?.wake(name);
+    this.copies.managedDirectories?.wake(name);
   }
 
   /** Throws `precondition` if a member has, or may have, a volume with this name. */

@@ -160,7 +160,7 @@ export class Replacements {
   async offer(replacement: Replacement): Promise<Offer[]> {
     const { store, copies, nowMs } = this.#options;
     const { id, atMs, volumes } = replacement;
-    using _sealed = await copies.covers?.sealPlain(volumes.map(({ name }) => name));
+    using _sealed = await copies.managedDirectories?.sealPlain(volumes.map(({ name }) => name));
     const offers = await allDone(volumes.map(async (volume) => {
       const { name, copyId, image } = volume;
       const untilMs = Math.max(volume.untilMs, nowMs());

@@ -106,9 +106,9 @@ export class Restores {
           return await this.recover(others, whenCopied);
         }
         // Nested, so that each directory stays a draft until all are complete.
-        const whenFilled = () => this.recover(others, whenCopied);
+        const whenRestored = () => this.recover(others, whenCopied);
         const volume = { workload, target, name, copy, createdAtMs };
-        image = await createCopy(volume, { store, copies, content, mirroring, whenFilled });
+        image = await createCopy(volume, { store, copies, content, mirroring, whenRestored });
       }
       const value = {
         ...firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]),
@@ -131,7 +131,7 @@ export class Restores {
       try {
         const { volume } = await copies.require(name, { signal });
         if (volume.isMirrored) await copies.mirrors?.open(name);
-        return await copies.covers?.awaitLive(name, signal) ?? [];
+        return await copies.managedDirectories?.awaitLive(name, signal) ?? [];
       } catch (error) {
         signal.throwIfAborted();
         return [`volume "${name}" cannot be read: ${reasonOf(error)}`];
@@ -208,14 +208,14 @@ export class Restores {
 
 /**
  * Creates the directory of a copy atomically. The content goes straight into a disk image if `mirroring` asks for one and this node can store
- * it; that is returned. If `whenFilled` throws, nothing is left.
+ * it; that is returned. If `whenRestored` throws, nothing is left.
  */
 export async function createCopy(
   volume: StoredVolume,
-  { store, copies, content, mirroring = PLAIN, whenFilled }: Pick<RestoresOptions, "store" | "copies"> & {
+  { store, copies, content, mirroring = PLAIN, whenRestored }: Pick<RestoresOptions, "store" | "copies"> & {
     content: VolumeContent;
     mirroring?: Mirroring;
-    whenFilled?: () => Promise<void>;
+    whenRestored?: () => Promise<void>;
   },
 ): Promise<DiskImage | undefined> {
   const images = copies.mirrors?.images;
@@ -225,7 +225,7 @@ export async function createCopy(
     if (isImage) {
       image = await images.write(dir, { name: volume.name, content, mirroring });
     } else await content.fill(dir);
-    await whenFilled?.();
+    await whenRestored?.();
   }, { isSynced: isImage });
   return image;
 }

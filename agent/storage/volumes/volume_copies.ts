@@ -87,7 +87,7 @@ export class VolumeCopies implements AsyncDisposable {
   /** Set by agent/storage/mirrors before this node joins. */
   mirrors: MirroredVolumes | undefined;
   /** Set by agent/storage/mod.ts before this node joins. */
-  covers: ManagedDirectoryVolumes | undefined;
+  managedDirectories: ManagedDirectoryVolumes | undefined;
   readonly #options: VolumeCopiesOptions;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
@@ -275,7 +275,7 @@ export class VolumeCopies implements AsyncDisposable {
     const options = { signal: this.#closing.signal };
     const outdated = await this.lock.run(name, () => this.#checkOutdated(name), options);
     if (outdated === undefined) return;
-    this.covers?.uncover(name);
+    this.managedDirectories?.unmountLive(name);
     // First, because a process that waits for a write cannot end.
     if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
     // Without the lock, because the stop of a workload that has moved deletes its volumes.
@@ -297,9 +297,9 @@ export class VolumeCopies implements AsyncDisposable {
     while (await store.get(nameAt(name, atMs)) !== undefined) atMs += 1_000;
     const newName = nameAt(name, atMs);
     await this.lock.run(newName, async () => {
-      this.covers?.uncover(name);
+      this.managedDirectories?.unmountLive(name);
       await store.rename(name, newName);
-      await this.covers?.evictShells(volume, newName);
+      await this.managedDirectories?.evictShells(volume, newName);
       log.warn("an outdated copy of a volume is kept under another name", { name, newName });
       this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
       await this.#registerExisting({ ...volume, name: newName }).catch((error) => {
@@ -313,7 +313,7 @@ export class VolumeCopies implements AsyncDisposable {
   /** Deletes a copy. Its data is deleted in the background. The caller holds the lock of the name. */
   async discard(name: string): Promise<void> {
     const { store, log } = this.#options;
-    this.covers?.uncover(name);
+    this.managedDirectories?.unmountLive(name);
     const deleteData = await store.hide(name);
     deleteData().catch((error) =>
       log.error("cannot delete a copy of a volume", { name, reason: reasonOf(error) })

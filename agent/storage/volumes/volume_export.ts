@@ -36,7 +36,7 @@ export class VolumeExports {
       if (volume?.path === undefined) throw new Error(volume?.mirror?.problem ?? "its data is missing");
       if (this.#running.has(name)) throw new Error("another export of it is running");
       stack.adopt(this.#running.add(name), (running) => running.delete(name));
-      const paths = await this.#options.volumes.copies.covers?.pathsOf(name) ?? [];
+      const paths = await this.#options.volumes.copies.managedDirectories?.pathsOf(name) ?? [];
       const needsSnapshot = fromSnapshot || volume.usedBy !== undefined ||
         (volume.isMirrored && paths.length > 0);
       if (needsSnapshot) await this.#requireSnapshots(volume);

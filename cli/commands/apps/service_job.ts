@@ -118,17 +118,17 @@ export async function startServiceJob(
 async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interrupt }): Promise<void> {
   const { project, project: { application }, services, options, io } = job;
   const builds = buildsOf(services, project);
-  if (builds.length + mounts.images.length + mounts.unfilled.length === 0) return;
-  const unfilled = await planSeeding(mounts.unfilled, {
+  if (builds.length + mounts.images.length + mounts.unseeded.length === 0) return;
+  const unseeded = await planSeeding(mounts.unseeded, {
     ...job,
     known: await knownDirectories(project, job),
   });
-  application.sources!.copies = unfilled.map(originOf);
+  application.sources!.copies = unseeded.map(originOf);
   const preparation = { ...job, application, notes: new NotePrinter({ io, isVerbose: options.verbose }) };
   const volumeNodes = await validate(preparation);
   if (builds.length > 0) await build(builds, preparation);
   for (const image of mounts.images) await sendImage(image, job);
-  await seedPaths(unfilled, { ...preparation, volumeNodes });
+  await seedPaths(unseeded, { ...preparation, volumeNodes });
   await preparation.notes.summarize();
 }
 

@@ -120,8 +120,8 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
       `${JSON.stringify({ nodeId, missing, exposed, enrolled, unconfirmed, workloads }, null, 2)}\n`,
     );
   } else {
-    const written = (isSuspended: boolean) =>
-      unconfirmed.filter(({ suspended }) => suspended === isSuspended)
+    const written = (isQuarantined: boolean) =>
+      unconfirmed.filter(({ suspended }) => suspended === isQuarantined)
         .map(({ subject, detail }) => detail === "" ? subject : `${subject}: ${detail}`);
     const confirm = `"hypercore node confirm ${printable(unconfirmed[0]?.node ?? "")}"`;
     await io.out([

@@ -63,7 +63,7 @@ export async function findLocalData(inventory: Inventory, command: PurgeCommand)
   const { application, options, io } = command;
   const root = new RootAccess(options.dataDir, application);
   const { containers = await storedContainers(io), ...inDocker } = await searchDocker(inventory, command);
-  const mounts = (await root.covers()).map((managed) => ({
+  const mounts = (await root.managedDirectories()).map((managed) => ({
     ...managed,
     containers: containersUsing(managed.movedTo ?? managed.path, { application, containers }),
   }));

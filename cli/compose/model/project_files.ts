@@ -46,7 +46,7 @@ export function findProjectFiles(
   const chosen = listedByUser ?? found;
   const reaches = new Reaches(directoryOf(chosen), {
     home: environment.HOME || undefined,
-    covered: managedDirectories(),
+    managed: managedDirectories(),
   });
   // Record the missing Compose file as a source: anyone who can delete it makes the search fall back to a
   // parent directory's file.

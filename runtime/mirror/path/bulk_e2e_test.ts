@@ -23,9 +23,9 @@ for (const path of ["two-trip", "one-trip"] as const) {
     await using nodes = await copyNodes(2, { hasOwnDisks: false, paths: [path, path] });
     const [a, b] = nodes;
     a.restartAgent({ hangMs: DEADLINE_MS, checkpointMs: Infinity });
-    const { holder } = a.copy;
+    const { primary } = a.copy;
     for (const node of nodes) await node.copy.create({ sizeBytes: 96 << 20, isBlank: node !== a });
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.resync(b, FULL_SPEED);
     await a.mount([b]);
     const loop = `/sys/block/${loopDevices(a.site.dir)[0]}`;
     const writtenMib = () => Number(Deno.readTextFileSync(`${loop}/stat`).trim().split(/\s+/)[6]) / 2_048;
@@ -70,7 +70,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
 
     await step("a mirror behind a saturated link is not stalled, unless it hangs", async () => {
       const stalled = async () => {
-        const state = await holder.check(PROBE_MS);
+        const state = await primary.check(PROBE_MS);
         assert.equal(state.kind, "serving");
         return state.stalled;
       };
@@ -88,10 +88,10 @@ for (const path of ["two-trip", "one-trip"] as const) {
     });
 
     await step("the loop device ends with the mount, and so do its settings", async () => {
-      assert.ok(await holder.unmount());
+      assert.ok(await primary.unmount());
       await a.assertEqualTo(b);
       // Another program can have the device open for a moment.
-      await until("the device is deleted", () => holder.abort().then(() => !existsSync(loop)));
+      await until("the device is deleted", () => primary.abort().then(() => !existsSync(loop)));
     });
   });
 }

@@ -49,7 +49,7 @@ for (const [path, roundTrips] of [["two-trip", 2], ["one-trip", 1]] as const) {
     await step("a heartbeat leaves the data of a waiting write alone", async () => {
       const [source, target] = [`${a.site.dir}/page`, `${a.data}/page`];
       for (const file of [source, target]) await Deno.writeTextFile(file, "x".repeat(4_096));
-      await a.copy.holder.flush();
+      await a.copy.primary.flush();
       // The script itself would meet a waiting write only by chance, so the test writes to its file.
       const pid = parseInt(await Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/heartbeat/ready`));
       const begun = `${a.site.dir}/begun`;
@@ -61,7 +61,7 @@ for (const [path, roundTrips] of [["two-trip", 2], ["one-trip", 1]] as const) {
         await until("the write waits", () => /[1-9]/.test(Deno.readTextFileSync(pending)));
         await Promise.all([
           run(["python3", "-Sc", beat]),
-          until("the heartbeat begins", () => existsSync(begun)).then(() => a.copy.holder.serve([b])),
+          until("the heartbeat begins", () => existsSync(begun)).then(() => a.copy.primary.serve([b])),
         ]);
       };
       await Promise.all([
@@ -74,49 +74,49 @@ for (const [path, roundTrips] of [["two-trip", 2], ["one-trip", 1]] as const) {
     if (path === "one-trip") {
       await step("a deleted file gives its space back on both copies", async () => {
         await Deno.writeFile(`${a.data}/deleted`, randomBytes(20 << 20));
-        await a.copy.holder.flush();
+        await a.copy.primary.flush();
         await Deno.remove(`${a.data}/deleted`);
-        await a.copy.holder.flush();
+        await a.copy.primary.flush();
         await until("both images shrink", async () => {
-          await a.copy.holder.check(DEADLINE_MS);
+          await a.copy.primary.check(DEADLINE_MS);
           const usages = await allDone(nodes.map(({ copy }) => copy.usage()));
           return usages.every(({ allocatedBytes }) => allocatedBytes < 8 << 20);
         });
       });
 
       await step("a mirror that declines the one-trip path gets flushes, and no discards", async () => {
-        await a.copy.holder.serve([]);
-        await a.copy.holder.catchUp(needingFlushes(b), FULL_SPEED);
-        await a.copy.holder.serve([needingFlushes(b)]);
+        await a.copy.primary.serve([]);
+        await a.copy.primary.resync(needingFlushes(b), FULL_SPEED);
+        await a.copy.primary.serve([needingFlushes(b)]);
         await assertPath(a, "two-trip", /a mirror has a file system that does not support/);
         assert.equal(await count(8 << 10, 2), 2);
         await assert.rejects(
           run(["fallocate", "--punch-hole", "-o", "512", "-l", "512", a.device]),
           /supported/,
         );
-        await a.copy.holder.serve([b]);
+        await a.copy.primary.serve([b]);
         await assertPath(a, "one-trip", /deleted files keep their space/);
         assert.equal(await count(8 << 10, 1), 1);
       });
     }
 
     await step("parallel writes stay whole beside stamps and a new back end", async () => {
-      assert.ok(await a.copy.holder.unmount());
+      assert.ok(await a.copy.primary.unmount());
       a.restartAgent({ heartbeatMs: 10, checkpointMs: 0 });
       await a.mount([b]);
-      const { holder } = a.copy, source = `${a.site.dir}/source`;
+      const { primary } = a.copy, source = `${a.site.dir}/source`;
       await Deno.writeFile(source, randomBytes(3 << 20));
       const write = async (size: string) => {
         await run(["dd", `if=${source}`, `of=${a.data}/${size}`, `bs=${size}`, "oflag=direct"]);
         await run(["cmp", source, `${a.data}/${size}`]);
       };
       const disturb = async () => {
-        await holder.check(DEADLINE_MS);
+        await primary.check(DEADLINE_MS);
         await a.kill("back", "SIGSTOP");
-        await holder.serve([b]);
+        await primary.serve([b]);
       };
       for (let round = 0; round < 2; round++) await allDone([...["64K", "512K", "3M"].map(write), disturb()]);
-      assert.ok(await holder.unmount());
+      assert.ok(await primary.unmount());
       await a.assertEqualTo(b);
     });
   });
@@ -128,11 +128,11 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
   await createCopies(a, b);
   const mountsWith = async (primary: CopyNode, kind: DataPath["kind"], reason: RegExp) => {
     await using stack = new AsyncDisposableStack();
-    stack.defer(() => primary.copy.holder.abort());
+    stack.defer(() => primary.copy.primary.abort());
     await primary.mount(nodes.filter((node) => node !== primary));
     await assertPath(primary, kind, reason);
     await Deno.writeFile(`${primary.data}/file`, randomBytes(256 << 10));
-    assert.ok(await primary.copy.holder.unmount());
+    assert.ok(await primary.copy.primary.unmount());
     await a.assertEqualTo(b);
   };
 
@@ -167,11 +167,11 @@ Deno.test("whatever rules out a path is named, and the volume takes a safe one",
 
 async function createCopies(primary: CopyNode, mirror: CopyNode): Promise<void> {
   for (const node of [primary, mirror]) await node.copy.create({ sizeBytes, isBlank: node === mirror });
-  await primary.copy.holder.catchUp(mirror, FULL_SPEED);
+  await primary.copy.primary.resync(mirror, FULL_SPEED);
 }
 
 async function assertPath(node: CopyNode, kind: DataPath["kind"], reason: RegExp): Promise<void> {
-  const found = (await node.copy.holder.dataPath())!;
+  const found = (await node.copy.primary.dataPath())!;
   assert.match(found.reason, reason);
   assert.equal(found.kind, kind);
 }

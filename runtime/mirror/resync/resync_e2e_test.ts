@@ -22,64 +22,64 @@ Deno.test("a catch-up and a fetch of the largest image leave holes", async () =>
   const [a, b] = nodes;
   fill(a, NEWER);
   fill(b, OLDER);
-  await a.copy.holder.catchUp(b, FULL_SPEED);
+  await a.copy.primary.resync(b, FULL_SPEED);
   assert.deepEqual([await contentsOf(b), b.asked.checksums], [RESULT, 1]);
   fill(a, OLDER);
   fill(b, NEWER);
-  await a.copy.holder.fetch(b, { ...FULL_SPEED, isOutdated: true });
+  await a.copy.primary.fetch(b, { ...FULL_SPEED, isOutdated: true });
   assert.deepEqual(await contentsOf(a), RESULT);
 });
 
 Deno.test("a mirror that has missed a trim of many GiB gets holes by the bitmap", async () => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false, paths: ["one-trip", "one-trip"] });
-  const [a, b] = nodes, { holder } = a.copy;
+  const [a, b] = nodes, { primary } = a.copy;
   for (const node of nodes) await node.copy.create({ sizeBytes: 20 * 2 ** 30, isBlank: node === b });
-  await holder.catchUp(b, FULL_SPEED);
+  await primary.resync(b, FULL_SPEED);
   await a.mount([b]);
   // The files then lie behind the part of the bitmap that one request reads.
   await run(["fallocate", "-l", "9G", `${a.data}/deleted`]);
   await Deno.writeFile(`${a.data}/deleted`, randomBytes(FILE_BYTES), { append: true });
-  await holder.flush();
-  await holder.serve([]);
+  await primary.flush();
+  await primary.serve([]);
   await Deno.writeFile(`${a.data}/kept`, randomBytes(FILE_BYTES / 8));
-  await holder.flush();
+  await primary.flush();
   await Deno.remove(`${a.data}/deleted`);
-  await holder.flush();
+  await primary.flush();
   await run(["fstrim", a.data]);
 
   const before = await b.copy.usage();
   const formerBytes = await b.receivedBytes();
   b.asked.checksums = 0;
-  await holder.catchUp(b, FULL_SPEED);
-  await holder.serve([b]);
+  await primary.resync(b, FULL_SPEED);
+  await primary.serve([b]);
   assert.equal(b.asked.checksums, 0);
   assert.ok(await b.receivedBytes() - formerBytes < FILE_BYTES / 2);
   assert.ok((await b.copy.usage()).allocatedBytes < before.allocatedBytes - FILE_BYTES / 2);
-  assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+  assert.deepEqual(await primary.compare(b, FULL_SPEED), []);
 });
 
 for (const path of ["one-trip", "two-trip"] as const) {
   Deno.test(`a mirror on a file system without holes gets zeros in place of its data (${path} path)`, async () => {
     await using nodes = await copyNodes(2, { hasOwnDisks: true, paths: [path, path] });
-    const [a, b] = nodes, { holder } = a.copy, dir = dirname(b.image);
+    const [a, b] = nodes, { primary } = a.copy, dir = dirname(b.image);
     await using stack = new AsyncDisposableStack();
     await run(["mount", "-t", "ramfs", "ramfs", dir]);
     stack.defer(async () => void await run(["umount", "--lazy", dir]));
     await a.copy.create({ sizeBytes: MIN_COPY_BYTES });
     await Deno.writeFile(b.image, Buffer.alloc(MIN_COPY_BYTES, 9).fill(0, 0, BLOCK_BYTES));
-    await holder.catchUp(b, FULL_SPEED);
+    await primary.resync(b, FULL_SPEED);
     await a.assertEqualTo(b);
 
     await a.mount([b]);
     await Deno.writeFile(`${a.data}/deleted`, randomBytes(FILE_BYTES / 8));
-    await holder.flush();
-    await holder.serve([]);
+    await primary.flush();
+    await primary.serve([]);
     await Deno.remove(`${a.data}/deleted`);
-    await holder.flush();
+    await primary.flush();
     await run(["fstrim", a.data]);
-    await holder.catchUp(b, FULL_SPEED);
-    await holder.serve([b]);
-    assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+    await primary.resync(b, FULL_SPEED);
+    await primary.serve([b]);
+    assert.deepEqual(await primary.compare(b, FULL_SPEED), []);
   });
 }
 

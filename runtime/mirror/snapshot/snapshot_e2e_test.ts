@@ -27,7 +27,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
     const overwrite = (mib = 1) =>
       run(["dd", "if=/dev/urandom", `of=${a.data}/table`, "bs=1M", `count=${mib}`, "conv=notrunc,fsync"]);
     const take = async () => {
-      const snapshot = await a.copy.holder.prepareSnapshot(signal);
+      const snapshot = await a.copy.primary.prepareSnapshot(signal);
       await snapshot.take(signal);
       await snapshot.open();
       return snapshot;
@@ -87,7 +87,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
       assert.equal((await new Deno.Command(Deno.execPath(), { args }).output()).signal, "SIGKILL");
       await until("the old blocks are freed", () => !existsSync(`/proc/${pid()}/cwd`));
       await overwrite();
-      await a.copy.holder.check(DEADLINE_MS);
+      await a.copy.primary.check(DEADLINE_MS);
       await until("the rest is removed", isRemoved);
     });
 
@@ -95,7 +95,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
       {
         await using snapshot = await take();
         using _file = await Deno.open(`${await snapshot.open()}/data/table`);
-        assert.ok(await a.copy.holder.unmount());
+        assert.ok(await a.copy.primary.unmount());
         await assert.rejects(snapshot.verify(), /unmounted/);
         assert.deepEqual(await a.store.active(), []);
       }

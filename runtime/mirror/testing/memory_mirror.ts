@@ -17,7 +17,7 @@ import type { MemoryImage } from "./memory_image.ts";
 
 interface Copy {
   readonly image: MemoryImage;
-  readonly holder: { isActive: boolean };
+  readonly primary: { isActive: boolean };
 }
 
 /** A simulated dirty bitmap, represented by a clone of the image from the time when the bitmap started. */
@@ -43,10 +43,10 @@ export class MemoryMirror implements Mirror {
   }
 
   async open({ key, sizeBytes, hasTrailer, isContinued, isReadOnly }: ExportRequest): Promise<OpenExport> {
-    const { image, holder } = this.#copy;
+    const { image, primary } = this.#copy;
     const stamp = await image.stamp();
     if (!/^[0-9a-f]{64}$/.test(key)) throw refusal("invalid", "the key is invalid");
-    if (holder.isActive) throw refusal("precondition", "it is mounted");
+    if (primary.isActive) throw refusal("precondition", "it is mounted");
     if (image.isFrozen) throw refusal("timeout", "its disk hangs");
     if (isContinued) this.#requireOpen();
     const recent = this.#takeRecent();

@@ -227,7 +227,7 @@ export class MemoryPrimary implements Primary {
     return Promise.resolve(this.#mount && this.#stalled(this.#mount.links).length === 0 ? 0 : Infinity);
   }
 
-  async catchUp(peer: Peer, options: PassOptions): Promise<void> {
+  async resync(peer: Peer, options: PassOptions): Promise<void> {
     if (this.#serves(peer)) throw refusal("the mirror is already in sync");
     const { image, mirror } = this.#copy;
     const mount = this.#mount;
@@ -257,7 +257,7 @@ export class MemoryPrimary implements Primary {
     } catch (error) {
       channel.end();
       if (mount.learners === learners || mount.ended.signal.aborted) throw error;
-      await this.catchUp(peer, options);
+      await this.resync(peer, options);
     }
   }
 

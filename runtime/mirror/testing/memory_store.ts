@@ -52,26 +52,26 @@ export class MemoryBlockStore implements BlockStore {
   }
 
   active(): Promise<string[]> {
-    const active = [...this.#copies].filter(([, { holder, mirror }]) => holder.isActive || mirror.key);
+    const active = [...this.#copies].filter(([, { primary, mirror }]) => primary.isActive || mirror.key);
     return Promise.resolve(active.map(([id]) => id));
   }
 
   async abort(id: string): Promise<void> {
     const copy = this.#copies.get(id);
     if (copy === undefined) return;
-    await copy.holder.abort();
+    await copy.primary.abort();
     await copy.mirror.close();
     copy.mirror.recent = undefined;
   }
 
   /** Flushes all mounted copies, like `sync`. */
   async sync(): Promise<void> {
-    await Promise.all(this.#copies.values().map(({ holder }) => holder.flush()));
+    await Promise.all(this.#copies.values().map(({ primary }) => primary.flush()));
   }
 
   #hasHeartbeat(key: string): boolean {
-    return this.#network.values().flatMap((store) => store.#copies.values()).some(({ holder }) =>
-      holder.writesTo(key)
+    return this.#network.values().flatMap((store) => store.#copies.values()).some(({ primary }) =>
+      primary.writesTo(key)
     );
   }
 
@@ -86,7 +86,7 @@ export class MemoryBlockStore implements BlockStore {
 /** A volume copy in a {@linkcode MemoryBlockStore}. */
 export class MemoryCopy implements BlockCopy {
   path = "";
-  readonly holder: MemoryPrimary;
+  readonly primary: MemoryPrimary;
   readonly mirror: MemoryMirror;
   readonly #images: Map<string, MemoryImage>;
   #key: string;
@@ -102,7 +102,7 @@ export class MemoryCopy implements BlockCopy {
     this.#key = id;
     this.#images = images;
     this.mirror = new MemoryMirror(this, hasHeartbeat);
-    this.holder = new MemoryPrimary(this, exports);
+    this.primary = new MemoryPrimary(this, exports);
   }
 
   get image(): MemoryImage {
@@ -131,7 +131,7 @@ export class MemoryCopy implements BlockCopy {
       const { capacityBytes: sizeBytes, allocatedBytes } = this.image;
       const total = { bytes: sizeBytes, inodes: 1 };
       const free = { ...total, bytes: sizeBytes - allocatedBytes };
-      return { sizeBytes, allocatedBytes, level: this.holder.isActive ? { total, free } : undefined };
+      return { sizeBytes, allocatedBytes, level: this.primary.isActive ? { total, free } : undefined };
     });
   }
 }

@@ -44,8 +44,8 @@ export abstract class StoreNode implements Peer {
   }
 
   async mount(peers: readonly Peer[], options?: { dataMode?: DataMode }): Promise<void> {
-    await this.copy.holder.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 }, options);
-    await this.copy.holder.bind(this.data);
+    await this.copy.primary.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 }, options);
+    await this.copy.primary.bind(this.data);
   }
 
   open: Peer["open"] = async (request) => {

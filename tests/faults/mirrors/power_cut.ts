@@ -135,7 +135,7 @@ export async function cutPower(plan: CutPlan): Promise<CutResult> {
   await using volume = await WrittenVolume.start(nodes, plan);
   const { records } = volume;
   await records.eachConfirms(2);
-  const readers = plan.hasSnapshots ? await SnapshotReaders.start(nodes[0].copy.holder, records) : undefined;
+  const readers = plan.hasSnapshots ? await SnapshotReaders.start(nodes[0].copy.primary, records) : undefined;
   for (const [index, event] of plan.events.entries()) {
     if (index > 0) await volume.assertEqualCopies();
     await volume.suffer(event);
@@ -187,14 +187,14 @@ class WrittenVolume implements AsyncDisposable {
     const [primary] = nodes, peers = peersOf(nodes, plan);
     primary.restartAgent({ ...plan.isBusy ? FREQUENT : NEVER, hangMs: DEADLINE_MS });
     for (const node of nodes) await node.copy.create({ sizeBytes: SIZE_BYTES, isBlank: node !== primary });
-    for (const peer of peers) await primary.copy.holder.catchUp(peer, FULL_SPEED);
+    for (const peer of peers) await primary.copy.primary.resync(peer, FULL_SPEED);
     await primary.mount(peers);
     return new WrittenVolume(nodes, plan);
   }
 
   /** Causes an event, after which all copies are in sync. */
   async suffer(event: CutPlan["events"][number]): Promise<void> {
-    const { holder } = this.#primary.copy;
+    const { primary: primaryCopy } = this.#primary.copy;
     if (event === "stall") {
       await this.#stall();
       return await this.nodes.at(-1)!.kill("export", "SIGCONT");
@@ -209,14 +209,14 @@ class WrittenVolume implements AsyncDisposable {
     }
     if (event === "rejoin") {
       await this.#cutMirror();
-      await holder.serve(this.#peers.slice(0, -1));
+      await primaryCopy.serve(this.#peers.slice(0, -1));
     }
     if (event === "rejoin" || event === "cut in a catch-up") {
       await reboot(this.nodes.at(-1)!);
       await this.records.eachConfirms(1);
-      await holder.catchUp(this.#peers.at(-1)!, FULL_SPEED);
+      await primaryCopy.resync(this.#peers.at(-1)!, FULL_SPEED);
     }
-    await holder.serve(this.#peers);
+    await primaryCopy.serve(this.#peers);
   }
 
   /** Asserts that the product's comparison finds nothing, and that the images become equal while the front end sends nothing. */
@@ -232,13 +232,13 @@ class WrittenVolume implements AsyncDisposable {
       );
     }
     await this.#primary.kill("front", "SIGCONT");
-    assert.deepEqual(await this.#primary.copy.holder.compare(this.#peers.at(-1)!, FULL_SPEED), []);
+    assert.deepEqual(await this.#primary.copy.primary.compare(this.#peers.at(-1)!, FULL_SPEED), []);
   }
 
   /** Returns the path that the plan leads to, after asserting that both the holder and the kernel show it. */
   async checkedPath(): Promise<PathName> {
     const { path, mirrors } = this.plan, expected = mirrors.includes("needs flushes") ? "two-trip" : path;
-    const reported = await this.#primary.copy.holder.dataPath();
+    const reported = await this.#primary.copy.primary.dataPath();
     assert.equal(reported?.kind, expected, `The holder reports ${JSON.stringify(reported)}`);
     const [loop] = loopDevices(this.#primary.site.dir);
     assert.equal(await Deno.readTextFile(`/sys/block/${loop}/loop/dio`), "1\n");
@@ -261,11 +261,11 @@ class WrittenVolume implements AsyncDisposable {
 
   /** Cuts the power of all nodes at the planned moment, and boots them again. */
   async cutPower(): Promise<void> {
-    const { moment } = this.plan, { holder } = this.#primary.copy;
+    const { moment } = this.plan, { primary: primaryCopy } = this.#primary.copy;
     await this.records.confirm(1 + this.#random.int(MAX_LAST_RECORDS));
     if (moment === "during a stall") await this.#stall();
     // It fails if the cut interrupts it.
-    const change = Promise.allSettled(moment === "during a change" ? [holder.serve(this.#peers)] : []);
+    const change = Promise.allSettled(moment === "during a change" ? [primaryCopy.serve(this.#peers)] : []);
     if (moment === "during a change") await delay(this.#random.int(MAX_WAIT_MS));
     const resync = moment === "during a catch-up" ? await this.#startResync({ joins: true }) : undefined;
     // First the writers, who could not have told anybody what they hear from now on.
@@ -281,35 +281,35 @@ class WrittenVolume implements AsyncDisposable {
   async recover(): Promise<void> {
     const [former, ...mirrors] = this.nodes,
       successor = this.plan.successor === "holder" ? former : mirrors[0];
-    const { holder } = successor.copy;
+    const { primary: primaryCopy } = successor.copy;
     if (successor === former) {
-      for (const peer of this.#peers) await holder.catchUp(peer, FULL_SPEED);
+      for (const peer of this.#peers) await primaryCopy.resync(peer, FULL_SPEED);
       await successor.mount(this.#peers);
     } else {
       await successor.mount([]);
-      await holder.catchUp(former, FULL_SPEED);
-      await holder.serve([former]);
+      await primaryCopy.resync(former, FULL_SPEED);
+      await primaryCopy.serve([former]);
     }
     assert.deepEqual(await this.records.lostIn(successor.data), []);
-    assert.ok(await holder.unmount());
+    assert.ok(await primaryCopy.unmount());
     // There is no cable between the mirrors.
     if (successor !== former) {
-      for (const node of mirrors.slice(1)) await former.copy.holder.catchUp(node, FULL_SPEED);
+      for (const node of mirrors.slice(1)) await former.copy.primary.resync(node, FULL_SPEED);
     }
     for (const node of mirrors) await node.assertEqualTo(former);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isOver = true;
-    await Promise.all([this.records.kill(), this.#primary.copy.holder.abort()]);
+    await Promise.all([this.records.kill(), this.#primary.copy.primary.abort()]);
     const [probing] = await this.#probing;
     if (probing.status === "rejected") throw probing.reason;
   }
 
   /** Lets the last mirror fall behind, and returns at a random moment of its catch-up. The cut may make that fail. */
   async #startResync({ joins }: { joins: boolean }): Promise<{ ended: Promise<unknown> }> {
-    const { holder } = this.#primary.copy, copying = Promise.withResolvers<void>();
-    await holder.serve(this.#peers.slice(0, -1));
+    const { primary: primaryCopy } = this.#primary.copy, copying = Promise.withResolvers<void>();
+    await primaryCopy.serve(this.#peers.slice(0, -1));
     await run([
       "dd",
       "if=/dev/urandom",
@@ -321,8 +321,8 @@ class WrittenVolume implements AsyncDisposable {
     const onProgress = async () => {
       if ((await this.nodes.at(-1)!.copy.mirror.inspect()).stamp!.isIncomplete) copying.resolve();
     };
-    const work = holder.catchUp(this.#peers.at(-1)!, { ...FULL_SPEED, onProgress })
-      .then(() => joins ? holder.serve(this.#peers) : undefined);
+    const work = primaryCopy.resync(this.#peers.at(-1)!, { ...FULL_SPEED, onProgress })
+      .then(() => joins ? primaryCopy.serve(this.#peers) : undefined);
     await Promise.race([copying.promise, work]);
     // Mostly early, because the blocks take less time than the join.
     await delay(MAX_RESYNC_MS * this.#random.float() ** 2);
@@ -343,7 +343,7 @@ class WrittenVolume implements AsyncDisposable {
   /** The probes also start the checkpoints. */
   async #keepProbing(): Promise<void> {
     for (; this.plan.isBusy && !this.#isOver; await delay(PROBE_MS)) {
-      await this.#primary.copy.holder.check(STALL_MS).catch((error) => {
+      await this.#primary.copy.primary.check(STALL_MS).catch((error) => {
         if (!this.#isOver) throw error;
       });
     }

@@ -47,10 +47,10 @@ export async function cutPrimary(path: PathName, seed: number): Promise<Survivor
   await using nodes = await copyNodes(3, { hasOwnDisks: true, paths: [path, path, path] });
   const random = seededRandom(seed), [former, ...mirrors] = nodes;
   for (const node of nodes) await node.copy.create({ sizeBytes: SIZE_BYTES, isBlank: node !== former });
-  for (const node of mirrors) await former.copy.holder.catchUp(node, FULL_SPEED);
+  for (const node of mirrors) await former.copy.primary.resync(node, FULL_SPEED);
   await former.mount(mirrors);
   await Deno.writeTextFile(`${former.data}/old`, "o".repeat(OLD_BYTES));
-  await former.copy.holder.flush();
+  await former.copy.primary.flush();
   const records = await writeUntilCut(nodes, random);
   const events = Object.keys(EVENTS) as (keyof typeof EVENTS)[], event = events[seed % events.length];
   await EVENTS[event](oneOf(random, mirrors));
@@ -68,7 +68,7 @@ export async function cutPrimary(path: PathName, seed: number): Promise<Survivor
       return other.checksums(blocks, signal);
     },
   };
-  await successor.copy.holder.catchUp(peer, FULL_SPEED);
+  await successor.copy.primary.resync(peer, FULL_SPEED);
   assert.equal(await firstDifference(images), undefined);
   assert.equal(await hasOldData(other.image, compared), event === "it loses power");
   await successor.mount([peer]);
@@ -78,12 +78,12 @@ export async function cutPrimary(path: PathName, seed: number): Promise<Survivor
 
 /** Writes while the bitmaps are renewed without a pause. Then cuts the cables of the holder one by one, and its power. */
 async function writeUntilCut([primary, ...mirrors]: readonly CopyNode[], random: Random): Promise<Records> {
-  const { holder } = primary.copy, cut = new AbortController(), peers = [...mirrors];
-  await holder.trackWrites(peers, signal);
+  const { primary: primaryCopy } = primary.copy, cut = new AbortController(), peers = [...mirrors];
+  await primaryCopy.trackWrites(peers, signal);
   const records = new Records(primary.data);
   const keepRenewing = async () => {
     // Another order counts as other peers, for which a renewal is due at once.
-    while (!cut.signal.aborted) await holder.trackWrites(peers.reverse(), cut.signal);
+    while (!cut.signal.aborted) await primaryCopy.trackWrites(peers.reverse(), cut.signal);
   };
   const renewing = keepRenewing().catch((error) => cut.signal.aborted ? undefined : error);
   try {
@@ -96,7 +96,7 @@ async function writeUntilCut([primary, ...mirrors]: readonly CopyNode[], random:
     cut.abort();
     const failure = records.kill();
     primary.site.disk!.cutPower();
-    await holder.abort();
+    await primaryCopy.abort();
     assert.deepEqual([await failure, await renewing], ["", undefined]);
   }
   return records;

@@ -9,7 +9,7 @@ import { LiveAgent } from "../../e2e/support/live_agent.ts";
 import { volumesOn } from "../../e2e/support/mirrored_volumes.ts";
 
 const ALONE = ["up", "--from-docker", "--yes"], MOVE = [...ALONE, "--with", "proxy", "--with", "stats"];
-const COVERING = [...MOVE, "--backup", "every=1h"];
+const MANAGING = [...MOVE, "--backup", "every=1h"];
 const FETCH = ["exec", "gate/gate", "wget", "-qO-", "my_blog-web-1:8080"];
 const BACK = ["down", "--to-docker", "--yes"];
 const BOX = 'image: test/box:1, init: true, restart: always, healthcheck: { test: "true", interval: 1s }';
@@ -152,7 +152,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     ], ["the first rollout", /^web\.1: /m]] as const
   ) {
     await t.step(`Docker serves again after the command is killed in ${phase}`, async () => {
-      const { signal, log } = await runUntil(blog, pattern, { args: COVERING });
+      const { signal, log } = await runUntil(blog, pattern, { args: MANAGING });
       await signal("SIGKILL");
       await assertInDocker(await outcomeIn(log));
     });
@@ -175,7 +175,7 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
       "compose.yaml": `services: { gate: { ${BOX.replace("box", "gate")}, networks: [edge] } }\n${EDGE}`,
     });
     assert.equal((await gate.hypercore(["up", "--yes"])).code, 0);
-    const { signal, log } = await runUntil(blog, /^job\.1: running/m, { args: COVERING });
+    const { signal, log } = await runUntil(blog, /^job\.1: running/m, { args: MANAGING });
     const early = await agent.cli(FETCH);
     await agent.host.run("sh", "-c", `printf precious >${blog.dir}/uploads/photo`);
     const seen = await agent.cli(["exec", "stats/reader", "cat", "/relative/photo"]);

@@ -22,13 +22,13 @@ for (const path of ["two-trip", "one-trip"] as const) {
       to: string,
     ) => ["if=/dev/urandom", `of=${to}`, "bs=4K", `count=${FILE_BYTES / PAGE_BYTES}`, "conv=notrunc,fsync"];
     const resync = (options?: Partial<PassOptions>) =>
-      a.copy.holder.catchUp(b, { ...FULL_SPEED, ...options });
+      a.copy.primary.resync(b, { ...FULL_SPEED, ...options });
     const join = async () => {
-      await a.copy.holder.serve([b]);
-      assert.deepEqual(await a.copy.holder.compare(b, FULL_SPEED), []);
+      await a.copy.primary.serve([b]);
+      assert.deepEqual(await a.copy.primary.compare(b, FULL_SPEED), []);
     };
     const fallBehind = async () => {
-      await a.copy.holder.serve([]);
+      await a.copy.primary.serve([]);
       await run(["dd", ...dd(file)]);
     };
     for (const node of nodes) await node.copy.create({ sizeBytes: 96 * MIB, isBlank: node !== a });
@@ -52,7 +52,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
         const counter = async () => (await a.copy.mirror.inspect()).stamp!.counter, before = await counter();
         await until(
           "stamps are written",
-          () => a.copy.holder.check(DEADLINE_MS).then(async () => await counter() > before + 1),
+          () => a.copy.primary.check(DEADLINE_MS).then(async () => await counter() > before + 1),
         );
         throw new Error("the agent stops");
       };
@@ -86,7 +86,7 @@ for (const path of ["two-trip", "one-trip"] as const) {
       );
       a.restartAgent();
       await until("the relays are removed", async () => {
-        await a.copy.holder.check(DEADLINE_MS);
+        await a.copy.primary.check(DEADLINE_MS);
         return !(await directories(`${a.site.dir}/mirrors/${a.id}`)).some((name) =>
           name.startsWith(RELAY_PREFIX)
         );
@@ -98,15 +98,15 @@ for (const path of ["two-trip", "one-trip"] as const) {
       await a.site.disk!.fill();
       const retry = async () => {
         await until("the disk is full", async () => {
-          const state = await a.copy.holder.check(300);
+          const state = await a.copy.primary.check(300);
           return state.kind === "disk-failed" && state.isFull;
         });
-        await a.copy.holder.serve([]);
+        await a.copy.primary.serve([]);
         await a.site.disk!.free();
-        await a.copy.holder.serve([]);
+        await a.copy.primary.serve([]);
       };
       await Promise.all([run(["dd", ...dd(`${a.data}/more`)]), retry()]);
-      assert.ok(!a.copy.holder.hasResynced(b.id));
+      assert.ok(!a.copy.primary.hasResynced(b.id));
     });
 
     if (path === "one-trip") {
@@ -124,11 +124,11 @@ for (const path of ["two-trip", "one-trip"] as const) {
     }
 
     await step("it continues after another mirror has joined", async () => {
-      const other = a.copy.holder.catchUp(c, { ...FULL_SPEED, bytesPerSecond: 8 * MIB });
+      const other = a.copy.primary.resync(c, { ...FULL_SPEED, bytesPerSecond: 8 * MIB });
       await repeatUntil(Promise.all([other, resync().then(join)]), () => scatter(file));
-      if (!a.copy.holder.hasResynced(c.id)) await a.copy.holder.catchUp(c, FULL_SPEED);
-      await a.copy.holder.serve([b, c]);
-      assert.ok(await a.copy.holder.unmount());
+      if (!a.copy.primary.hasResynced(c.id)) await a.copy.primary.resync(c, FULL_SPEED);
+      await a.copy.primary.serve([b, c]);
+      assert.ok(await a.copy.primary.unmount());
       for (const mirror of [b, c]) await mirror.assertEqualTo(a);
     });
   });
@@ -136,22 +136,22 @@ for (const path of ["two-trip", "one-trip"] as const) {
 
 Deno.test("a catch-up does not hide which mirror in sync has failed", async (t) => {
   await using nodes = await copyNodes(4, { hasOwnDisks: false });
-  const [a, failing, healthy, behind] = nodes, { holder } = a.copy;
+  const [a, failing, healthy, behind] = nodes, { primary } = a.copy;
   const isIncomplete = async () => (await behind.copy.mirror.inspect()).stamp?.isIncomplete === true;
   const stall = async () => {
     await failing.kill("export", "SIGSTOP");
-    await until("a heartbeat waits", async () => await holder.unansweredMs() > STALL_MS);
+    await until("a heartbeat waits", async () => await primary.unansweredMs() > STALL_MS);
   };
   for (const node of nodes) await node.copy.create({ sizeBytes: 96 * MIB, isBlank: node !== a });
-  for (const mirror of [failing, healthy, behind]) await holder.catchUp(mirror, FULL_SPEED);
+  for (const mirror of [failing, healthy, behind]) await primary.resync(mirror, FULL_SPEED);
   await a.mount([failing, healthy, behind]);
-  await holder.serve([failing, healthy]);
+  await primary.serve([failing, healthy]);
 
   await t.step("none begins while writes wait", async () => {
     await stall();
     const canceled = new AbortController();
-    const ended = assert.rejects(holder.catchUp(behind, { ...FULL_SPEED, signal: canceled.signal }));
-    const state = await holder.check(2 * STALL_MS);
+    const ended = assert.rejects(primary.resync(behind, { ...FULL_SPEED, signal: canceled.signal }));
+    const state = await primary.check(2 * STALL_MS);
     canceled.abort();
     await ended;
     await failing.kill("export", "SIGCONT");
@@ -164,16 +164,16 @@ Deno.test("a catch-up does not hide which mirror in sync has failed", async (t) 
     const onProgress = async () => {
       if (await isIncomplete()) await stall().then(stalled.resolve);
     };
-    const ended = assert.rejects(holder.catchUp(behind, { ...FULL_SPEED, onProgress }), /have stalled/);
+    const ended = assert.rejects(primary.resync(behind, { ...FULL_SPEED, onProgress }), /have stalled/);
     await Promise.race([stalled.promise, ended]);
     const state = await until("a mirror is blamed", async () => {
-      const state = await holder.check(STALL_MS);
+      const state = await primary.check(STALL_MS);
       return state.kind === "serving" && state.stalled.length > 0 ? state : undefined;
     });
     await ended;
     assert.ok(state.isGuess || !state.stalled.includes(healthy.id));
-    await holder.serve([healthy]);
-    assert.ok(await holder.unmount());
+    await primary.serve([healthy]);
+    assert.ok(await primary.unmount());
     await healthy.assertEqualTo(a);
   });
 });

@@ -54,7 +54,7 @@ const OF_SAFETY: Record<string, Mutation> = {
     file: MOUNT,
     edits: [[
       "if (verdict === undefined) {",
-      "if (verdict === undefined) { setTimeout(() => this.copy.holder.serve([]), 5_000);",
+      "if (verdict === undefined) { setTimeout(() => this.copy.primary.serve([]), 5_000);",
     ]],
     round: [0, "the holder is cut off"],
     message: /two writers/,
@@ -73,7 +73,7 @@ const OF_SAFETY: Record<string, Mutation> = {
   },
   "a mirror is dropped without a vote": {
     file: MOUNT,
-    edits: [["if (drop !== undefined &&", "if (drop) await this.copy.holder.serve([]); else if (false &&"]],
+    edits: [["if (drop !== undefined &&", "if (drop) await this.copy.primary.serve([]); else if (false &&"]],
     round: [0, "a mirror dies"],
     message: /may take over, but lacks a confirmed write/,
   },

@@ -88,12 +88,12 @@ export class DataPath extends MemoryBlockStore {
   /** Returns what is known of a mounted copy's writes; undefined without a mount. */
   flowOf(id: string): Flow | undefined {
     const known = this.#copies.get(id);
-    return known?.copy.holder.isActive ? known : undefined;
+    return known?.copy.primary.isActive ? known : undefined;
   }
 
   /** The first copy that is mounted. */
-  get mounted(): MemoryCopy["holder"] | undefined {
-    return this.#copies.values().map(({ copy }) => copy.holder).find(({ isActive }) => isActive);
+  get mounted(): MemoryCopy["primary"] | undefined {
+    return this.#copies.values().map(({ copy }) => copy.primary).find(({ isActive }) => isActive);
   }
 
   /** Returns the store as one run of the agent uses it. */
@@ -123,7 +123,7 @@ export class DataPath extends MemoryBlockStore {
 
   #copyFor(id: string, { agent, died }: { agent: Process; died: AbortSignal }): BlockCopy {
     const flow = this.#copies.get(id)!,
-      { copy, copy: { holder, mirror } } = flow,
+      { copy, copy: { primary, mirror } } = flow,
       kernel = this.#host.kernel!;
     // A change runs outside of the agent, so that the agent's death makes it fail and leaves no lock taken.
     const outside = <T>(work: () => Promise<T>) => agent.receive(kernel.run(work));
@@ -150,43 +150,43 @@ export class DataPath extends MemoryBlockStore {
     return {
       usage: () => copy.usage(),
       create: (options) => copy.create(options),
-      holder: adapt(holder, {
+      primary: adapt(primary, {
         around: (call) => outside(call as () => Promise<unknown>),
         own: {
           isIdle: () => false,
-          hasResynced: (peerId) => holder.hasResynced(peerId),
+          hasResynced: (peerId) => primary.hasResynced(peerId),
           check: (stallMs?: number) => this.#check(copy, stallMs!),
           unansweredMs: () => Promise.resolve(scheduler.nowMs - flow.heartbeatMs),
           mount: async (peers, identity) => {
             await this.#requireDisk();
             flow.mountedMs = scheduler.nowMs;
-            await slowly(() => holder.mount(peers.map(via), identity));
+            await slowly(() => primary.mount(peers.map(via), identity));
             // Not awaited, because the agent would catch the failure.
             void this.#checkEqual(copy, peers);
           },
           bind: (target) => {
             this.mountedMs.set(target, flow.mountedMs!);
-            return outside(() => holder.bind(target));
+            return outside(() => primary.bind(target));
           },
           copyFiles: (direction, dir) => {
-            const files = holder.copyFiles(direction, dir);
+            const files = primary.copyFiles(direction, dir);
             return {
               ...files,
               prepare: (signal) => outside(() => files.prepare(signal)),
               finish: (signal) => outside(() => files.finish(signal)),
             };
           },
-          unmount: () => slowly(() => holder.unmount()),
-          serve: (peers) => slowly(() => holder.serve(peers.map(via))),
-          grow: (sizeBytes, peers) => slowly(() => holder.grow(sizeBytes, peers.map(via))),
-          fetch: (peer, options) => outside(() => holder.fetch(via(peer), ofAgent(options))),
-          trackWrites: (peers, signal) => outside(() => holder.trackWrites(peers.map(via), signal)),
+          unmount: () => slowly(() => primary.unmount()),
+          serve: (peers) => slowly(() => primary.serve(peers.map(via))),
+          grow: (sizeBytes, peers) => slowly(() => primary.grow(sizeBytes, peers.map(via))),
+          fetch: (peer, options) => outside(() => primary.fetch(via(peer), ofAgent(options))),
+          trackWrites: (peers, signal) => outside(() => primary.trackWrites(peers.map(via), signal)),
           compare: async (peer, options) => {
             // Long enough for the supervision to see the state between two mirrors.
             await sleep(COMPARISON_MS, options.signal);
-            return await outside(() => holder.compare(via(peer), options));
+            return await outside(() => primary.compare(via(peer), options));
           },
-          catchUp: (peer, options) => outside(() => holder.catchUp(via(peer), ofAgent(options))),
+          resync: (peer, options) => outside(() => primary.resync(via(peer), ofAgent(options))),
         },
       }),
       mirror: adapt(mirror, {
@@ -218,10 +218,10 @@ export class DataPath extends MemoryBlockStore {
   }
 
   /** Like the real probes, reports only peers that stay silent for `stallMs`, and none while this machine's own disk hangs. */
-  async #check({ holder }: MemoryCopy, stallMs: number): Promise<PrimaryState> {
+  async #check({ primary }: MemoryCopy, stallMs: number): Promise<PrimaryState> {
     let silent: string[] | undefined;
     for (let waitedMs = 0;; waitedMs += SAMPLE_MS) {
-      const state = await holder.check();
+      const state = await primary.check();
       if (state.kind !== "serving") return state;
       const { kind, peers, stalled, isGuess } = state;
       const { failure } = this.#host.disk;
@@ -241,7 +241,7 @@ export class DataPath extends MemoryBlockStore {
     if (!hangs) this.#diskAnsweredMs = nowMs;
     for (const image of this.images.values()) image.isFrozen = isFrozen;
     for (const flow of isFrozen ? [] : this.#copies.values()) {
-      const { holder, mirror } = flow.copy, state = await holder.check();
+      const { primary, mirror } = flow.copy, state = await primary.check();
       if (await mirror.idleMs() === 0) flow.receivedMs = nowMs;
       if (state.kind !== "serving" || state.stalled.length > 0) continue;
       if (nowMs - flow.heartbeatMs >= HEARTBEAT_MS) flow.heartbeatMs = nowMs;

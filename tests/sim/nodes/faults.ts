@@ -184,14 +184,14 @@ const WITH_MUCH_DATA = {
 } satisfies Record<string, Fault>;
 
 /** A mirror catches up beside the workload only if `min_copies` does not need it. */
-const CATCH_UP = {
+const RESYNC = {
   ...MIRROR_DROPPED,
   appliesTo: ({ copies, minCopies }) => minCopies < copies,
 } satisfies Partial<Fault>;
 
 const DURING_RESYNCS = {
   "a mirror fails while it catches up": {
-    ...CATCH_UP,
+    ...RESYNC,
     async story(world, { holder, mirror }) {
       using _held = await holdResync(world, { holder, mirror });
       shuffled([
@@ -204,7 +204,7 @@ const DURING_RESYNCS = {
     },
   },
   "the holder's agent and a mirror die during its catch-up": {
-    ...CATCH_UP,
+    ...RESYNC,
     // The only agent that is left has no mirror at which it could see the writes.
     isUnwatched: ({ copies }) => copies === 2,
     async story(world, { holder, mirror }) {
@@ -217,7 +217,7 @@ const DURING_RESYNCS = {
   },
   "the holder dies during a catch-up": {
     maxWaitMs: Infinity,
-    appliesTo: CATCH_UP.appliesTo,
+    appliesTo: RESYNC.appliesTo,
     async story(world, { holder, mirror }) {
       using _held = await holdResync(world, { holder, mirror });
       holder.powerOff();

@@ -25,10 +25,10 @@ export function AppBackups({ application }: { application: string }) {
         title={`Back up ${application}?`}
         confirm="Back up now"
         run={async (_form, { signal }) => {
-          const { moment, folders } = await api.apps.backup({ application }, { signal });
-          setMadeAtMs(moment!.atMs);
+          const { moment: restorePoint, folders } = await api.apps.backup({ application }, { signal });
+          setMadeAtMs(restorePoint!.atMs);
           return [
-            `${application} is backed up on ${moment!.nodes.join(", ")}`,
+            `${application} is backed up on ${restorePoint!.nodes.join(", ")}`,
             ...folders.map((path) => `${path} is a bind mount, which backups do not include`),
           ].join("; ");
         }}
@@ -48,7 +48,7 @@ export function AppBackups({ application }: { application: string }) {
           <RestorePoint
             key={String(restorePoint.atMs)}
             application={application}
-            moment={{
+            restorePoint={{
               ...restorePoint,
               volumes: restorePoint.volumes.map((name) => value.coveredFolders[name] ?? name),
             }}
@@ -61,9 +61,9 @@ export function AppBackups({ application }: { application: string }) {
 }
 
 function RestorePoint(
-  { application, moment: { atMs, volumes, nodes, isLost, hasImages }, folders }: {
+  { application, restorePoint: { atMs, volumes, nodes, isLost, hasImages }, folders }: {
     application: string;
-    moment: AppMoment;
+    restorePoint: AppMoment;
     folders: string[];
   },
 ) {

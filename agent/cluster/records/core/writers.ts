@@ -107,7 +107,7 @@ export class Writers {
     return this.mayWrite(writer) || this.treatmentOf(record) === "kept" ? undefined : writer;
   }
 
-  isSuspended(record: SignedRecord): boolean {
+  isQuarantined(record: SignedRecord): boolean {
     return treatmentOfKind(record.key) === "suspended" && this.unconfirmedWriter(record) !== undefined;
   }
 
@@ -122,8 +122,8 @@ export class Writers {
 
   /** Returns the keys of all quarantined records. */
   quarantinedKeys(): Set<string> {
-    const suspended = Iterator.from(this.#table.records).filter((record) => this.isSuspended(record));
-    return new Set(suspended.map(({ key }) => key));
+    const quarantined = Iterator.from(this.#table.records).filter((record) => this.isQuarantined(record));
+    return new Set(quarantined.map(({ key }) => key));
   }
 }
 

@@ -104,7 +104,7 @@ export class ChangeApplier {
         key,
         value: revision,
         sourceNodes: sourceNodes(revision.services, { folders: asked.folders, home }),
-        covered: asked.deployed &&
+        managed: asked.deployed &&
           mirroredProject(revision.services.map(({ service }) => service!), directories),
         left,
         ...options,

@@ -16,7 +16,7 @@ import { changesBetween, isNoChange } from "../core/plan.ts";
 import { changesTemplate, releasesOf, startsReplicas } from "../core/releases.ts";
 import { isSameBackups, withBackups } from "../core/service_groups.ts";
 import { desiredReplicas } from "../core/situation.ts";
-import { isSuspended, observe } from "../core/problems.ts";
+import { isStoppedInPlace, observe } from "../core/problems.ts";
 import { type Author, checkReleases } from "../home_node/token_changes.ts";
 import { checkEntry } from "../managed_directories/token_mounts.ts";
 import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
@@ -64,7 +64,7 @@ export function nextRevision(
   );
   const observed = observe(core.replicas(name), current?.rollout);
   for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
-    const isLost = isSuspended(id, observed) && !observed.instances.get(id)?.isLive;
+    const isLost = isStoppedInPlace(id, observed) && !observed.instances.get(id)?.isLive;
     const isStarted = next.isStarted?.(release.service!.name);
     if (isLost && isStarted) ended.add(id);
     const staysFailed = !(isStarted ?? !runsOnce(release.service!.template!));

@@ -43,7 +43,7 @@ import {
   type Situation,
 } from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
-import { isSuspended } from "./problems.ts";
+import { isStoppedInPlace } from "./problems.ts";
 
 /** Returns the next steps for an application, depending on the phase of its rollout. */
 export function nextSteps(situation: Situation): AppStep[] {
@@ -261,7 +261,7 @@ function keep(
   else steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { instances, suspendedIds: rollout.suspendedIds };
-  const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
+  const suspendedIds = desired.map(({ id }) => id).filter((id) => isStoppedInPlace(id, observed));
   const started = unstarted.filter((id) => instances.has(id));
   if (started.length > 0) {
     const addedIds = rollout.addedIds.filter((id) => !started.includes(id));

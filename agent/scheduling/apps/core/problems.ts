@@ -43,7 +43,7 @@ export function problemsOf(services: readonly ServiceRelease[], observed: Observ
       };
     }
     const unavailable = unavailableIds({ service, replicaIds }, observed);
-    const absent = unavailable.filter((id) => !isSuspended(id, observed));
+    const absent = unavailable.filter((id) => !isStoppedInPlace(id, observed));
     if (absent.length > 0) {
       const isTotal = unavailable.length === replicaIds.length;
       const lastResort = isTotal &&
@@ -135,7 +135,7 @@ export function meets(id: string, { condition, ...observed }: Observed & { condi
 }
 
 /** Reports whether an operator has stopped a replica. */
-export function isSuspended(
+export function isStoppedInPlace(
   id: string,
   { instances, suspendedIds = [] }: Omit<Observed, "completedIds">,
 ): boolean {

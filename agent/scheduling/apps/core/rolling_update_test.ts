@@ -8,12 +8,12 @@ const web = (tag: string, more: object = {}) => ({ web: { image: `web:${tag}`, r
 const all = (tag: string, length = 4) => Array.from({ length }, (_, at) => `web.${at + 1} ${tag}`);
 
 /** Returns a bench with four replicas, which fails from now on if fewer than `least` run and receive requests. */
-function deployed({ least, room }: { least: number; room: number }): AppBench {
+function deployed({ least, capacity }: { least: number; capacity: number }): AppBench {
   const bench = new AppBench();
   bench.deploy(web("v1"));
   bench.advance(2_000);
   bench.log.length = 0;
-  bench.room = room;
+  bench.capacity = capacity;
   bench.check = () => {
     const { running, serving } = bench;
     if (serving.filter((name) => running.includes(name)).length < least) assert.fail(bench.log.join(", "));
@@ -32,7 +32,7 @@ function ends(bench: AppBench, phase: string, running: string[]): void {
 
 Deno.test("a rolling update keeps to its parallelism, delay and order", () => {
   for (const stopFirst of [false, true]) {
-    const bench = deployed(stopFirst ? { least: 2, room: 4 } : { least: 4, room: 6 });
+    const bench = deployed(stopFirst ? { least: 2, capacity: 4 } : { least: 4, capacity: 6 });
     bench.deploy(web("v2", { stopFirst, updateParallelism: 2, updateDelayMs: 30_000 }));
     bench.advance(35_000);
     const half = ["web.1 v2", "web.2 v2", "web.3 v1", "web.4 v1"];
@@ -43,7 +43,7 @@ Deno.test("a rolling update keeps to its parallelism, delay and order", () => {
 
 Deno.test("a rolling update can also scale, in the room of the larger version", () => {
   for (const replicas of [2, 7]) {
-    const bench = deployed({ least: 1, room: Math.max(4, replicas) });
+    const bench = deployed({ least: 1, capacity: Math.max(4, replicas) });
     bench.deploy(web("v2", { replicas, stopFirst: true, updateParallelism: 1 }));
     ends(bench, "done", all("v2", replicas));
   }
@@ -51,7 +51,7 @@ Deno.test("a rolling update can also scale, in the room of the larger version", 
 
 Deno.test("a rolling update is taken back in turns if a later service fails", () => {
   for (const stopFirst of [false, true]) {
-    const bench = deployed({ least: stopFirst ? 3 : 4, room: 6 });
+    const bench = deployed({ least: stopFirst ? 3 : 4, capacity: 6 });
     const last = { image: "last:exit", dependsOn: [{ service: "web", condition: "healthy" }] };
     bench.deploy({ ...web("v2", { stopFirst, updateParallelism: 1 }), last });
     bench.advance(30_000);
@@ -63,7 +63,7 @@ Deno.test("a rolling update is taken back in turns if a later service fails", ()
 Deno.test("an update in a full cluster can be taken over, taken back or replaced at any moment", () => {
   for (let afterMs = 100; afterMs < 13_000; afterMs += 600) {
     for (const tag of ["v1", "v2", "v3", "exit"]) {
-      const bench = deployed({ least: 3, room: 4 });
+      const bench = deployed({ least: 3, capacity: 4 });
       const deploy = (tag: string) => {
         const revision = bench.revisions.get(bench.deploy(web(tag)))!;
         if (tag !== "v1") revision.forcedOrders = { web: "stop-first" };
@@ -78,10 +78,10 @@ Deno.test("an update in a full cluster can be taken over, taken back or replaced
 });
 
 Deno.test("new replicas keep serving if the old ones cannot come back", () => {
-  const bench = deployed({ least: 3, room: 5 });
+  const bench = deployed({ least: 3, capacity: 5 });
   bench.deploy(web("v2", { updateParallelism: 1, updateDelayMs: 10_000 }));
   bench.advance(45_000);
-  bench.room = 0;
+  bench.capacity = 0;
   bench.deploy(web("v1"));
   bench.advance(READY_MS + 10_000);
   assert.deepEqual([bench.phase, bench.running], ["failed", ["web.2 v2", "web.3 v2", "web.4 v1"]]);
@@ -104,7 +104,7 @@ function sicken(bench: AppBench, tag: string, slot?: number): void {
 const FAILING = { image: "last:exit", dependsOn: [{ service: "web", condition: "healthy" }] };
 
 Deno.test("new replicas count as ready during a rolling update and its rollback", () => {
-  const bench = deployed({ least: 4, room: 6 }), [{ services }] = bench.revisions.values();
+  const bench = deployed({ least: 4, capacity: 6 }), [{ services }] = bench.revisions.values();
   bench.check = () => {
     const observed = observe(bench.replicas(), bench.latest!.value);
     assert.deepEqual([unavailableIds(services[0], observed), problemsOf(services, observed)], [[], []]);
@@ -116,7 +116,7 @@ Deno.test("new replicas count as ready during a rolling update and its rollback"
 
 Deno.test("the pace holds if replicas turn unhealthy together, and an update repairs them", () => {
   for (const sickTag of ["v1", "v"]) {
-    const bench = deployed({ least: 4, room: 5 });
+    const bench = deployed({ least: 4, capacity: 5 });
     bench.deploy(web("v2", { updateParallelism: 1 }));
     bench.advance(8_000);
     sicken(bench, sickTag);

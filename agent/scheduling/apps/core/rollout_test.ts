@@ -739,12 +739,12 @@ Deno.test("a start that failed while the clock was ahead is repeated after its c
   bench.nowMs += aheadMs;
   bench.deploy({ web: { image: "web:v1" } });
   bench.advance(30_000);
-  bench.room = 0;
+  bench.capacity = 0;
   bench.instances.clear();
   bench.changed();
   bench.advance(120_000);
   assert.equal(bench.instances.size, 0);
-  bench.room = Infinity;
+  bench.capacity = Infinity;
   bench.nowMs -= aheadMs;
   bench.advance(120_000);
   assert.equal(bench.instances.size, 1);

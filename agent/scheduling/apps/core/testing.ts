@@ -73,7 +73,7 @@ export class AppBench implements AppsView {
   /** Whether the volumes are mirrored. */
   hasMirrors = false;
   /** Number of replicas that the simulated cluster has capacity for. */
-  room = Infinity;
+  capacity = Infinity;
   hasQuorum = true;
   isCurrent = true;
   readonly instances = new Map<string, ListedInstance>();
@@ -275,7 +275,7 @@ export class AppBench implements AppsView {
   ): void {
     const tag = request.imageRef.split(":")[1];
     if (tag === "missing") return done({ reason: "no such image", isFinal: true });
-    if (this.instances.size >= this.room) return done({ reason: "no room", isFinal: false });
+    if (this.instances.size >= this.capacity) return done({ reason: "no room", isFinal: false });
     if (lostNodeId !== undefined) this.dataOn = this.#pick();
     const nodeId = to ?? this.dataOn ?? this.#pick();
     if (this.dataOn !== undefined && this.down.has(nodeId)) {

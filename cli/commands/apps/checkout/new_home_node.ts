@@ -70,7 +70,7 @@ export async function planNewHomeNode(
   const refusal = (path: string, reason: string) =>
     new CommandError(printable(`${action} to "${path}": ${reason}`, Infinity));
   const root = new RootAccess(options.dataDir, application);
-  const present = (await root.covers()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
+  const present = (await root.managedDirectories()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
   // Check for managed directories first, because a path cannot be resolved inside one whose volume is
   // unavailable.
   const entered = enteredDirectory(checkout.folder, present);

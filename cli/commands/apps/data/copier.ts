@@ -68,7 +68,10 @@ export async function planTransfers(
  */
 export async function requireSpace(
   transfers: readonly Transfer[],
-  { room, interrupt, api, action }: Deployment & { room: RequiredSpace; interrupt: Interrupt },
+  { requiredSpace, interrupt, api, action }: Deployment & {
+    requiredSpace: RequiredSpace;
+    interrupt: Interrupt;
+  },
 ): Promise<void> {
   for (const [node, all] of Map.groupBy(transfers, ({ to }) => to)) {
     const volumes = all.map(({ sizeBytes, isDirect, settings: { copies } }) => ({
@@ -76,7 +79,7 @@ export async function requireSpace(
       copies,
       isDirect,
     }));
-    await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
+    await requiredSpace.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
       const { message } = apiError(action, api, error);
       const largest = largestFirst(all).find(({ label, path }) => label === path);
       const advice = largest && hasTag(error, "volume-disk-full")

@@ -40,8 +40,8 @@ export async function takeFirstBackup(
  * mirrors.
  */
 export async function volumesToBackUp(planned: Planned): Promise<string[]> {
-  const { project: { application }, known, cover, migration } = planned;
-  const managed = [...known.folders?.volumes ?? [], ...cover.folders].flatMap(({ volume }) =>
+  const { project: { application }, known, managedPlan, migration } = planned;
+  const managed = [...known.folders?.volumes ?? [], ...managedPlan.folders].flatMap(({ volume }) =>
     application.services.filter(({ name }) =>
       planned.services.length === 0 || planned.services.includes(name)
     )

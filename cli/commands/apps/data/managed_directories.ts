@@ -29,15 +29,15 @@ import { rootAccess } from "../deployment/root.ts";
 const ARRIVAL_MS = 60_000;
 const POLL_MS = 500;
 
-type ConvertingDeployment = Deployment & { cover: ManagedDirectoryPlan };
+type ConvertingDeployment = Deployment & { managedPlan: ManagedDirectoryPlan };
 
 /**
  * Stores root's consent on the node, so that the agent mounts the managed directories once the services have
  * their volumes, even if this command dies.
  */
 export async function consentToManage(managing: ConvertingDeployment): Promise<void> {
-  const { cover: { folders, sharedVolumes }, api, action } = managing;
-  if (pathsOf(managing.cover).length === 0) return;
+  const { managedPlan: { folders, sharedVolumes }, api, action } = managing;
+  if (pathsOf(managing.managedPlan).length === 0) return;
   await withdrawUnusedConsents(managing);
   await createPaths(folders.map(({ path }) => path).filter((path) => !existsSync(path)), managing);
   // As in Docker, only root can access the files of a volume, which may include private keys.
@@ -54,10 +54,10 @@ export async function stopUsers(
   managing: ConvertingDeployment & Pick<Attempt, "request">,
   { signal }: Interrupt,
 ): Promise<void> {
-  const { cover, project: { application: { name: application } }, journal, api, action, io } = managing;
-  if (cover.stoppedServices.length === 0) return;
+  const { managedPlan, project: { application: { name: application } }, journal, api, action, io } = managing;
+  if (managedPlan.stoppedServices.length === 0) return;
   const present = (await findApplication(api, application, signal))?.services ?? [];
-  const users = present.filter(({ name }) => cover.stoppedServices.includes(name));
+  const users = present.filter(({ name }) => managedPlan.stoppedServices.includes(name));
   if (users.length === 0) return;
   const running = users.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
   const stopped = { application, services: running, isSettled: false };
@@ -107,7 +107,7 @@ export async function awaitManagedDirectories(managing: ConvertingDeployment): P
  */
 export async function withdrawUnusedConsents(deployment: Deployment): Promise<void> {
   const root = rootAccess(deployment);
-  const waiting = (await root?.covers() ?? []).filter(({ isTaken }) => !isTaken);
+  const waiting = (await root?.managedDirectories() ?? []).filter(({ isTaken }) => !isTaken);
   if (waiting.length === 0) return;
   const { volumes = [], origins = [] } = (await knownDirectories(deployment.project, deployment)).folders ??
     {};
@@ -134,7 +134,9 @@ export async function reportManagedDirectories(all: readonly ConvertingDeploymen
       ? [`every access to ${each.path} fails until its data has moved to this node`]
       : [],
   ]);
-  const isInside = all.some(({ cover }) => taken.some(({ path }) => isWithin(cover.shellDirectory, path)));
+  const isInside = all.some(({ managedPlan }) =>
+    taken.some(({ path }) => isWithin(managedPlan.shellDirectory, path))
+  );
   await io.err(formatLines([
     ...taken.map(({ path, original }) =>
       `${path} is now a managed directory${original && `; the old directory is at ${original}`}`
@@ -150,10 +152,10 @@ export function pathsOf({ folders, sharedVolumes }: ManagedDirectoryPlan): strin
 }
 
 async function settle(
-  { cover, project: { application: { name: application } }, api }: ConvertingDeployment,
+  { managedPlan, project: { application: { name: application } }, api }: ConvertingDeployment,
   { interrupt, awaitsInspection }: { interrupt: Interrupt; awaitsInspection?: boolean },
 ): Promise<CoverStatus[]> {
-  const paths = pathsOf(cover);
+  const paths = pathsOf(managedPlan);
   if (paths.length === 0) return [];
   const { covers } = await api.client(CoverService).settle(
     { application, awaitsInspection },

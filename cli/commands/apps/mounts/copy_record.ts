@@ -12,13 +12,13 @@ import type { Paragraph } from "../deployment/question.ts";
  * of the plan that says which incomplete copies will be deleted.
  */
 export function planCopyRecord(
-  unfilled: readonly SeededPath[],
+  unseeded: readonly SeededPath[],
   deployment: Deployment,
 ): Paragraph {
   const { project, options } = deployment;
   const sources = project.application.sources!;
   const incomplete = incompleteCopies(deployment);
-  sources.copies.push(...unfilled.map(originOf));
+  sources.copies.push(...unseeded.map(originOf));
   sources.abandonsMove = options.fromDocker !== undefined && incomplete.some(({ kind }) => kind === "docker");
   const deleted = incomplete.filter(({ volume, kind }) =>
     (kind === "docker" && sources.abandonsMove) || sources.copies.some((each) => each.volume === volume)

@@ -49,9 +49,9 @@ export interface MountFacts {
   /** Facts about each local path, by `PathMount.path`. Paths that refer to other machines are absent. */
   readonly paths: ReadonlyMap<string, PathFacts>;
   /** Paths of the existing managed directories, without symbolic links. */
-  readonly covered: readonly string[];
+  readonly managed: readonly string[];
   /** Inputs for choosing new managed directories. Absent if the command creates none. */
-  readonly cover?: ManagedDirectoryFacts;
+  readonly managedFacts?: ManagedDirectoryFacts;
 }
 
 /** The decision on how services get one mounted path. */
@@ -116,8 +116,8 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     isReadOnly: isReadOnly(all[0]),
     services: all.map(({ service }) => service),
   }));
-  const choice = facts.cover && directoriesToManage(mounted, facts.cover);
-  const managed = [...facts.covered, ...choice?.folders ?? []];
+  const choice = facts.managedFacts && directoriesToManage(mounted, facts.managedFacts);
+  const managed = [...facts.managed, ...choice?.folders ?? []];
   const groups = Map.groupBy(mounts, (each) => `${copies.get(each)} ${each.path}`);
   return Array.from(groups.values(), (group): PathRow => {
     const [first] = group;

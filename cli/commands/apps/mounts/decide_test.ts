@@ -17,11 +17,11 @@ const MACHINE: Record<string, Partial<PathFacts>> = {
   "/srv/conf": { isSmall: true },
 };
 const NODES: Record<string, PathMount["nodes"]> = { many: "several", global: "each", far: "other" };
-const COVER: ManagedDirectoryFacts = {
-  projectFolder: "/p",
+const MANAGE: ManagedDirectoryFacts = {
+  projectDirectory: "/p",
   isProject: true,
   protectedServices: ["web", "db", "many"],
-  covered: [],
+  managed: [],
   excluded: [],
   included: [],
   foreign: [],
@@ -30,9 +30,9 @@ const COVER: ManagedDirectoryFacts = {
 const SITUATIONS = {
   home: {},
   elsewhere: { isAtHome: false },
-  copies: { cover: COVER },
-  excluding: { cover: { ...COVER, excluded: ["/p/media"] } },
-  covered: { covered: ["/p"] },
+  copies: { managedFacts: MANAGE },
+  excluding: { managedFacts: { ...MANAGE, excluded: ["/p/media"] } },
+  covered: { managed: ["/p"] },
 } satisfies Record<string, Partial<MountFacts>>;
 
 /** Mounts as `SERVICE:PATH[:ro]`, and their rows. */
@@ -80,7 +80,7 @@ Deno.test("each path becomes real, covered, sent or filled", () => {
         nodes,
       };
     });
-    const rows = decideMounts(mounts, { isAtHome: true, covered: [], paths, ...SITUATIONS[situation] })
+    const rows = decideMounts(mounts, { isAtHome: true, managed: [], paths, ...SITUATIONS[situation] })
       .map(({ kind, folder, hasCopy, obstacle }) =>
         [kind, folder, hasCopy && "with a copy", obstacle && "for a reason"].filter(Boolean).join(" ")
       );

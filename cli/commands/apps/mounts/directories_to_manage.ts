@@ -27,7 +27,7 @@ export interface ForeignPath {
 
 /** The inputs of {@linkcode directoriesToManage}, other than the mounts. */
 export interface ManagedDirectoryFacts {
-  readonly projectFolder: string;
+  readonly projectDirectory: string;
   /**
    * Whether the files in the project directory belong to the project. False for a home or system directory.
    */
@@ -35,7 +35,7 @@ export interface ManagedDirectoryFacts {
   /** Names of the services that request mirrors or backups. */
   readonly protectedServices: readonly string[];
   /** The existing managed directories. */
-  readonly covered: readonly string[];
+  readonly managed: readonly string[];
   readonly excluded: readonly string[];
   /** The directories given with `--include-folder`. */
   readonly included: readonly string[];
@@ -67,12 +67,12 @@ export function directoriesToManage(
   const chosen = new Set<string>();
   const obstacles = new Map<string, string>();
   for (const { path, isReadOnly, services } of mounted) {
-    if (belongsToNode(path) || facts.covered.some((directory) => isWithin(path, directory))) continue;
+    if (belongsToNode(path) || facts.managed.some((directory) => isWithin(path, directory))) continue;
     if (!services.some((name) => facts.protectedServices.includes(name))) continue;
-    const isOwn = !isReadOnly || (facts.isProject && isWithin(path, facts.projectFolder));
+    const isOwn = !isReadOnly || (facts.isProject && isWithin(path, facts.projectDirectory));
     const candidates = [
       ...facts.included.filter((directory) => isWithin(path, directory)),
-      ...isOwn ? directoriesAround(path, facts.projectFolder) : [],
+      ...isOwn ? directoriesAround(path, facts.projectDirectory) : [],
     ].sort();
     const reasons = candidates.map((directory) => blockerOf(directory, facts));
     const directory = candidates[reasons.indexOf(undefined)];
@@ -101,18 +101,18 @@ export function blockerOf(
   directory: string,
   facts: ManagedDirectoryFacts,
 ): string | undefined {
-  const { projectFolder } = facts;
+  const { projectDirectory } = facts;
   const excluded = facts.excluded.find((path) => overlaps(path, directory));
   if (excluded !== undefined) {
     return isWithin(directory, excluded) ? "it is excluded" : `it contains the excluded path ${excluded}`;
   }
-  if (directory !== projectFolder && isWithin(projectFolder, directory)) {
+  if (directory !== projectDirectory && isWithin(projectDirectory, directory)) {
     return "it contains the project directory";
   }
-  const managed = facts.covered.find((path) => isWithin(path, directory));
+  const managed = facts.managed.find((path) => isWithin(path, directory));
   if (managed !== undefined) return `${managed} is already a managed directory`;
   const foreign = facts.foreign.find(({ path, isMigrating }) =>
-    isWithin(path, directory) && (!isMigrating || directory === projectFolder)
+    isWithin(path, directory) && (!isMigrating || directory === projectDirectory)
   );
   if (foreign !== undefined) {
     return `${foreign.owner} uses ${foreign.path === directory ? "it too" : foreign.path}`;

@@ -11,10 +11,10 @@ function choose(mounts: string[], facts: Partial<ManagedDirectoryFacts> = {}) {
     services: ["web"],
   }));
   return directoriesToManage(mounted, {
-    projectFolder: "/p",
+    projectDirectory: "/p",
     isProject: true,
     protectedServices: ["web"],
-    covered: [],
+    managed: [],
     excluded: [],
     included: [],
     foreign: [],
@@ -28,7 +28,7 @@ Deno.test("any real path of a protected service covers the whole project, once",
     assert.deepEqual(choose(mounts).folders, ["/p"]);
   }
   assert.deepEqual(choose(PROJECT, { protectedServices: [] }).folders, []);
-  assert.deepEqual(choose(PROJECT, { covered: ["/p"] }).folders, []);
+  assert.deepEqual(choose(PROJECT, { managed: ["/p"] }).folders, []);
 });
 
 Deno.test("a project that cannot be covered has its subfolders covered, and no file", () => {
@@ -37,7 +37,7 @@ Deno.test("a project that cannot be covered has its subfolders covered, and no f
     { obstacles: new Map<string, string>([FILE, ["/p", "a file system is mounted at /p/disk"]]) },
     { foreign: [{ path: "/p/mail", owner: "mail" }] },
     { foreign: [{ path: "/p/data/films", owner: "proxy", isMigrating: true }] },
-    { covered: ["/p/earlier"] },
+    { managed: ["/p/earlier"] },
   ];
   for (const facts of cases) {
     assert.deepEqual(choose(PROJECT, facts), { folders: ["/p/data", "/p/conf"], obstacles: new Map([FILE]) });
@@ -63,5 +63,5 @@ Deno.test("outside a project, what is only read is covered only if it is include
 });
 
 Deno.test("a folder around the project is never covered", () => {
-  assert.deepEqual(choose(["/a", "/a/p/db"], { projectFolder: "/a/p" }).folders, ["/a/p"]);
+  assert.deepEqual(choose(["/a", "/a/p/db"], { projectDirectory: "/a/p" }).folders, ["/a/p"]);
 });

@@ -129,7 +129,7 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
     const stat = lstatSync(path, { throwIfNoEntry: false });
     return stat === undefined ? "absent" : stat.isFile() ? "file" : stat.isDirectory() ? "folder" : "other";
   } catch (error) {
-    if (project.covered.some((each) => isWithin(path, each.path))) return "away";
+    if (project.managed.some((each) => isWithin(path, each.path))) return "away";
     throw error;
   }
 }

@@ -28,7 +28,7 @@ export async function readSettled(
 ): Promise<ComposeApplication> {
   const project = await read();
   const application = project.application.name;
-  const managedDirectories = await rootAccess({ project, options, io })?.covers() ?? [];
+  const managedDirectories = await rootAccess({ project, options, io })?.managedDirectories() ?? [];
   if (managedDirectories.every(({ isTaken }) => isTaken)) return project;
   const api = connectApi(options, io);
   await api.client(CoverService).settle({ application, awaitsInspection: true }, { timeoutMs: 0 })
@@ -61,7 +61,9 @@ export async function requireLivePaths(
       : `they were renamed to ${mountPath}; rename them back`;
     throw refuse(`${path} no longer shows the application's live files, because ${reason}, and try again`);
   }
-  const mounted = (await root.covers()).filter(({ isTaken }) => isTaken).map(({ volume }) => volume);
+  const mounted = (await root.managedDirectories()).filter(({ isTaken }) => isTaken).map(({ volume }) =>
+    volume
+  );
   const bare = managed.find(({ volume }) => !mounted.includes(volume));
   // No error unless this is the home node: directories outside the project may be mounted on another node.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;

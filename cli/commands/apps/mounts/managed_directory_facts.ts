@@ -48,26 +48,26 @@ export async function managedDirectoryFacts(
   paths: readonly string[],
   request: ManagedDirectoryRequest,
 ): Promise<ManagedDirectoryFacts> {
-  const { project: { folder: projectFolder, application: { name, services } }, known, wanted } = request;
+  const { project: { folder: projectDirectory, application: { name, services } }, known, wanted } = request;
   const asking = services.filter((each) => isProtected(each, wanted));
   const facts: ManagedDirectoryFacts = {
-    projectFolder,
-    isProject: !isCommon(projectFolder, request),
+    projectDirectory,
+    isProject: !isCommon(projectDirectory, request),
     protectedServices: asking.map(({ name }) => name),
-    covered: known.folders?.volumes.map(({ path }) => path) ?? [],
+    managed: known.folders?.volumes.map(({ path }) => path) ?? [],
     excluded: excludedDirectories(request),
     included: includedDirectories(request),
     foreign: [],
     obstacles: new Map(),
   };
   const open = paths.filter((path) =>
-    !belongsToNode(path) && commonDirectory([path], facts.covered) === undefined
+    !belongsToNode(path) && commonDirectory([path], facts.managed) === undefined
   );
   if (asking.length === 0 || open.length === 0) return facts;
   const obstacles = new Map<string, string>();
   for (
     const directory of new Set([
-      ...open.flatMap((path) => directoriesAround(path, projectFolder)),
+      ...open.flatMap((path) => directoriesAround(path, projectDirectory)),
       ...facts.included,
     ])
   ) {
@@ -82,7 +82,7 @@ export async function managedDirectoryFacts(
     ),
     ...mountsOfOthers(request).map(({ shared }) => shared.path),
   ];
-  if (shared.length > 0) obstacles.set(projectFolder, `it mounts ${shared[0]} of another application`);
+  if (shared.length > 0) obstacles.set(projectDirectory, `it mounts ${shared[0]} of another application`);
   const remote = bindsOf(services).filter((bind) =>
     !mayBeHere(bind, known) && !paths.includes(realPath(bind.path))
   )

@@ -79,7 +79,9 @@ export async function planManagedDirectories(
  */
 export function applyManagedDirectoryPlan(
   application: Application,
-  { cover: { folders, excluded }, known }: Pick<Deployment, "known"> & { cover: ManagedDirectoryPlan },
+  { managedPlan: { folders, excluded }, known }: Pick<Deployment, "known"> & {
+    managedPlan: ManagedDirectoryPlan;
+  },
 ): void {
   const volumes = folders.map(({ path, volume }) => ({ path, volume, node: known.node }));
   for (const service of application.services) {
@@ -120,11 +122,11 @@ async function withVolumes(paths: readonly string[], deployment: Deployment): Pr
 
 function paragraphOf(plan: Omit<ManagedDirectoryPlan, "paragraph">, facts: ManagedDirectoryFacts): Paragraph {
   const { folders, sharedVolumes, stoppedServices } = plan;
-  const { projectFolder } = facts;
+  const { projectDirectory } = facts;
   const paths = folders.map(({ path }) => path);
-  const isPartial = paths.some((path) => path !== projectFolder && isWithin(path, projectFolder));
-  const blocker = isPartial && blockerOf(projectFolder, facts);
-  const repository = paths.includes(projectFolder) ? repositoryAround(projectFolder) : undefined;
+  const isPartial = paths.some((path) => path !== projectDirectory && isWithin(path, projectDirectory));
+  const blocker = isPartial && blockerOf(projectDirectory, facts);
+  const repository = paths.includes(projectDirectory) ? repositoryAround(projectDirectory) : undefined;
   const around = facts.foreign.filter((each) =>
     !each.isMigrating && !belongsToNode(each.path) && paths.some((path) => isWithin(path, each.path))
   );
@@ -140,9 +142,9 @@ function paragraphOf(plan: Omit<ManagedDirectoryPlan, "paragraph">, facts: Manag
         }${stop}`,
       ]
       : [],
-    ...blocker ? [`= converts only parts of ${projectFolder}, not the whole directory: ${blocker}`] : [],
+    ...blocker ? [`= converts only parts of ${projectDirectory}, not the whole directory: ${blocker}`] : [],
     ...repository
-      ? [`= Git will not find its repository from ${projectFolder}; run it in ${repository}`]
+      ? [`= Git will not find its repository from ${projectDirectory}; run it in ${repository}`]
       : [],
     ...new Set(
       around.map(({ owner, path }) =>

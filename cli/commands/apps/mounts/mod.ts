@@ -47,7 +47,7 @@ export interface MountPlan {
    * paths whose volumes must still be seeded.
    */
   readonly images: readonly SentImage[];
-  readonly unfilled: readonly SeededPath[];
+  readonly unseeded: readonly SeededPath[];
   readonly wanted: Protection;
   /** The directories that this deployment converts to managed directories. */
   readonly newDirectories: readonly string[];
@@ -66,19 +66,22 @@ const UNPROTECTED: Protection = { copies: 0, hasBackup: false };
  */
 export async function planMounts(
   deployment: Omit<ManagedDirectoryRequest, "wanted">,
-): Promise<{ mounts: MountPlan; cover: ManagedDirectoryPlan }> {
+): Promise<{ mounts: MountPlan; managedPlan: ManagedDirectoryPlan }> {
   const { project: { application }, known, isAtHome } = deployment;
   const { mounts, facts } = await gather(deployment);
   const wanted = mounts.length > 0 ? await protectionOf(application, deployment) : UNPROTECTED;
   const bindMounts = isAtHome ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
   const managing = await managedDirectoryFacts(bindMounts, { ...deployment, wanted });
-  const plan = await useRows(decideMounts(mounts, { ...facts, cover: managing }), deployment);
+  const plan = await useRows(decideMounts(mounts, { ...facts, managedFacts: managing }), deployment);
   requireManageable(plan.rows, { ...deployment, facts: managing });
   const directories = new Set(plan.rows.flatMap(({ folder }) => folder ?? []));
-  const newDirectories = [...directories.difference(new Set(facts.covered))];
-  const cover = await planManagedDirectories(newDirectories, { ...deployment, facts: managing });
-  applyManagedDirectoryPlan(application, { cover, known });
-  return { cover, mounts: { ...plan, wanted, newDirectories, allowances: await planAllowances(deployment) } };
+  const newDirectories = [...directories.difference(new Set(facts.managed))];
+  const managedPlan = await planManagedDirectories(newDirectories, { ...deployment, facts: managing });
+  applyManagedDirectoryPlan(application, { managedPlan, known });
+  return {
+    managedPlan,
+    mounts: { ...plan, wanted, newDirectories, allowances: await planAllowances(deployment) },
+  };
 }
 
 /** Like {@linkcode planMounts}, for a job. A job never creates managed directories. */
@@ -100,7 +103,7 @@ export async function planJobMounts(job: Mounting): Promise<MountPlan> {
 export async function planMountsOffline(project: ComposeApplication, action: string): Promise<CopyPlan> {
   const mounts = pathMountsOf({ project, known: create(GetFoldersResponseSchema) });
   const paths = new Map(project.localMounts.map(({ path }) => [path, inspectElsewhere(path, { project })]));
-  const rows = decideMounts(mounts, { isAtHome: false, covered: [], paths });
+  const rows = decideMounts(mounts, { isAtHome: false, managed: [], paths });
   const copies = await planCopies(rows, { project, action });
   useCopies(project, copies);
   project.reaches = reachesOfCopies(rows, project);
@@ -132,8 +135,8 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
   Object.assign(project.application, { services, sources });
   if (lines.length > 0) await mounting.io.err(formatLines(lines));
   const mounts = pathMountsOf(mounting);
-  const covered = folders?.volumes.map(({ path }) => path) ?? [];
-  return { mounts, facts: { isAtHome, covered, paths: pathFactsOf(mounts, mounting) } };
+  const managed = folders?.volumes.map(({ path }) => path) ?? [];
+  return { mounts, facts: { isAtHome, managed, paths: pathFactsOf(mounts, mounting) } };
 }
 
 /**
@@ -143,7 +146,7 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
 async function useRows(
   decided: readonly PathRow[],
   mounting: Mounting,
-): Promise<Pick<MountPlan, "rows" | "missing" | "sharing" | "copies" | "images" | "unfilled">> {
+): Promise<Pick<MountPlan, "rows" | "missing" | "sharing" | "copies" | "images" | "unseeded">> {
   const { project, known, services } = mounting;
   await refuseSecondName(decided, mounting);
   const missing = planMissingPaths(decided, mounting);
@@ -151,7 +154,7 @@ async function useRows(
   const copies = await planCopies(rows, mounting);
   const needed = copies.mounts.filter(({ service }) => services.length === 0 || services.includes(service));
   const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
-  const unfilled = await planSeeding(needed.flatMap(({ seeded }) => seeded ?? []), mounting);
+  const unseeded = await planSeeding(needed.flatMap(({ seeded }) => seeded ?? []), mounting);
   useCopies(project, copies);
   if (!mounting.isAtHome) project.reaches = reachesOfCopies(rows, project);
   useSharedVolumes(mounting);
@@ -163,7 +166,7 @@ async function useRows(
     missing,
     copies,
     images,
-    unfilled,
+    unseeded,
     sharing: sharingParagraph(useSharedDirectories(project, known)),
   };
 }

@@ -17,7 +17,7 @@ import { rowsAtHome } from "./bind_mounts.ts";
  * files.
  */
 export async function refuseSecondName(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
-  const { project: { application, covered }, known, api, action } = mounting;
+  const { project: { application, managed }, known, api, action } = mounting;
   const written = rowsAtHome(rows, mounting).flatMap(({ isReadOnly, facts }) =>
     isReadOnly ? [] : facts!.realPath
   );
@@ -28,7 +28,7 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     for (const { sourceRequest } of workloads) {
       const name = sourceRequest?.replica?.application;
       if (name === undefined) continue;
-      const directories = covered.filter((each) => each.application === name).map(({ path }) => path);
+      const directories = managed.filter((each) => each.application === name).map(({ path }) => path);
       const path = commonDirectory(written, [
         ...directories,
         ...node?.id === known.nodeId ? writtenDirectories(sourceRequest!) : [],

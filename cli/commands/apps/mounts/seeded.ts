@@ -39,17 +39,17 @@ export async function planSeeding(
 ): Promise<SeededPath[]> {
   if (paths.length === 0) return [];
   const nodes = await nodesOfVolumes(api);
-  const unfilled: SeededPath[] = [];
+  const unseeded: SeededPath[] = [];
   const changed: SeededPath[] = [];
   for (const each of new Map(paths.map((each) => [each.volume, each])).values()) {
     const origin = known.folders?.origins.find(({ volume }) => volume === each.volume);
-    if (origin?.isIncomplete || !nodes.has(each.volume)) unfilled.push(each);
+    if (origin?.isIncomplete || !nodes.has(each.volume)) unseeded.push(each);
     else {
       const advice = `; ${flagsFor([each.mount], "keep")} keeps using its volume`;
       if (!["", origin?.digest].includes(await digestOf(each, advice))) changed.push(each);
     }
   }
-  if (changed.length === 0) return unfilled;
+  if (changed.length === 0) return unseeded;
   const [{ mount, volume }] = changed;
   throw new CommandError(printable(
     `${action}: the files in ${

@@ -15,7 +15,7 @@ import type { Paragraph } from "../deployment/question.ts";
 export interface Planned extends Readonly<Deployment> {
   readonly consent: Consent;
   readonly mounts: MountPlan;
-  readonly cover: ManagedDirectoryPlan;
+  readonly managedPlan: ManagedDirectoryPlan;
   /** The plan for migrating the project from Docker. Set only with `--from-docker`. */
   readonly migration?: Migration;
   /** This deployment's sections of the confirmation prompt. */

@@ -47,7 +47,9 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
   async runOrRollBack(steps: (attempts: readonly (P & Attempt)[]) => Promise<number>): Promise<number> {
     const plans = this.#plans;
     const [{ api, io }] = plans;
-    const stopsServices = plans.some(({ migration, cover }) => migration || cover.stoppedServices.length > 0);
+    const stopsServices = plans.some(({ migration, managedPlan }) =>
+      migration || managedPlan.stoppedServices.length > 0
+    );
     if (stopsServices) await this.#journal.begin(plans);
     const application = plans.map(({ project }) => project.application.name);
     this.#progress.use(showProgress(api, { io, application }));

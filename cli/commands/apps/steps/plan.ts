@@ -51,7 +51,7 @@ export async function plan<M extends Migration | undefined>(
       sentence: (names) => `${names} ignore --backup, because they set x-hypercore.backup`,
     },
   }));
-  const { mounts, cover } = await planMounts({
+  const { mounts, managedPlan } = await planMounts({
     ...deployment,
     pathsInDocker: async () => await docker?.pathsInUse() ?? [],
   });
@@ -67,7 +67,7 @@ export async function plan<M extends Migration | undefined>(
   });
   const paths = shownPaths(mounts, { ...deployment, reaches: consent.reaches });
   await confirmReverts(deployment);
-  const copying = planCopyRecord(mounts.unfilled, deployment);
+  const copying = planCopyRecord(mounts.unseeded, deployment);
   const reaches = consentParagraph(consent, { hasPathRows: true });
   const showsReaches = reaches.needsConsent || options.verbose || options.dryRun;
   const paragraphs = [
@@ -75,11 +75,11 @@ export async function plan<M extends Migration | undefined>(
     copying,
     pathsParagraph(paths, project),
     await unmanagedDirectoryParagraph(mounts, deployment),
-    cover.paragraph,
+    managedPlan.paragraph,
     mounts.sharing,
     replaced.paragraph,
     migration?.paragraph,
-    diskChangeParagraph([...cover.folders, ...migration?.volumeDirectories ?? []], deployment),
+    diskChangeParagraph([...managedPlan.folders, ...migration?.volumeDirectories ?? []], deployment),
   ].filter((each) => each !== undefined);
   const json = {
     ...consent.reaches.length > 0 && { reaches: consent.reaches },
@@ -87,7 +87,7 @@ export async function plan<M extends Migration | undefined>(
     ...migration?.json,
   };
   const recreated = [...new Set([...deployment.recreated ?? [], ...replaced.services])];
-  return { ...deployment, recreated, consent, mounts, cover, migration, paragraphs, json };
+  return { ...deployment, recreated, consent, mounts, managedPlan, migration, paragraphs, json };
 }
 
 /**

@@ -55,10 +55,10 @@ export async function prepareImagesAndData(
  */
 export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
   const [{ api, io }] = plans;
-  const room = new RequiredSpace(api);
+  const requiredSpace = new RequiredSpace(api);
   const all = [];
   using interrupt = untilInterrupted(io);
-  for (const each of plans) all.push(...await checkAndBuild(each, { interrupt, room }));
+  for (const each of plans) all.push(...await checkAndBuild(each, { interrupt, requiredSpace }));
   return all;
 }
 
@@ -83,7 +83,7 @@ async function seedVolumes(
   await hooks?.beforeFinalPass(interrupt);
   for (const each of all) await stopUsers(each, interrupt);
   for (const copier of copiers) await copier.finish();
-  for (const each of all) await seedPaths(each.mounts.unfilled, { ...each, interrupt });
+  for (const each of all) await seedPaths(each.mounts.unseeded, { ...each, interrupt });
 }
 
 /**
@@ -92,16 +92,16 @@ async function seedVolumes(
  */
 async function checkAndBuild(
   deployment: Attempt,
-  { interrupt, room }: { interrupt: Interrupt; room: RequiredSpace },
+  { interrupt, requiredSpace }: { interrupt: Interrupt; requiredSpace: RequiredSpace },
 ) {
-  const { project, request, mounts, cover, migration, services, isDryRun, notes } = deployment;
+  const { project, request, mounts, managedPlan, migration, services, isDryRun, notes } = deployment;
   const builds = buildsOf(services, project);
   if (isDryRun) {
     await notes.print(
       builds.map(({ image }) => ({ kind: "detail", text: `the image ${image} will be built here` })),
     );
   }
-  const directories = [...cover.folders, ...migration?.volumeDirectories ?? []];
+  const directories = [...managedPlan.folders, ...migration?.volumeDirectories ?? []];
   const changesData = mounts.images.length + builds.length > 0 || migration !== undefined ||
     mounts.missing.length + mounts.allowances.length > 0 || hasCopies(project.application);
   if (directories.length === 0 && (isDryRun || !changesData)) return [];
@@ -115,10 +115,10 @@ async function checkAndBuild(
   };
   const volumeNodes = await validate(preparation);
   const transfers = await planTransfers(directories, { ...deployment, volumeNodes });
-  await requireSpace(transfers, { ...deployment, room, interrupt });
+  await requireSpace(transfers, { ...deployment, requiredSpace, interrupt });
   if (isDryRun) return [];
   if (builds.length > 0) await build(builds, preparation);
   for (const image of mounts.images) await sendImage(image, preparation);
-  if (cover.stoppedServices.length > 0) await validate(preparation, { onlyConverts: true });
+  if (managedPlan.stoppedServices.length > 0) await validate(preparation, { onlyConverts: true });
   return [{ ...preparation, volumeNodes, transfers }];
 }

@@ -262,7 +262,8 @@ export async function removeUnneededDockerBlock(
     if (await findApplication(api, application) !== undefined) return;
     if (!await hasDockerBlock(application, io)) return;
     const { folders } = await api.client(AppService).getFolders({ application });
-    const hasNewerData = (await new RootAccess(options.dataDir, application).covers()).length > 0 ||
+    const hasNewerData =
+      (await new RootAccess(options.dataDir, application).managedDirectories()).length > 0 ||
       folders?.origins.some(({ volume, isIncomplete }) =>
         !isIncomplete && !Object.hasOwn(folders.outdated, volume)
       );

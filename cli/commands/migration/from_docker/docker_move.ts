@@ -31,10 +31,10 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
  */
 export async function noteDockerBlocks(all: readonly Moving[]): Promise<void> {
   for (const each of all) {
-    const { move: { project, docker }, cover, journal } = each;
+    const { move: { project, docker }, managedPlan, journal } = each;
     await journal.add("covers", {
       ...await dockerBlockOf(each, { own: project.containers, all: docker.containers }),
-      paths: pathsOf(cover),
+      paths: pathsOf(managedPlan),
     });
   }
 }

@@ -123,7 +123,7 @@ function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move
  * Docker is still running.
  */
 function migratingProject(plan: Moving): MigratingProject {
-  const project = { ...plan.move, directories: plan.cover.folders };
+  const project = { ...plan.move, directories: plan.managedPlan.folders };
   if (!isRootOnNode(plan)) return { ...project, copiedEarly: "none" };
   if (plan.known.isOnlyNode) return { ...project, copiedEarly: "all" };
   return { ...project, copiedEarly: plan.project.application.home === undefined ? "none" : "staying" };
@@ -135,8 +135,8 @@ function migratingProject(plan: Moving): MigratingProject {
  */
 function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
   const { known } = deployment;
-  const managed = earlier.flatMap(({ project: { application }, cover }) =>
-    pathsOf(cover).map((path) =>
+  const managed = earlier.flatMap(({ project: { application }, managedPlan }) =>
+    pathsOf(managedPlan).map((path) =>
       create(SharedFolderSchema, { application: application.name, path, node: known.node })
     )
   );
@@ -145,8 +145,8 @@ function after(earlier: readonly Planned[], deployment: Deployment): Deployment 
 }
 
 /** Returns the local paths whose files the deployment copies into a volume or a revision. */
-function copiedPaths({ project, cover, isAtHome }: Planned): string[] {
-  return isAtHome ? pathsOf(cover) : project.localMounts.map(({ path }) => realPath(path));
+function copiedPaths({ project, managedPlan, isAtHome }: Planned): string[] {
+  return isAtHome ? pathsOf(managedPlan) : project.localMounts.map(({ path }) => realPath(path));
 }
 
 /**

@@ -21,7 +21,7 @@ type Project = Pick<Leaving, "project" | "known" | "root">;
  * node.
  */
 export async function managedDirectories({ project, known, root }: Project): Promise<Destination[]> {
-  const covers = (await root.covers()).filter(({ isTaken }) => isTaken);
+  const covers = (await root.managedDirectories()).filter(({ isTaken }) => isTaken);
   const { volumes = [], outdated = {} } = known.folders ?? {};
   for (const { path, volume } of volumes) {
     if (Object.hasOwn(outdated, volume) || covers.some((each) => each.volume === volume)) continue;

@@ -198,7 +198,7 @@ function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): bool
 
 /** Creates a project's images, containers and volumes in Docker, and opens the copies of its data. */
 async function prepare(writing: Writing): Promise<void> {
-  const folders = [...writing.covered, ...writing.seeded];
+  const folders = [...writing.managed, ...writing.seeded];
   await returnImages(writing.images, writing);
   const destinations = [...folders, ...await volumeDestinations({ ...writing, folders }, writing.signal)];
   await requireStopped(destinations, writing);

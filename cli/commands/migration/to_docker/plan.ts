@@ -31,7 +31,7 @@ import { strayEntries } from "./stray_entries.ts";
 
 /** A project to migrate back to Docker, with the directories and images that it gets back. */
 export interface Plan extends Leaving {
-  covered: Destination[];
+  managed: Destination[];
   seeded: Destination[];
   images: ReturnedImage[];
 }
@@ -64,7 +64,7 @@ export async function planProjects(selected: readonly SelectedProject[]): Promis
  */
 export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
   const { together, volumes, root, api } = leaving;
-  await requireNoSharers(await root.covers(), { ...leaving, except: together });
+  await requireNoSharers(await root.managedDirectories(), { ...leaving, except: together });
   const names = volumes.map(({ name }) => name);
   for (const { name, node, problem } of await selectedVolumes({ names, slots: [] }, api)) {
     if (problem !== "") throw new Error(`the volume ${name} cannot be read now: ${problem}`);
@@ -148,7 +148,7 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
       }`,
     );
   }
-  const covered = await managedDirectories(selected);
+  const managed = await managedDirectories(selected);
   const seeded = await seededPaths(selected);
   // Docker runs a single replica of a global service. It gets the data of this node's replica.
   application.services = application.services.map((each) =>
@@ -156,7 +156,7 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   );
   const { names, slots } = mountedVolumes(application, nodeId);
   const ofPaths = [
-    ...(await root.covers()).map(({ volume }) => volume),
+    ...(await root.managedDirectories()).map(({ volume }) => volume),
     ...seededMounts({ project, known }).map(({ mount }) => mount.source),
   ];
   // Look up the mounted volumes too. If version 0.4.0 removed the application, its inventory can lack a
@@ -171,13 +171,13 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
   requireReadable(leaving);
   await requireOwnVolumes(leaving);
   const images = await planImages(leaving);
-  await requireStopped([...covered, ...seeded], leaving).catch((cause) => {
-    if (covered.length > 0 || !isMigratedBack(leaving)) throw cause;
+  await requireStopped([...managed, ...seeded], leaving).catch((cause) => {
+    if (managed.length > 0 || !isMigratedBack(leaving)) throw cause;
     throw new Error("it has been migrated back already, and Docker runs it. Nothing is left to do", {
       cause,
     });
   });
-  return { ...leaving, covered, seeded, images };
+  return { ...leaving, managed, seeded, images };
 }
 
 /** Reports whether an earlier run has removed the application, and has given Docker the data of all its volumes. */
@@ -322,7 +322,7 @@ async function consentForDocker(plan: Plan): Promise<Consent> {
 }
 
 function planLines(
-  { project, state, inventory, covered, seeded, volumes, node, together, io }: Plan,
+  { project, state, inventory, managed, seeded, volumes, node, together, io }: Plan,
 ): string[] {
   const { name, services } = project.application;
   const isUsed = (volume: string) => inventory.some((each) => each.name === volume && each.state === "used");
@@ -331,7 +331,7 @@ function planLines(
   );
   return [
     ...together.length > 1 ? [`= migrates ${name} with the Compose files in ${project.folder}`] : [],
-    ...covered.map(({ path }) =>
+    ...managed.map(({ path }) =>
       `= makes ${path} a plain directory with the same files, and removes its volume`
     ),
     ...seeded.map(({ path, volume }) =>
