@@ -3,7 +3,7 @@
  * running the same project. The migration calls the steps of `up` in ../apps/steps/. In the other direction,
  * only ../apps/docker.ts loads this file.
  *
- * - from_docker/: `up --from-docker`. Start with migrate.ts.
+ * - from_docker/: `up --from-docker`. Start with from_docker/migrate.ts.
  * - to_docker/: `down --to-docker`.
  * - coexistence/: what a plain `up` and `run` check on a machine that has Docker.
  * - recovery.ts: rolls back or completes a migration that has failed or was interrupted.

@@ -1,7 +1,8 @@
 /**
  * Plans how services get the paths that they mount: as bind mounts, managed directories or copies. facts.ts
- * inspects the paths, and decide.ts classifies them without I/O. bind_mounts.ts, managed_directories.ts and copies.ts act
- * on the result, and plan_text.ts prints it. See docs/guides/files.md.
+ * inspects the paths, and decide.ts classifies them without I/O. bind_mounts.ts,
+ * ../data/managed_directories.ts and copies.ts act on the result, and plan_text.ts prints it. See
+ * docs/guides/files.md.
  */
 
 import { create } from "@bufbuild/protobuf";
