@@ -5,10 +5,10 @@ import { fileURLToPath } from "node:url";
 
 const ROOT = normalize(join(dirname(fileURLToPath(import.meta.url)), ".."));
 
-/** Maximum number of files in a folder, without tests. */
+/** Maximum number of files in a directory, without tests. */
 const MAX_FILES = 30;
 
-/** Allowed imports of each folder besides its own files. For a file, the longest matching path applies. */
+/** Allowed imports of each directory besides its own files. For a file, the longest matching path applies. */
 const MAY_IMPORT: Record<string, readonly string[]> = {
   "main.ts": ["cli"],
   "cli": [
@@ -49,8 +49,8 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 };
 
 /**
- * The wings of agent/ and the features of each, both from the top down: each may import only from itself and those after it. The files
- * directly in a wing are above its features. A wing without a list is one feature.
+ * The subsystems of agent/ and the features of each, both from the top down: each may import only from itself and those after it. The files
+ * directly in a subsystem are above its features. A subsystem without a list is one feature.
  */
 const SUBSYSTEMS: Record<string, readonly string[]> = {
   node: [],
@@ -77,10 +77,10 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
   cluster: ["state", "secrets", "members", "subnets", "peer", "records"],
 };
 
-/** What all wings may import, from the top down. */
+/** What all subsystems may import, from the top down. */
 const GROUND_FLOOR = ["subsystem.ts", "settings", "spec", "proxy", "config.ts", "rpc"];
 
-/** All places of agent/, from the top down. The dashboard runs in the browser, so no wing may import it. */
+/** All places of agent/, from the top down. The dashboard runs in the browser, so no subsystem may import it. */
 const AGENT_ORDER: readonly string[] = [
   "api/dashboard",
   "agent.ts",
@@ -123,7 +123,7 @@ const FORBIDDEN = [
 /** Pattern of references to documentation in source files. */
 const DOCUMENT = /\bdocs\/[\w/.-]+\.(?:md|json)\b/g;
 
-/** Pattern of the comment with which a mod.ts says what its folder is for. */
+/** Pattern of the comment with which a mod.ts says what its directory is for. */
 const HEADER = /^\/\*\*\n( \*( .*)?\n)+ \*\/\n\n/;
 
 interface Source {
@@ -146,7 +146,7 @@ Deno.test("no file has a forbidden import", () => {
   assert.deepEqual(wrong, []);
 });
 
-Deno.test("imports inside agent/ follow the order of wings and features", () => {
+Deno.test("imports inside agent/ follow the order of subsystems and features", () => {
   const wrong = code.flatMap(({ path, text }) =>
     imports(path, text).filter((target) => isUpward(path, target)).map((target) =>
       `${path} imports ${target}`
@@ -195,7 +195,7 @@ Deno.test("up loads the migration in one place, and only when it is needed", () 
   assert.deepEqual([...loaded].filter(isMigration), []);
 });
 
-Deno.test("each wing has a mod.ts that says what it is for, and names its features", () => {
+Deno.test("each subsystem has a mod.ts that says what it is for, and names its features", () => {
   for (const [subsystem, features] of Object.entries(SUBSYSTEMS)) {
     const path = `agent/${subsystem}/mod.ts`;
     const header = code.find((each) => each.path === path)?.text.match(HEADER)?.[0];
@@ -346,7 +346,7 @@ Deno.test("the cores of the agent are synchronous and have no side effects", () 
   assert.deepEqual(wrong.map(({ path }) => path), []);
 });
 
-Deno.test("the listing of each folder can be read, and its mod.ts says what it is for", () => {
+Deno.test("the listing of each directory can be read, and its mod.ts says what it is for", () => {
   const directories = Map.groupBy(code, ({ path }) => dirname(path));
   assert.deepEqual([...directories].filter(([, { length }]) => length > MAX_FILES).map(([name]) => name), []);
   const unexplained = code.filter(({ path, text }) => path.endsWith("/mod.ts") && !HEADER.test(text));
@@ -401,7 +401,7 @@ function isAllowed(path: string, target: string): boolean {
   return MAY_IMPORT[directory].some((allowed) => target === allowed || target.startsWith(`${allowed}/`));
 }
 
-/** Reports whether an import inside agent/ leads to a folder before the importing one. */
+/** Reports whether an import inside agent/ leads to a directory before the importing one. */
 function isUpward(path: string, target: string): boolean {
   const [from, to] = [path, target].map((each) => {
     const [directory, subsystem, name, ...rest] = each.split("/");
@@ -410,7 +410,7 @@ function isUpward(path: string, target: string): boolean {
     const isInFeature = AGENT_ORDER.includes(feature) ||
       (rest.length > 0 && SUBSYSTEMS[subsystem]?.length > 0);
     const at = AGENT_ORDER.indexOf(isInFeature ? feature : subsystem);
-    assert.notEqual(at, -1, `${each} has no place in WINGS`);
+    assert.notEqual(at, -1, `${each} has no place in SUBSYSTEMS`);
     return at;
   });
   return from !== undefined && to !== undefined && to < from;

@@ -97,7 +97,7 @@ export class AcceptedClient implements ClientInfo {
   #isTrusted = false;
 
   constructor(
-    { hostPort, host, secure, slot }: Pick<AcceptedClient, "hostPort" | "host" | "secure" | "place">,
+    { hostPort, host, secure, slot }: Pick<AcceptedClient, "hostPort" | "host" | "secure" | "slot">,
     context: Pick<WorkerContext, "isTrustedProxy" | "areProxiesUnknown">,
   ) {
     this.address = slot.client;

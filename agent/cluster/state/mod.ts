@@ -3,6 +3,12 @@
  * failed. core/ makes the decisions without I/O, core_driver.ts feeds it, and serf_member.ts runs gossip. The
  * core's inputs come from agent/node/cluster_gossip.ts, and agent/node/cluster_effects.ts performs its
  * effects.
+ *
+ * The parts of the one state machine in core/:
+ * - core/broadcast/ broadcasts this node's state (state_broadcaster.ts), and tracks the states of the others.
+ * - core/liveness/ detects failed nodes.
+ * - core/failover/ reschedules the workloads of failed nodes.
+ * - core/routing/ calculates routes and private networks. routing/ prepares the routes for the proxy.
  */
 
 import { fromBinary } from "@bufbuild/protobuf";

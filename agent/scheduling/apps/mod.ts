@@ -2,6 +2,9 @@
  * Applications: decides which replicas of which services should exist, and starts and stops them. A deploy
  * writes a record (app_changes.ts and changes/). app_watcher.ts then wakes app_controller.ts, which compares the record
  * with the state of the cluster. core/ makes the controller's decisions, without I/O.
+ *
+ * managed_directories/ has the rules for an application's managed directories, and home_node/ chooses and
+ * changes its home node.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
