@@ -32,9 +32,9 @@ export interface Migration {
   readonly volumes: readonly { volume: string; service: Service }[];
   /** Sent as `DeployRequest.take_over`. */
   readonly takeOver: TakeOver;
-  /** If set, it overrides `--pull`. */
+  /** If set, overrides `--pull`. */
   readonly pullPolicy?: string;
-  /** The migration's part of the question. */
+  /** The migration's part of the confirmation prompt. */
   readonly paragraph: Paragraph;
   /** The migration's fields in the result of `--json`. */
   readonly json: object;

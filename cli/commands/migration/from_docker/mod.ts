@@ -24,8 +24,8 @@ import { type GroupMigration, survey } from "./survey.ts";
 import { isOnNode } from "../../apps/deployment/root.ts";
 
 /**
- * Throws {@linkcode UsageError} if the flags rule out a move. Must run before folders of the node are
- * replaced by volumes.
+ * Throws {@linkcode UsageError} if the flags make a migration from Docker impossible. Call this before bind
+ * mounts are replaced with volumes.
  */
 export function checkMove(deployment: Pick<Deployment, "project" | "services" | "options" | "api">): void {
   const { project: { application }, services, api } = deployment;
