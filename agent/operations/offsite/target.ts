@@ -4,15 +4,20 @@ import type { OffsiteTarget } from "../../../proto/gen/hypercore/v1/offsite_pb.t
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { MAX_CREDENTIAL_BYTES } from "./limits.ts";
 
-/** A restic repository outside the cluster, and what it takes to use it. */
+/**
+ * An offsite target: a restic repository outside the cluster, with its address, credentials and recovery key.
+ */
 export type Target = Omit<OffsiteTarget, "$typeName" | "$unknown">;
 
-/** Kind of a target, and the server of an SFTP target. */
+/** The kind of an offsite target and, for SFTP, the server's address. */
 export type TargetAddress =
   | { kind: "folder" | "s3" | "rest" }
   | { kind: "sftp"; user: string; host: string; port: number };
 
-/** Variables that the credentials of a target may have. Others could make restic run a program. */
+/**
+ * The environment variables that the credentials of each kind of target may set. Other variables could make
+ * restic run a program.
+ */
 const CREDENTIALS: Record<TargetAddress["kind"], readonly string[]> = {
   folder: [],
   s3: ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"],
@@ -33,7 +38,10 @@ const MAX_URL_LENGTH = 1_024;
 const KEY_ALPHABET = "0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const KEY_CHARACTERS = 32;
 
-/** Parses the address of a target, in the notation of restic. Throws `invalid` without repeating it, because it may have a password. */
+/**
+ * Parses the address of a target in restic's notation. Throws `invalid` without quoting the address, because
+ * it may contain a password.
+ */
 export function parseTargetAddress(url: string): TargetAddress {
   if (url.length <= MAX_URL_LENGTH && !/\p{Cc}/u.test(url)) {
     if (posix.isAbsolute(url)) return { kind: "folder" };
@@ -51,7 +59,7 @@ export function parseTargetAddress(url: string): TargetAddress {
   throw new RuntimeError("invalid", `Cannot use the target: ${reason}`);
 }
 
-/** Checks that a target has the credentials of its kind, and no others. Throws `invalid`. */
+/** Checks that a target has the credentials that its kind needs, and no others. Throws `invalid`. */
 export function checkTarget(
   { url, credentials, sshKey }: Pick<Target, "url" | "credentials" | "sshKey">,
 ): void {

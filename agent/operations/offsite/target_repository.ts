@@ -45,13 +45,16 @@ import { restoredSize, sparseRestore } from "../../storage/backups/sparse_files.
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 
 const CLUSTER_FILE = "cluster.json";
-/** File for the errors of ssh. restic can exit before it has passed them on. */
+/** File to which ssh writes its errors. It is needed because restic can exit before it has relayed them. */
 const SSH_LOG = "ssh_log";
 /** Maximum number of snapshot ids in the arguments of one process. */
 const IDS_AT_ONCE = 1_000;
 /** Number of characters at the end of restic's error output that are examined. */
 const STDERR_LENGTH = 65_536;
-/** Files of the node with which restic and ssh find a server, check its certificate, and look up their user. */
+/**
+ * Host files that restic and ssh need to resolve a server's name, verify its certificate, and look up the
+ * local user.
+ */
 const NETWORK_FILES = [
   "hosts",
   "resolv.conf",
@@ -63,7 +66,10 @@ const NETWORK_FILES = [
   "pki/ca-trust",
 ]
   .map((name) => `/etc/${name}`);
-/** SFTP has no code for a full disk: OpenSSH answers a write with the general one. */
+/**
+ * Matches errors that mean that the target is full. SFTP has no error code for a full disk, so OpenSSH fails
+ * the write with the generic SSH_FX_FAILURE.
+ */
 const FULL =
   /no space left|quota|insufficient storage|storage ?full|minimum free|\(507\)|Write.*SSH_FX_FAILURE/i;
 const MISSING = /does not exist|no such file|not found|\(404\)/i;
@@ -73,21 +79,21 @@ const MAX_REASON_LENGTH = 300;
 export interface TargetRepositoryOptions extends ResticNode {
   /** This node's directory for offsite backups. */
   dir: string;
-  /** Ends all operations. */
+  /** Aborts all operations on the repository. */
   signal: AbortSignal;
 }
 
 type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "onStdout" | "timeoutMs" | "signal">> & {
-  /** Confines restic: the only directory that it can change, besides its cache. */
+  /** Runs restic in a sandbox, in which this directory and the cache are the only writable directories. */
   writable?: string;
-  /** Path of a local repository that the command uses too. */
+  /** Path of a second, local repository that the command also uses. */
   source?: string;
   watch?: ResticWatch;
 };
 
 /**
- * The restic repository in a target. Credentials reach restic by its environment, and ssh by files that only root can read. Methods
- * throw the errors of {@linkcode resticFailure}.
+ * The restic repository in an offsite target. Credentials are passed to restic in its environment, and to ssh
+ * in files that only root can read. Methods throw the errors of {@linkcode resticFailure}.
  */
 export class TargetRepository implements AsyncDisposable {
   /** Working directory of restic, also for temporary files. Disposal removes it. */
@@ -106,7 +112,7 @@ export class TargetRepository implements AsyncDisposable {
     this.#cacheDir = `${dir}/cache/target`;
   }
 
-  /** Prepares the use of a target, without contacting it. Throws `invalid`. */
+  /** Prepares to use a target, without contacting it. Throws `invalid`. */
   static async open(target: Target, options: TargetRepositoryOptions): Promise<TargetRepository> {
     checkTarget(target);
     const repository = new TargetRepository(target, options);
@@ -124,28 +130,37 @@ export class TargetRepository implements AsyncDisposable {
     await removeAll(this.workDir);
   }
 
-  /** Returns the key of the SFTP server after the first operation; an empty text for other targets. */
+  /**
+   * Returns the host key of the SFTP server, which is known after the first operation. Returns an empty
+   * string for other kinds of targets.
+   */
   async hostKey(): Promise<string> {
     const isSftp = parseTargetAddress(this.target.url).kind === "sftp";
     return isSftp ? await Deno.readTextFile(`${this.workDir}/known_hosts`) : "";
   }
 
-  /** Creates the repository. Fails if there is one. */
+  /** Creates the repository. Fails if it already exists. */
   async create(): Promise<void> {
     const { url } = this.target;
-    // A missing folder would be created only inside the sandbox.
+    // Create the directory first. restic would create a missing directory only inside its sandbox.
     if (parseTargetAddress(url).kind === "folder") await makeDirectory(url, { mode: 0o700 });
     await this.#run(["init"], { timeoutMs: QUERY_TIMEOUT_MS });
   }
 
-  /** Creates a repository at a local path that splits files as this one does, so that copies from it are deduplicated here. */
+  /**
+   * Creates a local repository with the same chunker parameters as the target, so that snapshots copied from
+   * it are deduplicated in the target.
+   */
   async createSource(path: string): Promise<void> {
     await makeDirectory(path, { mode: 0o700 });
     const env = { RESTIC_REPOSITORY: path, ...this.#source(this.#address()) };
     await this.#run(["init", "--copy-chunker-params"], { env, source: path, timeoutMs: QUERY_TIMEOUT_MS });
   }
 
-  /** Lists the snapshots, as each use of a target does first. Throws `precondition` if one has a format that this build cannot read. */
+  /**
+   * Lists the snapshots. Every use of a target starts with this. Throws `precondition` if a snapshot has a
+   * format that this version cannot read.
+   */
   async list(): Promise<Snapshot[]> {
     const snapshots = parseSnapshots(
       await this.#run(["snapshots", "--no-lock", "--json"], { timeoutMs: QUERY_TIMEOUT_MS }),
@@ -177,7 +192,7 @@ export class TargetRepository implements AsyncDisposable {
     await this.#backUp([name], tags);
   }
 
-  /** Copies snapshots from a repository of {@linkcode createSource}. */
+  /** Copies snapshots to the target from a local repository that {@linkcode createSource} has created. */
   async copyFrom(
     path: string,
     snapshots: readonly string[],
@@ -192,7 +207,7 @@ export class TargetRepository implements AsyncDisposable {
     }
   }
 
-  /** Returns the disk space that the restore of a snapshot needs, bytes. */
+  /** Returns the disk space that is needed to restore a snapshot, in bytes. */
   sizeOf(snapshot: string): Promise<number> {
     return restoredSize(snapshot, (args, onStdout) => this.#run(args, { onStdout }));
   }
@@ -207,7 +222,10 @@ export class TargetRepository implements AsyncDisposable {
     await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir), watch, signal });
   }
 
-  /** Restores a snapshot of {@linkcode writeFile} into the directory of the working directory that is named after it. */
+  /**
+   * Restores a snapshot that {@linkcode writeFile} has stored. The file goes into a subdirectory of the
+   * working directory that is named after the snapshot.
+   */
   async restoreFile(snapshot: string): Promise<void> {
     const dir = `${this.workDir}/${snapshotArgument(snapshot)}`;
     await Deno.mkdir(dir, { recursive: true });
@@ -233,7 +251,7 @@ export class TargetRepository implements AsyncDisposable {
     await digHoles(writable, this.signal);
   }
 
-  /** Runs a command that lists or prints files of a snapshot, confined like a restore. */
+  /** Runs a restic command that lists or prints files of a snapshot, in the same sandbox as a restore. */
   async read(args: readonly string[], onStdout: CommandRequest["onStdout"]): Promise<void> {
     await this.#run(args, { onStdout, writable: await makeDataDirectory(this.workDir) });
   }
@@ -242,7 +260,7 @@ export class TargetRepository implements AsyncDisposable {
     for (const ids of batches(snapshots)) await this.#run(["forget", ...ids]);
   }
 
-  /** Deletes the data that no snapshot has. */
+  /** Deletes the data that no snapshot refers to. */
   async prune(): Promise<void> {
     await this.#run(["prune", "--cleanup-cache"]);
   }
@@ -252,7 +270,8 @@ export class TargetRepository implements AsyncDisposable {
    * {@linkcode READ_PARTS}, also downloads and verifies that part of the files. Returns undefined if nothing is damaged.
    */
   async check(part?: number): Promise<Damage | undefined> {
-    // Without --with-cache, restic downloads all metadata into a temporary cache, which it would leave if it is killed.
+    // Without --with-cache, restic downloads all metadata into a temporary cache, which it leaves behind if
+    // it is killed. Put that cache in the working directory.
     const [flag, env] = part === undefined
       ? ["--with-cache"]
       : [`--read-data-subset=${part}/${READ_PARTS}`, { RESTIC_CACHE_DIR: this.workDir }];
@@ -264,7 +283,10 @@ export class TargetRepository implements AsyncDisposable {
     return damage;
   }
 
-  /** Makes the index list the files that exist, so that later backups upload again what was lost. Deletes no data. */
+  /**
+   * Rebuilds the index from the files that exist, so that later backups upload the lost data again. Deletes
+   * no data.
+   */
   async repairIndex(): Promise<void> {
     // The newer name, `repair index`, needs restic 0.16.
     await this.#run(["rebuild-index"]);
@@ -279,7 +301,8 @@ export class TargetRepository implements AsyncDisposable {
   async #run(args: readonly string[], run: Run = {}): Promise<string> {
     let result = await this.#spawn(args, run);
     if (!result.isOk && resticFailure(result.stderr, this.target).code === "conflict") {
-      // Removes only the locks of processes that have ended, or have been silent for half an hour.
+      // `unlock` removes only the locks of processes that have exited, or have not refreshed their lock for
+      // half an hour.
       await this.#spawn(["unlock"], { timeoutMs: QUERY_TIMEOUT_MS });
       result = await this.#spawn(args, run);
     }
@@ -345,7 +368,10 @@ export class TargetRepository implements AsyncDisposable {
     }
   }
 
-  /** Confines restores, and all commands for a folder, in which others may have left symbolic links. */
+  /**
+   * Wraps a command in a sandbox if it restores files, or if the target is a local directory, in which others
+   * may have left symbolic links.
+   */
   async #confined(
     command: Command,
     { writable, source }: Pick<Run, "writable" | "source">,
@@ -356,7 +382,7 @@ export class TargetRepository implements AsyncDisposable {
     const ofTarget: string[] = [];
     const places = { cache: this.#cacheDir, cwd: this.workDir };
     for (const path of isDirectory ? [url] : new Set([...NETWORK_FILES, ...authorityPaths()])) {
-      if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
+      if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // skip paths that do not exist
     }
     if (writable === undefined) {
       return await confinedRestic(command, {
@@ -368,16 +394,16 @@ export class TargetRepository implements AsyncDisposable {
     for (const path of sshFiles) await Deno.writeTextFile(path, "", { append: true, mode: 0o600 });
     return await confinedRestic(command, {
       ...places,
-      // Not writable, because later runs outside the sandbox obey the ssh_config in it.
+      // The working directory is read-only, because later runs outside the sandbox obey the ssh_config in it.
       readable: [...ofTarget, this.workDir],
       writable: [writable, ...sshFiles],
     });
   }
 
-  /** Returns the errors of ssh since the last call, in the form in which restic would print them. */
+  /** Returns the errors that ssh has logged since the last call, formatted as restic would print them. */
   async #takeSshLog(): Promise<string> {
     const path = `${this.workDir}/${SSH_LOG}`;
-    const text = await Deno.readTextFile(path).catch(() => ""); // ssh has not started
+    const text = await Deno.readTextFile(path).catch(() => ""); // the file is missing if ssh has not started
     await removeAll(path);
     return text.split(/[\r\n]+/).filter(Boolean).map((line) => `\nsubprocess ssh: ${line}`).join("");
   }
@@ -386,7 +412,10 @@ export class TargetRepository implements AsyncDisposable {
     return { RESTIC_FROM_REPOSITORY: repository, RESTIC_FROM_PASSWORD: this.target.recoveryKey };
   }
 
-  /** Returns the address for restic. Before 0.16.1 it takes the credentials for REST only from there. */
+  /**
+   * Returns the repository address for restic. It includes the REST credentials, because restic before 0.16.1
+   * reads them only from the address.
+   */
   #address(): string {
     const { url, credentials: { RESTIC_REST_USERNAME: user, RESTIC_REST_PASSWORD: password = "" } } =
       this.target;
@@ -394,7 +423,10 @@ export class TargetRepository implements AsyncDisposable {
     return url.replace("://", () => `://${encodeURIComponent(user)}:${encodeURIComponent(password)}@`);
   }
 
-  /** Writes the files for ssh. Their paths are relative, because restic splits its option `sftp.command` at spaces and commas. */
+  /**
+   * Writes the configuration files for ssh. They use relative paths, because restic splits the option
+   * `sftp.command` at spaces and commas.
+   */
   async #configureSsh(): Promise<void> {
     const { url, sshKey, hostKey } = this.target;
     const address = parseTargetAddress(url);
@@ -425,22 +457,27 @@ export class TargetRepository implements AsyncDisposable {
   }
 }
 
-/** The id of a cluster as a writer, and the ids whose marks it may replace. */
+/**
+ * The id under which a cluster writes to a target, and the former ids whose ownership marks it may replace.
+ */
 export type Ownership = Pick<Settings, "owner" | "formerOwners">;
 
-/** Returns a new ownership that succeeds these ids, the latest first. */
+/** Returns a new random owner id that supersedes `formerOwners`, which are ordered newest first. */
 export function newOwnership(formerOwners: readonly string[]): Ownership {
   return { owner: randomBytes(8).toString("hex"), formerOwners: formerOwners.slice(0, MAX_FORMER_OWNERS) };
 }
 
-/** Reports whether a cluster may write to a target with this mark, if need be after it has replaced the mark. */
+/**
+ * Returns whether a cluster may write to a target with this ownership mark. The cluster may have to replace
+ * the mark first.
+ */
 export function mayWrite({ owner, formerOwners }: Ownership, mark: Mark | undefined): boolean {
   return mark === undefined || mark.owner === owner || formerOwners.includes(mark.owner);
 }
 
 /**
- * Makes sure that the newest mark among the `snapshots` of a target is the cluster's own, and returns it. Throws `precondition` if
- * another cluster has taken the target over.
+ * Ensures that the newest ownership mark among a target's `snapshots` belongs to this cluster, and returns
+ * that mark. Throws `precondition` if another cluster has taken over the target.
  */
 export async function claimTarget(
   repository: TargetRepository,
@@ -460,8 +497,9 @@ export async function claimTarget(
 }
 
 /**
- * Returns the error for a failed restic process from its error output: `invalid` for a wrong key, `not-found` without a repository,
- * `conflict` for a lock, `exhausted` or `unavailable`.
+ * Converts the error output of a failed restic process into an error. The code is `invalid` for a wrong key,
+ * `not-found` if there is no repository, `conflict` for a lock, `exhausted` for a full target, and otherwise
+ * `unavailable`.
  */
 export function resticFailure(stderr: string, target: Target): RuntimeError {
   const { url } = target;
@@ -494,7 +532,7 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
   return fail(code, reason ?? "restic exited without an error message");
 }
 
-/** Reports whether the error output of a running restic process shows that further retries are in vain. */
+/** Returns whether the error output of a running restic process shows that further retries cannot succeed. */
 export function isHopeless(stderr: string): boolean {
   if (LOST_FILE.test(stderr)) return true;
   const retries = new Map<string, number>();
@@ -507,7 +545,10 @@ export function isHopeless(stderr: string): boolean {
   return false;
 }
 
-/** Servers can repeat credentials in their errors, and restic repeats the address, which has those for REST. */
+/**
+ * Removes credentials from restic's output. Servers can echo credentials in their errors, and restic prints
+ * the address, which contains the REST credentials.
+ */
 function withoutCredentials(text: string, { credentials, recoveryKey }: Target): string {
   const { AWS_DEFAULT_REGION: _, RESTIC_REST_USERNAME: __, ...secret } = credentials;
   return [...Object.values(secret), recoveryKey].filter(Boolean)

@@ -2,7 +2,10 @@ import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { namedNode, unprotectedPaths } from "../../spec/directories.ts";
 import type { HomeNodeRecords } from "../../storage/volumes/home_node_records.ts";
 
-/** Returns the paths of nodes that applications write, and that are neither covered nor excluded. No offsite backup has them. */
+/**
+ * Returns the host paths to which applications write, and that are neither managed directories nor excluded.
+ * No offsite backup includes these paths.
+ */
 export function allUnprotectedPaths(
   apps: Pick<AppStore, "names" | "releases" | "folders">,
   homes: Pick<HomeNodeRecords, "all">,

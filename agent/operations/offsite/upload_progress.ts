@@ -3,15 +3,18 @@ import type { RepositoryFiles } from "../../storage/backups/repository.ts";
 import type { OnPacks } from "../../storage/backups/restic_progress.ts";
 import type { Operation, VolumeOperations } from "../../storage/volumes/operations.ts";
 
-/** Size at which restic closes a pack, bytes. */
+/** Size at which restic finishes a pack file, in bytes. */
 const FULL_PACK_BYTES = 16 << 20;
 
-/** Shows the upload of one offsite backup. restic counts only packs, so the bytes are estimated from those that the backup has added. */
+/**
+ * Reports the upload progress of one offsite backup. restic counts only pack files, so the bytes are
+ * estimated from the sizes of the packs that the backup has added.
+ */
 export class UploadProgress {
-  /** By the name of the volume. */
+  /** Number and total size of the pack files that the backup has added, by volume name. */
   readonly #added = new Map<string, { packs: number; bytes: number }>();
 
-  /** Returns access to the local repository that notes the packs which the backup of a volume adds. */
+  /** Wraps the file access of the local repository, to count the pack files that a volume's backup adds. */
   noting(volume: string, files: RepositoryFiles): RepositoryFiles {
     return {
       ...files,
@@ -23,7 +26,10 @@ export class UploadProgress {
     };
   }
 
-  /** Until disposal, lists an operation for the one of these volumes that restic is copying. */
+  /**
+   * Shows an upload operation, with its progress, for whichever of these volumes restic is copying. Disposal
+   * ends the operation.
+   */
   follow(volumes: readonly SavedVolume[], operations: VolumeOperations): Disposable & { onPacks: OnPacks } {
     let current: Operation & { name: string } | undefined;
     const end = () => current?.[Symbol.dispose]();
@@ -35,7 +41,8 @@ export class UploadProgress {
         current = { ...operations.begin(name, { kind: "upload" }), name };
       }
       const { packs = 0, bytes = 0 } = this.#added.get(name) ?? {};
-      // After an interrupted upload, the target also lacks older packs.
+      // After an interrupted upload, the target also lacks older packs, whose size is estimated as a full
+      // pack each.
       const totalBytes = total > packs ? bytes + (total - packs) * FULL_PACK_BYTES : bytes * total / packs;
       current.report({ doneBytes: done / total * totalBytes, totalBytes });
     };

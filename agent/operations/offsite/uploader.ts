@@ -37,27 +37,30 @@ export interface UploaderOptions extends ResticNode, StagingOptions, BackupNode 
 
 export type UploadRequest = Omit<UploadVolumesRequest, "$typeName">;
 
-/** What a node has contributed to a backup. */
+/** One node's contribution to an offsite backup. */
 export type Upload = Pick<UploadVolumesResponse, "volumes" | "workloads" | "problems" | "lateVolumes">;
 
-/** What the steps of a backup share. */
+/** The state that the steps of one backup share. */
 interface Session {
   label: string;
   repository: TargetRepository;
   staging: Staging;
-  /** See {@linkcode deadlineOf}. */
+  /** How long the backup waits for one application or volume, in milliseconds; see {@linkcode deadlineOf}. */
   deadlineMs: number;
 }
 
-/** Does this node's part of an offsite backup: takes snapshots of its volumes on its own disk, and copies them to the target. */
+/**
+ * Does this node's part of an offsite backup: snapshots the node's volumes into a local staging repository,
+ * and copies the snapshots to the target.
+ */
 export class Uploader implements AsyncDisposable {
   readonly #options: UploaderOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #late = new LateWork();
-  /** The repository of the latest session, which late work may still use. */
+  /** The staging repository of the latest backup, which background work may still be using. */
   #staging: Staging | undefined;
-  /** The newest snapshot of each volume, by its name, with the label of the backup that has asked for it. */
+  /** The newest snapshot of each volume, by volume name, with the label of the backup that requested it. */
   readonly #staged = new Map<string, { label: string; saved: SavedVolume }>();
   #progress = { label: "", packs: new UploadProgress() };
 
@@ -65,7 +68,10 @@ export class Uploader implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Removes the temporary files of an earlier run of the agent. From now on, frees the disk whenever there is no target. */
+  /**
+   * Removes the temporary files of an earlier run of the agent. From then on, deletes the staging repository
+   * and the cache whenever no target is set.
+   */
   async start(): Promise<void> {
     const { dir, offsiteRecords, log } = this.#options;
     const warn = (error: unknown) =>
@@ -83,7 +89,9 @@ export class Uploader implements AsyncDisposable {
     await this.#lock.idle();
   }
 
-  /** Takes snapshots of an application's volumes, at one moment with the other participants of a run. */
+  /**
+   * Takes snapshots of an application's volumes, at the same point in time as the other participating nodes.
+   */
   stage(orders: AsyncIterable<JointOrder>, signal: AbortSignal): AsyncIterable<JointReport> {
     const work = async ({ order }: JointOrder, { barrier, signal }: Participant) => {
       if (order.case !== "offsite") {
@@ -110,7 +118,8 @@ export class Uploader implements AsyncDisposable {
         };
         await this.#inTime(group, { ...session, work: (late) => read = work(late) });
       });
-      // After the deadline, the next application has its turn, while the run of this one goes on.
+      // Wait for the read outside the session. After the deadline, the next application gets its turn while
+      // this read continues.
       await read;
       return {};
     };
@@ -118,8 +127,8 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Takes snapshots of the volumes that have none for this backup yet, and copies all to the target, except those that are late. Throws
-   * the errors of the target.
+   * Takes snapshots of the volumes that have none for this backup yet, and copies all snapshots to the
+   * target, except those of volumes that miss the deadline. Throws the errors of the target.
    */
   upload({ label, pendingVolumes, acceptsLate }: UploadRequest, signal: AbortSignal): Promise<Upload> {
     const { manager, apps } = this.#options;
@@ -137,7 +146,8 @@ export class Uploader implements AsyncDisposable {
       const errors = await this.#snapshotRest(held, { ...session, late });
       const staged = Array.from(this.#staged.values(), ({ saved }) => saved);
       await this.#copy(staged.filter(({ name }) => !late.has(name)), { ...session, held, late });
-      // The repository may be damaged, or have filled the disk with data that no snapshot has.
+      // Discard the staging repository after a restic error. It may be damaged, or may have filled the disk
+      // with unreferenced data.
       if (errors.some((error) => error instanceof ResticError)) await this.#discard();
       const lateVolumes = this.#withShared([...late], held).map(({ name }) => name);
       const volumes = staged.filter(({ name }) => !lateVolumes.includes(name));
@@ -179,7 +189,10 @@ export class Uploader implements AsyncDisposable {
     }, scope);
   }
 
-  /** Opening the repository removes its temporary files and locks, so it stays open for as long as late work uses it. */
+  /**
+   * Returns the staging repository for a target. Reuses the open repository while background work is using
+   * it, because opening it again would remove its temporary files and locks.
+   */
   async #openStaging(repository: TargetRepository): Promise<Staging> {
     if (!this.#staging?.isFor(repository.target)) {
       await this.#late.cancel();
@@ -189,7 +202,7 @@ export class Uploader implements AsyncDisposable {
     return this.#staging!;
   }
 
-  /** Deletes the repository after an error, unless late work uses it. */
+  /** Deletes the staging repository after an error, unless background work is using it. */
   async #discard(): Promise<void> {
     if (!this.#late.isEmpty) return;
     this.#staged.clear();
@@ -210,7 +223,10 @@ export class Uploader implements AsyncDisposable {
     return this.#late.run(work, { volumes: names, deadlineMs, signal, onLateError });
   }
 
-  /** Names the late volumes that this node is reading or uploading, or all of them if it is waiting. */
+  /**
+   * Returns a problem for each late volume that this node is currently reading or uploading. If all late
+   * volumes are only waiting, returns a problem for each of them.
+   */
   #lateProblems(late: ReadonlySet<string>, { deadlineMs }: Session): string[] {
     const active = late.intersection(
       new Set(this.#options.volumes.operations.list().map(({ volume }) => volume)),
@@ -229,20 +245,23 @@ export class Uploader implements AsyncDisposable {
     const held: NodeVolume[] = [];
     for (const volume of await this.#options.manager.volumes()) {
       const { name, path } = volume;
-      // The directory exists from the first mount on.
+      // A volume's directory is created at its first mount, so a volume without one has no data.
       if (!isAnonymous(name) && path !== undefined && await isDirectory(path)) held.push(volume);
     }
     return held;
   }
 
-  /** Returns the volumes with these names, and those that workloads use together with them. */
+  /** Returns the volumes with these names, plus the volumes that workloads use together with them. */
   #withShared(names: readonly string[], held: readonly NodeVolume[]): NodeVolume[] {
     const active = this.#options.manager.list().filter(({ record }) => record.outcome === undefined);
     const { volumes } = groupWith(names, active, ({ spec }) => volumeNames(spec.mounts));
     return held.filter(({ name }) => volumes.includes(name));
   }
 
-  /** Takes snapshots of the volumes that have none. Adds the names of those that miss the deadline to `late`. Returns the problems. */
+  /**
+   * Takes snapshots of the volumes that have none yet. Adds the names of the volumes that miss the deadline
+   * to `late`. Returns the errors.
+   */
   async #snapshotRest(
     held: readonly NodeVolume[],
     { late, ...session }: Session & { late: Set<string> },
@@ -268,7 +287,7 @@ export class Uploader implements AsyncDisposable {
     return errors;
   }
 
-  /** Takes snapshots of volumes at one moment. */
+  /** Takes snapshots of several volumes at the same point in time. */
   async #snapshot(
     volumes: readonly NodeVolume[],
     { label, staging, barrier, signal }: Session & Participant,
@@ -323,7 +342,8 @@ export class Uploader implements AsyncDisposable {
         if (!await this.#inTime([slow], { ...session, deadlineMs: 0, work })) late.add(slow.name);
       }
     } catch (error) {
-      // Also for a full target: each further attempt would leave more snapshots here.
+      // Discard the staging repository even if the target is merely full, because each further attempt would
+      // leave more snapshots on the local disk.
       if (!signal.aborted) await this.#discard();
       throw error;
     }
@@ -375,7 +395,11 @@ export class Uploader implements AsyncDisposable {
   }
 }
 
-/** Reports whether a recovery starts a workload by itself: replicas and jobs come from their records, and others may have done their work. */
+/**
+ * Returns whether a workload is saved in offsite backups, so that a recovery starts it. Replicas and jobs are
+ * excluded because they are restored from their records. Workloads with the restart policy "no" are excluded
+ * because they may have already done their work.
+ */
 export function isRecoverable({ replica, job, restart }: VmSpawnRequest): boolean {
   return replica === undefined && job === undefined && restart !== "no";
 }

@@ -5,7 +5,7 @@ import { minorityReason } from "../../cluster/state/core/rank.ts";
 import type { ClusterConfig } from "../../config.ts";
 import { refusal } from "../../scheduling/apps/check_application.ts";
 
-/** Time that the members have to send their records, milliseconds. */
+/** How long the members have to send their records, in milliseconds. */
 const FETCH_MS = 15_000;
 
 export interface RecordSources {
@@ -15,8 +15,9 @@ export interface RecordSources {
 }
 
 /**
- * Fetches the latest records of all live members. With older records, a purge would delete what another application has just begun to
- * use. Throws `unavailable` without a majority, or if a member does not respond, as at the start of a partition.
+ * Fetches the latest records from all live members. With outdated records, a purge could delete data that
+ * another application has just started to use. Throws `unavailable` without a majority, or if a member does
+ * not respond, for example at the start of a partition.
  */
 export async function fetchCurrentRecords(
   action: string,

@@ -1,7 +1,7 @@
 /**
- * The cluster's part of `hypercore remove --purge`, which deletes what the inventory of an application lists. Before this part, the command
- * line removes the deployment and does what needs root on a node: it releases managed directories, and deletes old directories and what
- * is left in Docker.
+ * The cluster's part of `hypercore remove --purge`, which deletes everything in an application's inventory.
+ * Before this part runs, the CLI removes the deployment and does the steps that need root on a node: it
+ * releases managed directories, and deletes old directories and leftovers in Docker.
  */
 
 import { PurgeService } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";

@@ -27,9 +27,12 @@ import type { Registers } from "../../storage/volumes/registers.ts";
 import type { DeleteApplication } from "../offsite/deletion.ts";
 import { fetchCurrentRecords, type RecordSources } from "./current_records.ts";
 
-/** How long the node of a volume may take to learn that its last user has gone, milliseconds. */
+/**
+ * How long a volume's node may take to learn that the last workload using the volume is gone, in
+ * milliseconds.
+ */
 const RELEASE_MS = 10_000;
-/** Pause between two attempts to delete such a volume, milliseconds. */
+/** Delay between attempts to delete a volume that still appears to be in use, in milliseconds. */
 const RETRY_MS = 250;
 
 export interface PurgeOptions extends RecordSources {
@@ -48,7 +51,10 @@ export interface PurgeOptions extends RecordSources {
 
 type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
 
-/** One call of `PurgeService.Purge`. The records that tell what the application owns are deleted last, so the call can be repeated. */
+/**
+ * One call of `PurgeService.Purge`. The records that say what the application owns are deleted last, so that
+ * the call can be repeated.
+ */
 export class Purge {
   readonly #request: PurgeRequest;
   readonly #options: PurgeOptions & Call;
@@ -59,7 +65,10 @@ export class Purge {
     this.#options = options;
   }
 
-  /** Returns a sentence for each deletion that has failed. Throws `precondition`, and deletes nothing, if the application is deployed. */
+  /**
+   * Runs the purge, and returns a message for each deletion that has failed. Throws `precondition` without
+   * deleting anything if the application is deployed.
+   */
   async run(): Promise<string[]> {
     const { apps, nodeId, by, signal } = this.#options;
     const { application, offsite } = this.#request;
@@ -88,7 +97,10 @@ export class Purge {
     }
   }
 
-  /** Keeps a purge on another node from asking for root on this one again. */
+  /**
+   * Records that the leftovers in Docker on this node are deleted, so that a purge from another node does not
+   * ask for root here again.
+   */
   async #markDockerPurged({ docker }: Inventory): Promise<void> {
     const { apps: { store, inventory }, nodeId } = this.#options;
     const { application } = this.#request;
@@ -104,7 +116,8 @@ export class Purge {
       await this.#options.schedules.remove(id);
     }
     const externalVolumes = apps.store.folders(application).claims?.externalVolumes ?? [];
-    // An interrupted purge may have deleted the schedule of a job already.
+    // Find the jobs by their requests, because an interrupted purge may have already deleted a job's
+    // schedule.
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
       if (!request?.job?.scheduleId || !isScheduleOf(request, { application, externalVolumes })) continue;
       await this.#attempt(() => apps.calls.stopReplica(id, { by }));
@@ -115,7 +128,8 @@ export class Purge {
     const { application, volumeIds } = this.#request;
     const { homes } = this.#options.registers.records;
     const agreed = volumes.filter((volume) => volumeIds.includes(volume.id) && isPurgeable(volume));
-    // The record of a lost home node protects the volumes of its managed directories, and that node can no longer withdraw it.
+    // Delete the record of a lost home node. It protects the volumes of that node's managed directories, and
+    // the node can no longer withdraw it.
     const isAgreed = ({ volume }: { volume: string }) =>
       volumes.every((each) => each.name !== volume || agreed.includes(each));
     if (homes.of(application)?.folders.every(isAgreed) ?? true) await homes.forgetLost(application);
@@ -129,8 +143,8 @@ export class Purge {
   }
 
   /**
-   * Stores the ids of the volumes whose names do not tell their owner. Set-aside data would otherwise lose its owner with the volume from
-   * which it came, and offsite backups outlive both.
+   * Stores the ids of the application's volumes whose names do not reveal their owner. Otherwise, set-aside
+   * data would lose its owner when its source volume is deleted, and offsite backups outlive both.
    */
   async #rememberOwner(
     volumes: readonly InventoryVolume[],
@@ -186,7 +200,8 @@ export class Purge {
     const { volumes, secrets } = apps.inventory.of(application);
     const kept = volumes.filter((volume) => volume.state !== "deleted" || !isPurgeable(volume));
     const isKept = (id: string) => kept.some((volume) => volume.id === id);
-    // An offsite backup may be the last copy of a volume that was external, or that others use.
+    // Keep the offsite backups of volumes that were external or that other applications use. Such a backup
+    // may be the last copy.
     const keptNames = [...kept.map(({ name }) => name), ...apps.inventory.foreignNames(application)];
     await deleteOffsite({
       application,
@@ -200,12 +215,13 @@ export class Purge {
     });
   }
 
-  /** Deletes the records of the application, except for what describes the data that remains. */
+  /** Deletes the application's records, except for the parts that describe remaining data. */
   async #forget(): Promise<void> {
     const { apps: { store, inventory }, registers, folders } = this.#options;
     const { application } = this.#request;
     const remaining = inventory.of(application);
-    // The next attempt, or the next `up` with this data, needs all the records.
+    // Keep all records if some volumes remain. The next purge needs them, and so does the next `up` with this
+    // data.
     if (remaining.volumes.some(isPurgeable)) return;
     const stored = store.folders(application);
     const hasHome = remaining.managedDirectories.some(({ isOnFormerHome }) => !isOnFormerHome);
@@ -213,10 +229,12 @@ export class Purge {
     const migration = inventory.migration(application);
     await store.putDirectories(application, {
       ...withoutDeployment(stored),
-      // Otherwise a token could take root's application: by a purge that deletes nothing, and then a deployment.
+      // Only root may clear the home node. Otherwise, a token could take over root's application with a purge
+      // that deletes nothing, followed by a deploy.
       home: isRoot(this.#options.client) ? undefined : stored.home,
       ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared }),
-      // Without this field, the record of the home node would be taken for a migration by version 0.4.0.
+      // Keep this field set, because without it the home node's record would be mistaken for a migration made
+      // by version 0.4.0.
       dockerMigration: hasDocker
         ? migration
         : hasHome && migration
@@ -228,7 +246,7 @@ export class Purge {
     await store.forgetRemoved(application);
   }
 
-  /** Runs one deletion. Its failure does not keep the others from running. */
+  /** Runs one deletion. If it fails, records the problem so that the other deletions can continue. */
   async #attempt(deletion: () => Promise<unknown>): Promise<void> {
     try {
       await deletion();
@@ -240,8 +258,8 @@ export class Purge {
 }
 
 /**
- * Returns an application's record without what a next deployment would inherit. The marks that keep tokens from the paths that root has
- * allowed remain, because those paths stay allowed on their nodes.
+ * Returns an application's record without the settings that a new deployment would inherit. Keeps the marks
+ * that bar tokens from the host paths that root has allowed, because those paths stay allowed on their nodes.
  */
 function withoutDeployment(stored: AppFolders): AppFolders {
   return {
@@ -250,7 +268,7 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     wantsCopies: false,
     trustsTokens: false,
     rootMounts: [],
-    // The nodes still allow the paths to an application with this name.
+    // The nodes still allow an application with this name to mount the host paths.
     hasReservedPaths: limitsTokens(stored),
     updatedImages: [],
     mounts: [],
@@ -260,8 +278,9 @@ function withoutDeployment(stored: AppFolders): AppFolders {
 }
 
 /**
- * Returns the parts of an application's record that describe what remains: the volumes that others use, the external volumes, and what
- * root has yet to delete on a node. The claims name no volumes, because a purged application must not count as their user.
+ * Returns the parts of an application's record that describe what remains after a purge: the volumes that
+ * other applications use, the external volumes, and what root still has to delete on a node. The claims list
+ * no volume names, because a purged application must not count as a user of those volumes.
  */
 function describing(
   { volumes: remaining, convertedPaths, docker, calledNode, hasOffsiteTarget }: Inventory,

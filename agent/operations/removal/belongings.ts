@@ -15,7 +15,10 @@ import type { Belongings, User } from "./core/removal_plan.ts";
 import { isStoppedInPlace, observe } from "../../scheduling/apps/core/problems.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
-/** Returns what this node has, after it has caught up with the live members. Throws if one of them does not answer. */
+/**
+ * Returns the workloads and data on this node, after syncing records and states with the live members. Throws
+ * if a member does not respond.
+ */
 export async function belongingsOf(context: RemovalContext, signal: AbortSignal): Promise<Belongings> {
   const { nodeId, manager, storage: { backupRecords, registers }, scheduling: { desired, placement } } =
     context;
@@ -69,7 +72,7 @@ export function nameOf({ id, spec }: Workload): string {
   return listedName(spec) ?? id;
 }
 
-/** Returns "active" for a workload that can move, and otherwise why it does not. */
+/** Returns "active" for a workload that can be moved. Otherwise, returns the reason why it is not moved. */
 export function kindOf(
   { phase, record: { outcome, request } }: Workload,
 ): Belongings["staying"][number]["kind"] | "active" {
@@ -86,7 +89,10 @@ interface Named {
   request: VmSpawnRequest;
 }
 
-/** Returns the name of a stopped member of a replica's stateful set. One that is only unhealthy may recover while the move waits. */
+/**
+ * Returns the name of a stopped replica in the same stateful set as this replica, if any. Replicas that are
+ * merely unhealthy are ignored, because they may recover while the move waits.
+ */
 function stoppedMemberOf(
   { cluster: { core }, storage, scheduling: { desired: { apps } } }: RemovalContext,
   { replica }: VmSpawnRequest,
@@ -99,7 +105,7 @@ function stoppedMemberOf(
   return member && replicaName({ ...replica, service: member.release.service!.name, slot: member.slot });
 }
 
-/** Returns the schedules, and the replicas that run nowhere. */
+/** Returns the schedules, and the replicas that are not running on any node. */
 function dormant(
   { cluster: { core }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
 ): Named[] {
@@ -126,7 +132,10 @@ function dormant(
   ];
 }
 
-/** Returns this node's images that were loaded or built: the latest of each name, and the versions that a schedule or a rollback needs. */
+/**
+ * Returns this node's images that were loaded or built locally: the latest version of each name, and the
+ * versions that a schedule or a rollback needs.
+ */
 async function loadedImages(
   { images, storage: { imageRecords }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
 ): Promise<Belongings["images"]> {

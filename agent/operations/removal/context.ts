@@ -12,12 +12,12 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Revocation } from "../admin/revocation.ts";
 import type { Snapshots } from "../loss/snapshots.ts";
 
-/** Interval at which a removal checks what it waits for, milliseconds. */
+/** How often a removal polls the conditions that it waits for, in milliseconds. */
 export const POLL_MS = 250;
 /** Maximum number of members that are called at once. Must be lower than the number of connections that a node can have. */
 const MAX_CALLED = 32;
 
-/** What the parts of this feature share. A removal concerns every wing below. */
+/** The dependencies that all parts of node removal share. A removal involves every lower subsystem. */
 export interface RemovalContext {
   config: Pick<AgentConfig, "nodeName" | "dataDir">;
   nodeId: string;
@@ -33,12 +33,12 @@ export interface RemovalContext {
   log: Log;
 }
 
-/** The operator's call. */
+/** The operator's API call that requested the removal. */
 export type Call = OnBehalf & { signal: AbortSignal };
 
 /**
- * Exchanges states and records with all other live members. Returns why some cannot store copies of mirrored volumes, by their id. Throws
- * if one does not answer.
+ * Exchanges states and records with all other live members. Returns, by node id, the reasons why some members
+ * cannot store copies of mirrored volumes. Throws if a member does not respond.
  */
 export async function exchangeRecords(
   { cluster }: RemovalContext,
@@ -60,7 +60,7 @@ export async function exchangeRecords(
   return refusals;
 }
 
-/** Returns the error of a removal that does not take place. */
+/** Returns the error for a node removal that is refused. */
 export function refusal(name: string, reason: string, options?: ErrorOptions): RuntimeError {
   return new RuntimeError("precondition", `Cannot remove node "${name}": ${reason}`, options);
 }

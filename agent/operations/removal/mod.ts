@@ -1,6 +1,7 @@
 /**
- * `hypercore node remove`, which retires a healthy node. That node does the work (node_removal.ts): belongings.ts lists what it has, and
- * core/ decides whether all of it can go elsewhere. Another member then ends its membership (successor.ts).
+ * `hypercore node remove`, which retires a healthy node. The retiring node does the work (node_removal.ts):
+ * it lists its workloads and data, and core/ decides whether all of them can move elsewhere. Another member
+ * then ends the node's membership (successor.ts).
  */
 
 import { RemovalService, SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
@@ -10,7 +11,7 @@ import type { RemovalContext } from "./context.ts";
 import { clusterRemovals, localRemovals } from "./removal_service.ts";
 import { Successor } from "./successor.ts";
 
-/** Opens the services that remove this node or another one. */
+/** Opens the services that remove the local node or another node. */
 export function openRemoval(context: RemovalContext): Feature {
   const successor = new Successor(context);
   const recorded = { fields: ["node"], isSession: true } as const;

@@ -15,13 +15,19 @@ import { belongingsOf, kindOf, nameOf } from "./belongings.ts";
 import { type Call, POLL_MS, refusal, type RemovalContext } from "./context.ts";
 import { type Belongings, planRemoval, remainingNodes, type RemovalPlan } from "./core/removal_plan.ts";
 
-/** Time without progress after which a removal stops waiting, milliseconds. */
+/** Time without progress after which a removal stops waiting, in milliseconds. */
 const STALL_MS = 300_000;
-/** Minimum interval between reports about one wait, milliseconds. */
+/** Minimum interval between progress reports during one wait, in milliseconds. */
 const REPORT_MS = 2_000;
-/** Time for which this node asks whether its membership has ended, after it has lost the call for that; milliseconds. */
+/**
+ * How long this node keeps asking whether its membership has ended, after the call that should have ended it
+ * was lost, in milliseconds.
+ */
 const CONFIRM_MS = 30_000;
-/** Maximum number of times that data is moved away. More can arrive meanwhile, such as an import or a copy that is set aside. */
+/**
+ * Maximum number of rounds in which data is moved off the node. More data can arrive during a round, for
+ * example from an import or a copy that is set aside.
+ */
 const MAX_ROUNDS = 3;
 
 /** Something that a removal waits for. Any change of `progress` shows that the wait is not stalled. */
@@ -31,8 +37,8 @@ interface Pending {
 }
 
 /**
- * One attempt to remove this node. It stores nothing but the cordon: each step looks at what is left, so that a second attempt
- * completes an interrupted one.
+ * One attempt to remove this node. The only state that it stores is the cordon. Each step looks at what is
+ * still left, so a second attempt completes an interrupted one.
  */
 export class NodeRemoval {
   readonly #context: RemovalContext;
@@ -43,15 +49,18 @@ export class NodeRemoval {
     this.#call = call;
   }
 
-  /** Returns what {@linkcode run} would do. Throws if a member does not answer. */
+  /** Returns what {@linkcode run} would do. Throws if a member does not respond. */
   async plan(): Promise<RemovalPlan & { own: Belongings }> {
     const own = await belongingsOf(this.#context, this.#call.signal);
     return { ...planRemoval(this.#context.snapshots.take(), own), own };
   }
 
   /**
-   * Empties this node, has the member `successorId` or any other end its membership, and stops the agent. Yields the progress. Throws
-   * `precondition` with what is left; before the first change if the plan shows it.
+   * Moves all workloads and data off this node, asks a member to end this node's membership, and stops the
+   * agent. That member is `successorId` or, by default, any other member. Yields progress messages.
+   *
+   * Throws `precondition` with what is left on the node. If the plan already shows a blocker, throws before
+   * making any change.
    */
   async *run(successorId?: string): AsyncGenerator<string> {
     const { config: { nodeName }, nodeId, cluster, snapshots, scheduling: { placement: { local } } } =
@@ -64,11 +73,13 @@ export class NodeRemoval {
       await local.setCordoned(true);
       yield `cordoned ${nodeName}`;
       yield* this.#moveWorkloads();
-      // Only now, because a workload that is unhealthy on its new node returns to its copy here.
+      // Announce the removal only after the workloads have moved, because a workload that is unhealthy on its
+      // new node moves back to its copy on this node.
       announcement.use(local.announceRemoval());
       yield* this.#moveData();
     } finally {
-      // A former member could not release it. From here on, the announcement keeps other removals from beginning.
+      // Release the lock now, because a former member could not. From here on, the announcement keeps other
+      // removals from starting.
       await lock.release();
     }
     this.#checkWanted();
@@ -87,7 +98,8 @@ export class NodeRemoval {
     const having = (...kinds: ReturnType<typeof kindOf>[]) =>
       manager.list().filter((each) => kinds.includes(kindOf(each)));
     yield* this.#await(() => having("job").map((job) => ({ text: `job ${nameOf(job)} to finish` })));
-    // Otherwise their applications would start them elsewhere.
+    // Wait until the stopped replicas are recorded as stopped. Otherwise, their applications would start them
+    // on other nodes.
     yield* this.#await(() =>
       having("stopped").filter(({ id, spec }) =>
         !apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id)
@@ -96,7 +108,7 @@ export class NodeRemoval {
           text: `the application of ${nameOf(each)} to record that this replica is stopped`,
         }))
     );
-    // First, because a group with a stopped member does not move.
+    // Delete the stopped replicas first, because a group that contains a stopped replica cannot move.
     for (const each of having("stopped")) {
       await manager.stop(each.id);
       yield `deleted the container of the stopped replica ${nameOf(each)}`;
@@ -125,7 +137,8 @@ export class NodeRemoval {
     const keptImages = new Set<string>();
     for (let round = 1;; round++) {
       const { transfers, own } = await this.#requirePlan();
-      // The cordon does not keep out a workload that returns after a failed move or update.
+      // Check for new workloads. The cordon does not keep out a workload that moves back after a failed move
+      // or update.
       const arrived = manager.list().map(nameOf);
       if (arrived.length > 0) {
         throw this.#refusal(`${someOf(arrived)} has started on it meanwhile, after the node was drained`);
@@ -170,7 +183,10 @@ export class NodeRemoval {
     } else await network.client(SuccessorService, primary).moveBackups({ volumeId }, this.#callOptions());
   }
 
-  /** Has the node download an image that others ask for it first. Returns its name. */
+  /**
+   * Makes another node download an image. Chooses the node that the other nodes ask first for this image, and
+   * returns that node's name.
+   */
   async #keepElsewhere(image: Belongings["images"][number]): Promise<string> {
     const { nodeId, snapshots, cluster: { network } } = this.#context;
     const snapshot = snapshots.take();
@@ -182,7 +198,7 @@ export class NodeRemoval {
     return snapshot.nodes.get(id)!.name;
   }
 
-  /** Returns the copies and votes of this node that the holders of their volumes have yet to replace. */
+  /** Returns this node's volume copies and votes that the volumes' primaries have not replaced yet. */
   async #pendingRegisters(): Promise<Pending[]> {
     const { nodeId, cluster: { network }, storage: { registers: { records }, copyFiles } } = this.#context;
     const isOwn = (each: { nodeId: string }) => each.nodeId === nodeId;
@@ -211,7 +227,8 @@ export class NodeRemoval {
     if (voted.length > 0) {
       pending.push({ text: `another node to take over the failover vote for volume ${someOf(voted)}` });
     }
-    // Their daemons would outlive the agent, and one that has diverged becomes a volume.
+    // Wait for old copies to be deleted. Their storage daemons would outlive the agent, and a diverged copy
+    // becomes a volume of its own.
     for (const file of copyFiles.list()) {
       const value = records.get(file.volumeId);
       if (value === undefined || actionForFile(file, value) === "keep") continue;
@@ -220,7 +237,10 @@ export class NodeRemoval {
     return pending;
   }
 
-  /** Polls until nothing is pending, and yields what is. Throws after {@linkcode STALL_MS} without a change. */
+  /**
+   * Polls until nothing is pending, and yields messages about what is still pending. Throws after {@linkcode
+   * STALL_MS} without a change.
+   */
   async *#await(list: () => Pending[] | Promise<Pending[]>): AsyncGenerator<string> {
     let changed = { state: "", atMs: 0 };
     let reported = { texts: new Set<string>(), atMs: -Infinity };
@@ -241,7 +261,10 @@ export class NodeRemoval {
     }
   }
 
-  /** Ends the membership and the agent. The operator can no longer cancel that: the successor closes all calls with this node. */
+  /**
+   * Ends this node's membership and stops the agent. The operator can no longer cancel at this point, because
+   * the successor closes all calls with this node.
+   */
   async #leave(successorId: string): Promise<void> {
     const { config: { dataDir }, cluster: { network, membership }, stop, log } = this.#context;
     await network.client(SuccessorService, successorId)
@@ -251,12 +274,15 @@ export class NodeRemoval {
     try {
       await Promise.all([markAsRemoved(dataDir), membership.leave()]);
     } finally {
-      // The API lets the operator's call end.
+      // Delay the stop, so that the API can finish the operator's call.
       setTimeout(stop, POLL_MS);
     }
   }
 
-  /** Resolves if the call to the successor has failed with `cause` only because it has succeeded. */
+  /**
+   * Resolves if the call to the successor failed with `cause` only because this node was successfully
+   * revoked. Otherwise, throws.
+   */
   async #requireRevoked(successorId: string, cause: unknown): Promise<void> {
     const { members, signal } = this.#context.cluster;
     if (!members.enrolled.isEnforced || (cause instanceof RuntimeError && cause.code === "precondition")) {

@@ -11,7 +11,10 @@ import { adviseNodeLost } from "../../spec/advice.ts";
 
 type Removals = ServiceImpl<typeof RemovalService>;
 
-/** Returns the service for calls from other nodes. It removes this node, with the caller as its successor. */
+/**
+ * Returns the removal service for calls from other nodes. It removes the local node, and the calling node
+ * then ends its membership.
+ */
 export function localRemovals(context: RemovalContext): Removals {
   return {
     async planRemoval(_request, { signal }) {
@@ -25,7 +28,7 @@ export function localRemovals(context: RemovalContext): Removals {
   };
 }
 
-/** Returns the service for clients. It forwards each call to the node that is to be removed. */
+/** Returns the removal service for clients. It forwards each call to the node that is to be removed. */
 export function clusterRemovals(context: RemovalContext, successor: Successor): Removals {
   const { nodeId: selfId, cluster: { network }, revocation } = context;
   return {
@@ -40,7 +43,8 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
     async *removeNode(request, call) {
       const { id, name, life } = find(context, request.node);
       const by = clientName(call);
-      // An earlier attempt may have ended before the members had new keys.
+      // Revoke the node again, because an earlier attempt may have been interrupted before the members got
+      // new keys.
       if (life === "revoked") await revocation.revoke(id, { by });
       else if (id === selfId) {
         for await (const text of new NodeRemoval(context, { signal: call.signal, by }).run()) yield { text };
@@ -49,7 +53,8 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
         try {
           yield* network.client(RemovalService, id).removeNode(request, forwarded(call));
         } catch (error) {
-          // This node closes the connection itself when it ends the membership.
+          // The error is expected if the local node has begun to end the removed node's membership, because
+          // that closes the connection.
           if (successor.latest === before || successor.latest?.nodeId !== id) throw error;
         }
         if (successor.latest?.nodeId !== id) {
@@ -62,7 +67,10 @@ export function clusterRemovals(context: RemovalContext, successor: Successor): 
   };
 }
 
-/** Returns a node that is live, or revoked and without volumes. Throws `not-found`, and `precondition` for any other. */
+/**
+ * Finds the node to remove, which must be live, or revoked and without volumes. Throws `not-found` for an
+ * unknown node, and `precondition` for a node in any other state.
+ */
 function find(
   { cluster: { members: { enrolled }, view }, snapshots }: RemovalContext,
   nameOrId: string,

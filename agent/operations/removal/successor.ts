@@ -9,12 +9,15 @@ import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
 import { someOf } from "../loss/core/snapshot.ts";
 import { exchangeRecords, POLL_MS, refusal, type RemovalContext } from "./context.ts";
 
-/** Maximum wait for a removed node to leave gossip, milliseconds. */
+/** Maximum time to wait for a removed node to leave gossip, in milliseconds. */
 const LEAVE_MS = 10_000;
 
-/** This node's part in the removal of another one. */
+/** This node's part in the removal of another node: taking over its data, and ending its membership. */
 export class Successor implements AsyncDisposable {
-  /** The latest end of a membership that this node has begun. Only one node is removed at a time. */
+  /**
+   * The most recent removal in which this node has begun to end another node's membership. Only one node is
+   * removed at a time.
+   */
   latest: { nodeId: string; done: Promise<void> } | undefined;
   readonly #context: RemovalContext;
   readonly #closing = new AbortController();
@@ -24,7 +27,7 @@ export class Successor implements AsyncDisposable {
     this.#context = context;
   }
 
-  /** Returns the service that the node calls which is being removed. */
+  /** Returns the service that the retiring node calls. */
   service(): ServiceImpl<typeof SuccessorService> {
     const { images, cluster: { recordSync, states, members }, storage, log } = this.#context;
     const { volumes, copyFiles, registers, backups: { backups, repositories } } = storage;
@@ -56,7 +59,8 @@ export class Successor implements AsyncDisposable {
         this.#settled = done.catch((error) =>
           log.warn("cannot remove a node from the list of members", { nodeId, reason: reasonOf(error) })
         );
-        // Without enrolment, the node stops being a member by leaving, for which it awaits the response.
+        // Without enrolment, do not wait. The retiring node ends its membership by leaving gossip, which it
+        // does only after this response.
         if (members.enrolled.isEnforced) await done;
         return {};
       },
@@ -68,7 +72,10 @@ export class Successor implements AsyncDisposable {
     await this.#settled;
   }
 
-  /** Throws `precondition` if a node has volumes, copies or backups. They can arrive after its own last check, as by an import. */
+  /**
+   * Throws `precondition` if a node still has volumes, copies or backups. These can arrive after the node's
+   * own last check, for example from an import.
+   */
   #requireNoData(nodeId: string): void {
     const { cluster: { view }, storage: { registers, backupRecords } } = this.#context;
     const isThere = (each: { nodeId: string }) => each.nodeId === nodeId;

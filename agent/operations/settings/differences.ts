@@ -10,8 +10,9 @@ export interface TaggedNode {
 }
 
 /**
- * Returns, by setting, the sorted names of the nodes whose own flag differs from the cluster's value. Without such a value, these are all
- * nodes with the flag, unless every node has the same.
+ * Returns, for each setting, the sorted names of the nodes whose own flag differs from the cluster's value.
+ * If the cluster has no value for a setting, returns all nodes that set the flag, unless every node sets the
+ * same value.
  */
 export function differingNodes(
   nodes: readonly TaggedNode[],

@@ -1,6 +1,7 @@
 /**
- * The settings of the cluster: `hypercore settings` stores each as a record (setting_records.ts), and every node passes them to its
- * `NodeSettings`, which the other wings follow. differences.ts finds the nodes whose own flags win.
+ * Cluster-wide settings. `hypercore settings` stores each setting as a record (setting_records.ts). Every
+ * node passes the records to its `NodeSettings`, from which the other subsystems read them. differences.ts
+ * finds the nodes whose own flags override a setting.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -30,29 +31,32 @@ import {
   writeSetting,
 } from "./setting_records.ts";
 
-/** Timeout of the call with which another node applies a setting, milliseconds. */
+/** Timeout of the call that makes another node apply a setting, in milliseconds. */
 const APPLY_MS = 10_000;
-/** Maximum number of these calls at once. */
+/** Maximum number of concurrent calls that make other nodes apply a setting. */
 const MAX_CALLS = 32;
-/** Interval at which a node that has just started looks whether it has the records of the others, milliseconds. */
+/**
+ * How often a node that has just started checks whether it has received the other nodes' records, in
+ * milliseconds.
+ */
 const POLL_MS = 250;
 
 export interface SettingsOptions {
   cluster: Pick<ClusterSubsystem, "core" | "records" | "recordSync" | "network" | "members" | "signal">;
-  /** Whether this node was told to join others, whose settings it may then lack. */
+  /** Whether this node was configured to join a cluster, whose settings it may not have received yet. */
   hasJoined: boolean;
   /** Returns the domains of all workloads and applications. */
   domains(): Iterable<string>;
 }
 
-/** Serves the cluster's settings, and keeps those of this node in step with them. */
+/** Serves the API for the cluster's settings, and keeps this node's settings in sync with them. */
 export class Settings implements Feature {
   readonly clientApis = [clientApi(SettingsService, {
     methods: {
       list: () => ({ settings: this.#list() }),
       set: (request) => this.#set(request),
     },
-    // The values are not recorded, because one is a secret.
+    // The values are not recorded in the audit log, because one of the settings is a secret.
     access: { list: READ, set: { ...changes("admin", "name"), isOverridable: true } },
   })];
   readonly peerApis = [peerApi(SettingsPeerService, {
@@ -93,7 +97,7 @@ export class Settings implements Feature {
     if (!this.#isComplete) void this.#awaitRecords();
   }
 
-  /** Returns the names of the nodes whose own flags differ, by setting. */
+  /** Returns, for each setting, the names of the nodes whose own flag differs from it. */
   differing(): Map<SettingName, string[]> {
     const nodes = this.#members().flatMap(({ name, header }) => header ? { name, tags: header.tags } : []);
     return differingNodes(nodes, readSettings(this.options.cluster.records).inForce);
@@ -115,7 +119,10 @@ export class Settings implements Feature {
     }));
   }
 
-  /** Throws `invalid` for an unknown name or a wrong value, and `precondition` for a base domain that workloads use. */
+  /**
+   * Sets a cluster setting. Throws `invalid` for an unknown name or an invalid value, and `precondition` for
+   * a base domain that workloads already use.
+   */
   async #set({ name, values: given }: SetSettingRequest) {
     const { records, recordSync } = this.options.cluster;
     const action = `Cannot set "${name.slice(0, 64)}"`;
@@ -128,7 +135,8 @@ export class Settings implements Feature {
     const values = await Promise.try(() => parseValues(name, given)).catch((cause) => {
       throw new RuntimeError("invalid", `${action}: ${reasonOf(cause)}`, { cause });
     });
-    // Otherwise an earlier value, of which this node does not know yet, could win.
+    // Sync the records first. Otherwise, an earlier value that this node has not received yet could win over
+    // the new value.
     await recordSync.catchUpIfBehind();
     const [base] = name === "cluster-base-url" ? values : [];
     const taken = base &&
@@ -149,12 +157,16 @@ export class Settings implements Feature {
     return { setting: this.#list().find((each) => each.name === name), pendingNodes };
   }
 
-  /** Has the other members apply a record. Returns the names of those that have not. */
+  /**
+   * Makes the other members apply a setting's record. Returns the names of the members that have not applied
+   * it.
+   */
   async #applyOnOthers(key: string): Promise<string[]> {
     const { records, network, signal } = this.options.cluster;
     const { nodeId, log } = this.node;
     const { counter, writer } = records.table.get(key)?.version ?? {};
-    // A setting that was not set has needed no change.
+    // If this node wrote nothing, for example when unsetting a setting that was not set, there is nothing to
+    // apply.
     if (counter === undefined || writer !== nodeId) return [];
     const request = { key, counter: BigInt(counter), writer };
     const calls = new Semaphore(MAX_CALLS);
@@ -184,7 +196,10 @@ export class Settings implements Feature {
     return core.nodes().filter(({ id, kind }) => kind === "hypercore" && !records.writers.isRevoked(id));
   }
 
-  /** A node serves after a few seconds even if it has reached no other, and gets the records in any order. */
+  /**
+   * Returns whether this node has received all records. A node starts serving after a few seconds even if it
+   * has reached no other node, and records arrive in any order.
+   */
   #hasAllRecords(): boolean {
     const { cluster: { records, recordSync, members }, hasJoined } = this.options;
     const isNew = hasJoined && members.enrolled.isEnforced && !records.table.hasSynced;
@@ -211,7 +226,7 @@ export class Settings implements Feature {
   }
 }
 
-/** Describes the value of a record after the revocation of its writer. */
+/** Describes a setting's value for the review after the record's writer was revoked. */
 function detailOf(name: SettingName, value: Uint8Array): string {
   try {
     return shownValues(name, decodeSetting(name, value)).join(" ");

@@ -1,5 +1,5 @@
 /**
- * What must leave a node before its removal, where it can go, and what prevents that.
+ * Plans the removal of a node: what must be moved off the node, where it can go, and what blocks the removal.
  *
  * @module
  */
@@ -20,48 +20,51 @@ import {
 import { adviseEndOfHome, adviseNodeLost, checkoutCommand } from "../../../spec/advice.ts";
 import { HOW_TO_UNTIE, tieText } from "../../../spec/home/home_text.ts";
 
-/** Smallest cluster that has a majority after a failure. */
+/** Smallest number of nodes at which a cluster still has a majority after one failure. */
 const FAILOVER_NODES = 3;
 
-/** A workload of the node, or a service or schedule that may need the node later. */
+/** A workload on the node that is being removed, or a service or schedule that may need that node later. */
 export interface User extends Pick<WorkloadInfo, "name" | "request" | "judge"> {
-  /** Whether it has a process to move, also one that sleeps. */
+  /** Whether there is a running or sleeping workload to move. */
   isActive: boolean;
-  /** Names of the node's volumes that it or its group uses. */
+  /** Names of the volumes on the node that the workload or its group uses. */
   volumes: readonly string[];
-  /** A pinned folder that it has on the node. */
+  /** A pinned directory that the workload has on the node. */
   folder?: string;
-  /** Name of a stopped member of its stateful set, beside which it does not move. */
+  /**
+   * Name of a stopped replica in the workload's stateful set. The workload cannot move while that replica is
+   * stopped.
+   */
   stoppedMember?: string;
 }
 
-/** What a node has. */
+/** The workloads and data on a node that is to be removed. */
 export interface Belongings {
   nodeId: string;
   users: readonly User[];
-  /** The workloads that do not move, by the reason. */
+  /** The workloads that are not moved, each with the reason. */
   staying: readonly { name: string; kind: keyof typeof ENDINGS | "suspended" }[];
-  /** The volumes that it holds. */
+  /** The volumes for which the node has the primary copy. */
   volumes: readonly { name: string; isMissing: boolean }[];
-  /** The applications whose home it is; none if absent. */
+  /** The applications for which the node is the home node. Absent if there are none. */
   homes?: readonly {
     application: string;
     folders: readonly { path: string }[];
     project?: { folder: string };
   }[];
-  /** The volumes whose backups it stores. */
+  /** The volumes whose backups the node stores. */
   backups: readonly { id: string; name: string }[];
-  /** Its images that no registry has. */
+  /** The node's images that no registry has. */
   images: readonly { imageRef: string; digest: string }[];
-  /** Why other nodes cannot store copies of mirrored volumes, by their id. */
+  /** Why other nodes cannot store copies of mirrored volumes, by node id. */
   copyRefusals: ReadonlyMap<string, string>;
 }
 
-/** See the message `RemovalPlan`. */
+/** What a node's removal would change, and what blocks it; see the protobuf message `RemovalPlan`. */
 export interface RemovalPlan {
   changes: string[];
   obstacles: string[];
-  /** The volumes that no active workload takes along, with their new nodes. */
+  /** The volumes that do not move along with an active workload, each with its new node. */
   transfers: { names: string[]; to: NodeInfo }[];
 }
 
@@ -106,7 +109,7 @@ export function remainingNodes({ nodes }: Snapshot, nodeId: string): NodeInfo[] 
   return [...nodes.values()].filter(({ id, life }) => id !== nodeId && life === "live");
 }
 
-/** Returns the way out for a node that does not answer. */
+/** Returns advice on what to do about an unreachable node. */
 export function ifUnreachable(name: string): string {
   return `bring it back, or if it is gone for good, ${adviseNodeLost(name)}`;
 }
@@ -118,7 +121,10 @@ interface Scene {
   others: readonly NodeInfo[];
 }
 
-/** Only its holder can replace the copies and voters of a volume, and one member less could cost a weakened cluster its majority. */
+/**
+ * Returns the reasons why the state of other members blocks a removal. All members must be reachable, because
+ * only a volume's primary can replace its copies and voters, and a weakened cluster could lose its majority.
+ */
 function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
   const blockers = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(
     ({ id, name, life, tags }) => {
@@ -136,7 +142,10 @@ function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
   return [`${self.name} is the only node; add another one, or run "hypercore uninstall" on it`];
 }
 
-/** Finds a node for each group. For active ones that is only a forecast: their moves choose for themselves. */
+/**
+ * Finds a new node for each group of workloads and volumes. For active workloads this is only a forecast,
+ * because each move chooses its own target.
+ */
 function placeUsers(plan: RemovalPlan, scene: Scene): void {
   const { snapshot, own, self, others } = scene;
   const free = new Map(others.map((node) => [node, { ...node.free }]));
@@ -169,7 +178,8 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
       }
     };
     const copiesOn = ({ id }: NodeInfo) => mirrored.filter((each) => isInSyncOn(each, id)).length;
-    // The members of a stateful set should stay apart.
+    // Prefer nodes without other volumes of the same application, because the replicas of a stateful set
+    // should stay on different nodes.
     const siblingsOn = ({ id }: NodeInfo) =>
       owners.filter(({ owner, nodeId }) =>
         nodeId === id && volumes.some((name) => ownerByName(name) === owner)
@@ -201,7 +211,10 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
   }
 }
 
-/** Returns what must go to one node together, the largest first. Volumes without a known user stay together, since they may have one. */
+/**
+ * Returns the groups of workloads and volumes that must move to one node together, largest first. Volumes
+ * without a known user form one group, because an unknown user may need them together.
+ */
 function groupsOn({ users, volumes }: Belongings, self: NodeInfo): { members: User[]; volumes: string[] }[] {
   const unused = volumes.map(({ name }) => name).filter((name) =>
     !users.some((user) => user.volumes.includes(name))
@@ -231,7 +244,8 @@ function tieOf(
       remedy: `start ${stoppedMember}, or run "hypercore move ${name}" if both may be down at once`,
     };
   }
-  // A move overrides `--node`, but nothing changes a schedule.
+  // An inactive workload that names this node is stuck. A move overrides `--node`, but nothing updates a
+  // schedule.
   if (!isActive && [self.id, self.name].includes(request.node)) {
     return { reason: `it may run only on ${self.name}`, remedy: "create it again for another node" };
   }
