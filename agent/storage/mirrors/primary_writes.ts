@@ -6,12 +6,15 @@ import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import { hasLiveMajority, type MirrorCopy, type Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 
-/** Timeout of the question to a mirror's node, milliseconds. */
+/** Timeout of the call to a mirror's node, in milliseconds. */
 const ASK_MS = 2_000;
 
 type IdleTime = MirrorReport["idleMs"];
 
-/** Asks the mirrors of these workloads when the unreachable node `holder` last wrote to them, with one call per node. Never throws. */
+/**
+ * Asks the mirrors of these workloads' volumes when their unreachable primary last wrote to them. Makes one
+ * call per node. Never throws.
+ */
 export async function askMirrors(
   context: MirrorContext,
   { holder, workloads }: { holder: string; workloads: readonly WorkloadState[] },
@@ -35,7 +38,7 @@ export async function askMirrors(
   }));
   const idleTimesOf = (value: Register): IdleTime[] => {
     if (isEvicted(value)) return [Infinity];
-    // Before the first mount there is no heartbeat, so silence proves nothing.
+    // Before the first mount, the primary sends no heartbeat writes, so an idle mirror proves nothing.
     if (!value.mirroring!.lineage?.mountId) return [];
     return mirrorsInSync(value).flatMap(({ id }) => times.get(id) ?? []);
   };
@@ -46,7 +49,10 @@ export async function askMirrors(
   }));
 }
 
-/** Returns `Mirror.idleMs` of each of this node's copies with these ids; infinity for one that it lacks. */
+/**
+ * Returns the time since the primary last wrote to each of these local copies, in milliseconds. Returns
+ * Infinity for a copy that this node does not have.
+ */
 export function idleTimes(
   { files }: Pick<MirrorContext, "files">,
   ids: readonly string[],
@@ -56,7 +62,10 @@ export function idleTimes(
   );
 }
 
-/** Returns a live mirror in sync whose export is open, if that of this node has ended. Only such a copy can be mounted without a comparison. */
+/**
+ * If this node's export has closed, returns a live in-sync mirror whose export is still open. Only such a
+ * copy can be mounted without a comparison.
+ */
 export async function findReadierMirror(
   context: MirrorContext,
   value: Register,
@@ -85,7 +94,10 @@ async function askNode(
   }
 }
 
-/** One silent copy is enough, because writes wait for all. */
+/**
+ * Returns the longest of the mirrors' idle times. One idle mirror proves that the primary has stopped,
+ * because every write waits for all mirrors.
+ */
 function longest(times: readonly IdleTime[]): IdleTime {
   const known = times.filter((time) => typeof time === "number");
   if (known.length > 0) return Math.max(...known);

@@ -20,63 +20,95 @@ import { addCopy, amend, beginMirroring, recordComparison } from "./core/steps.t
 import type { MirroredGroup } from "./eligible_nodes.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Rate limit of the data that a comparison reads. */
+/** Maximum rate at which a comparison of copies reads data, in bytes per second. */
 const BYTES_PER_SECOND = 64 << 20;
-/** Rate limit of the data that a catch-up sends. Below it, the transfer adapts to the link. */
+/**
+ * Maximum rate at which a resync sends data, in bytes per second. Below this limit, the transfer adapts to
+ * the link.
+ */
 export const RESYNC_BYTES_PER_SECOND = 256 << 20;
-/** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
+/**
+ * How long a copy can be unreachable, or fail to resync, before another node gets a replacement, in
+ * milliseconds.
+ */
 export const REPLACE_MS = 600_000;
-/** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
+/**
+ * How long the source or destination of a move keeps a copy beyond the configured number, in milliseconds.
+ */
 export const MOVE_PEER_MS = 120_000;
-/** First and longest delay after a failed repair, milliseconds. */
+/** Initial and maximum delay after a failed repair, in milliseconds. */
 const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
 /** Number of failed repairs after which a caller stops waiting. */
 const MAX_FAILURES = 3;
-/** Progress of a catch-up after which its earlier failures no longer count, bytes. */
+/** If a resync has advanced by this many bytes, its earlier failures no longer count. */
 const HEADWAY_BYTES = 256 << 20;
 const POLL_MS = 100;
-/** Minimum interval at which the placement of complete copies is reviewed, which looks at all nodes and volumes; milliseconds. */
+/**
+ * Minimum interval between reviews of where a healthy volume's copies are placed, in milliseconds. Each
+ * review looks at all nodes and volumes.
+ */
 const REVIEW_MS = 2_500;
-/** Number of nodes that are asked at once whether they could run a volume's workloads, and the most such rounds for a change. */
+/**
+ * `ASKED_AT_ONCE` is the number of nodes that are asked concurrently whether they could run a volume's
+ * workloads. `MAX_ROUNDS` limits the number of such rounds for one change.
+ */
 const [ASKED_AT_ONCE, MAX_ROUNDS] = [4, 8];
-/** Key of the repair that adds and removes copies. */
+/** Key under which failures of adding and removing copies are recorded. */
 const PLACEMENT = "placement";
 
-/** The next change of a volume's copies, by what is known about its group so far. */
+/** The next change to a volume's copies, based on what is known about its group so far. */
 interface Plan {
   change: CopyChange | undefined;
   group: MirroredGroup;
-  /** Whether it adds a copy on a node that neither the group nor a move determines. */
+  /**
+   * Whether the change adds a copy on a freely chosen node, rather than one that the group or a move
+   * determines.
+   */
   isChoice: boolean;
 }
 
 /** The other node of a move, which may have an extra copy. */
 interface MovePeer {
   nodeId: string;
-  /** A destination is the `successor` once the workloads have stopped for it. */
+  /**
+   * The node's role in the move. A `destination` becomes the `successor` once the workloads have been stopped
+   * for the move.
+   */
   role: "source" | "destination" | "successor";
   untilMs: number;
 }
 
-/** Keeps the wanted number of a mounted volume's copies in sync: adds copies, lets them catch up, compares and removes them. */
+/**
+ * Keeps the wanted number of a mounted volume's copies in sync. It adds, resyncs, compares and removes
+ * copies.
+ */
 export class Repairs {
-  /** Progress of the copies that catch up, by their id; see `MirrorStatus`. */
+  /** Progress of each resyncing copy from 0 to 1, by copy id. */
   readonly progress = new Map<string, number>();
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
-  /** Times since which copies are not in sync, by their id. All times are of a monotonic clock, in milliseconds. */
+  /**
+   * Since when each copy has been out of sync, by copy id. All times in this class are monotonic, in
+   * milliseconds.
+   */
   readonly #behindMs = new Map<string, number>();
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
-  /** Ids of the mirrors that the latest comparison has outvoted. They stay disputed, but cast no doubt on this copy. */
+  /**
+   * Ids of the mirrors that the other copies outvoted in the latest comparison. They stay disputed, but cast
+   * no doubt on the primary's copy.
+   */
   #outvoted: string[] = [];
-  /** A second comparison would take the first one's unfinished result for an old dispute. */
+  /**
+   * Allows one comparison at a time. A second would mistake the first one's unfinished result for an old
+   * dispute.
+   */
   readonly #comparing = new Semaphore(1);
   #movePeer: MovePeer | undefined;
   #reviewMs = 0;
-  /** The least that each copy has lacked when a catch-up failed, by its id; bytes. */
+  /** The fewest bytes that each copy still lacked when one of its resyncs failed, by copy id. */
   readonly #leastLeft = new Map<string, number>();
-  /** Catch-ups in progress, by the id of their copy. */
+  /** Resyncs in progress, by copy id. */
   readonly #resyncs = new Map<string, Promise<void>>();
   /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
   readonly #failures = new Map<string, { reason: string; count: number; retryMs: number }>();
@@ -90,17 +122,20 @@ export class Repairs {
     this.#mount = mount;
   }
 
-  /** Why the latest repair has failed; undefined if it has not. */
+  /** Why the latest repairs failed. Undefined if none did. */
   get problem(): string | undefined {
     return Array.from(this.#failures.values(), ({ reason }) => reason).join("; ") || undefined;
   }
 
-  /** Lets the source or destination of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
+  /** Lets the source or destination node of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
   keepCopyOn(nodeId: string, role: MovePeer["role"]): void {
     this.#movePeer = { nodeId, role, untilMs: performance.now() + MOVE_PEER_MS };
   }
 
-  /** Like {@linkcode keepCopyOn} for a destination, but the time begins with the disposal. */
+  /**
+   * Lets the destination node of a move have an extra copy until the result is disposed, and for {@linkcode
+   * MOVE_PEER_MS} after that.
+   */
   pinCopyOn(nodeId: string, role: "destination" | "successor"): Disposable {
     const pinned = this.#movePeer = { nodeId, role, untilMs: Infinity };
     return {
@@ -111,8 +146,8 @@ export class Repairs {
   }
 
   /**
-   * Resolves once the pinned node `movePeer` has all data; by default, once the configured number of copies are in sync. Throws if
-   * repairs keep failing.
+   * Resolves once the node `movePeer` has all data. Without `movePeer`, resolves once the configured number
+   * of copies are in sync. Throws if repairs keep failing.
    */
   async complete({ movePeer, signal }: { movePeer?: string; signal?: AbortSignal }): Promise<void> {
     this.#resetBackoff();
@@ -144,9 +179,13 @@ export class Repairs {
     }
   }
 
-  /** Does the repairs that are due. Catch-ups continue in the background. Calls must not overlap. Never throws. */
+  /**
+   * Performs the repairs that are due. Resyncs continue in the background. Calls must not overlap. Never
+   * throws.
+   */
   async run(): Promise<void> {
-    // A volume without mirrors must not depend on the node that it has left, which may be shut down next.
+    // Drop the copy on the move's source node once the workloads run here. A volume without mirrors must not
+    // depend on that node, which may be shut down next.
     if (
       this.#movePeer?.role === "source" && isSingleImage(this.#mount.value) &&
       this.#groupUsers().some(({ phase }) => ["running", "sleeping", "stopped"].includes(phase))
@@ -169,18 +208,24 @@ export class Repairs {
     }
   }
 
-  /** Resolves once the catch-ups in progress have ended, as they do at an unmount and when the agent stops. */
+  /** Resolves once the running resyncs have ended. An unmount, or a stop of the agent, ends them. */
   async settled(): Promise<void> {
     await Promise.all(this.#resyncs.values());
   }
 
-  /** Adds a copy in place of these, without which the volume cannot be mounted. A failure becomes the {@linkcode problem}. */
+  /**
+   * Adds a copy to replace the copies `ids`, when the volume cannot be mounted without it. A failure is
+   * reported in {@linkcode problem}.
+   */
   async replace(ids: string[]): Promise<void> {
     this.#resetBackoff();
     await this.#attempt(undefined, () => this.#changeCopies({ overdue: ids }));
   }
 
-  /** Returns the nodes that would get the mirrors of a volume that is still plain; none if there are too few. */
+  /**
+   * Returns the nodes that would get the mirrors of a volume that is still a plain directory. Returns an
+   * empty list if too few nodes qualify.
+   */
   async plannedNodes(neededBytes: number): Promise<Candidate[]> {
     const { primary, value, name } = this.#mount;
     const { nodes, log } = this.#context;
@@ -199,12 +244,15 @@ export class Repairs {
     );
   }
 
-  /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
+  /**
+   * Compares the in-sync mirrors with the primary's copy, and replaces mirrors that the other copies outvote.
+   * Returns the number of differing blocks by node name.
+   */
   compare(signal?: AbortSignal): Promise<Record<string, number>> {
     return this.#comparing.run(() => this.#compare(signal), signal);
   }
 
-  /** Like {@linkcode compare}, if `isDue` holds once no other comparison is running. */
+  /** Waits for any running comparison, and then compares the copies if `isDue` returns true. */
   async compareIf(isDue: () => boolean): Promise<void> {
     using _turn = await this.#comparing.acquire();
     if (isDue()) await this.#compare();
@@ -237,7 +285,8 @@ export class Repairs {
       differences.set(mirror.id, blocks);
       await mount.change(recordComparison(primary, { id: mirror.id, isEqual: blocks.length === 0 }));
     }
-    // A copy that was made during a dispute only repeats the primary's data, so a majority proves nothing then.
+    // Use a majority only if no dispute is open. A copy that was made during a dispute merely repeats the
+    // primary's data, so it proves nothing.
     const { outvoted, undecided } = isRoutine
       ? verdictOf(differences)
       : { outvoted: [] as string[], undecided: new Set([...differences.values()].flat()).size };
@@ -274,8 +323,9 @@ export class Repairs {
   }
 
   /**
-   * Reports whether a copy has caught up for the move of a volume without mirrors, whose workloads still run. It does not join yet,
-   * because writes would then wait for a majority if its node failed.
+   * Returns whether a copy has finished its resync for the move of a volume without mirrors, and is waiting
+   * for the workloads to stop. It does not join the in-sync set yet, because writes would then wait for a
+   * majority if its node failed.
    */
   #awaitsStop(id: string): boolean {
     const mount = this.#mount;
@@ -287,7 +337,7 @@ export class Repairs {
     for (const failure of this.#failures.values()) failure.count = failure.retryMs = 0;
   }
 
-  /** Runs a repair unless it has failed just before, and records the outcome. Never throws. */
+  /** Runs a repair unless it is still backing off after a failure, and records the outcome. Never throws. */
   async #attempt(copy: MirrorCopy | undefined, repair: () => Promise<void>): Promise<void> {
     const key = copy?.id ?? PLACEMENT;
     if (performance.now() < (this.#failures.get(key)?.retryMs ?? 0)) return;
@@ -312,7 +362,8 @@ export class Repairs {
     const { eligible, signal } = this.#context;
     const plan = () => this.#plan(this.#mount.value, known);
     const { change, group, isChoice } = plan();
-    // A slow mirror must hold up no repair, but the answers decide which copy is one too many.
+    // Wait for the nodes' answers only before removing a copy, because they decide which copy is surplus. A
+    // slow mirror must not hold up other repairs.
     const answers = eligible.ask(group, group.nodeIds);
     if (change === undefined) return;
     if (change.kind === "remove") await answers;
@@ -328,7 +379,8 @@ export class Repairs {
 
   async #apply({ change, group }: Plan): Promise<void> {
     if (change?.kind === "add") {
-      // Any node may keep the data, but a copy is replaced only for a node that has answered.
+      // Any node may store a new copy. But a copy on an ineligible node is replaced only by a node that has
+      // confirmed its eligibility.
       const candidates = change.candidates.filter(({ id }) =>
         !change.replacesIneligible || !this.#context.eligible.isDue(group, id)
       );
@@ -343,7 +395,10 @@ export class Repairs {
     }
   }
 
-  /** Asks the best candidates for a new copy whether they could run its workloads, until those that lead have answered. */
+  /**
+   * Asks the best candidates for a new copy whether they could run the volume's workloads, until the
+   * top-ranked candidates have all answered.
+   */
   async #askCandidates(plan: () => Plan): Promise<void> {
     const { eligible } = this.#context;
     for (let round = 0; round < MAX_ROUNDS; round++) {
@@ -385,13 +440,14 @@ export class Repairs {
       members,
       groupNodes: leader.id === value.id ? [] : nodesOf(leader),
     });
-    // A home that cannot run the workloads must not keep their only mirror.
+    // Prefer the home node only if it is not ineligible. A home node that cannot run the workloads must not
+    // keep their only mirror.
     const withHome = (each: Candidate) =>
       each.id === homeNodeId && !each.isIneligible ? { ...each, hasGroup: true } : each;
     return { group, candidates: candidates.map((each) => withHome(eligible.judge(group, each))) };
   }
 
-  /** Returns the id of the volume's home, if that is another node which can have a mirror now. */
+  /** Returns the id of the volume's home node, if that is another node and can store a mirror now. */
   #homeNodeId(): string | undefined {
     const { registers, nodes, nodeId } = this.#context;
     const { name, value } = this.#mount;
@@ -435,7 +491,8 @@ export class Repairs {
     using _expected = candidates.length === 0 ? undefined : spread.expect(mount.value.id, candidates[0].id);
     const { allocatedBytes: neededBytes } = await mount.copy.usage();
     const [{ id: nodeId, name: nodeName }] = await nodes.choose(candidates, { count: 1, neededBytes });
-    // Without a majority, each attempt would leave a file behind.
+    // Verify that the register can be changed before creating the file. Without a majority, each attempt
+    // would leave a file behind.
     const register = await mount.change(amend(mount.primary, {}));
     if (copiesOf(register).length === 0 || copiesOf(register).some((copy) => copy.nodeId === nodeId)) return;
     const id = randomId();
@@ -447,14 +504,15 @@ export class Repairs {
     const mount = this.#mount;
     const ended = new AbortController();
     using scope = mount.whileOpen(ended.signal);
-    // Each return of such a mirror would stall the writes again. A move may be the way off a bad machine.
+    // Do not resync over a lossy link, because the mirror would stall the writes each time it rejoins. A move
+    // is exempt, because it may be the way off a bad machine.
     if (copy.nodeId !== this.#placementView().movePeer) {
       await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
     }
     const { allocatedBytes: dataBytes } = await mount.copy.usage();
     await this.#context.nodes.requireSpace(copy, { dataBytes, signal: scope.signal });
     using operation = this.#context.operations.begin(mount.name, { kind: "catch-up", node: copy.nodeName });
-    // The data path may still have the copy, after a change of the register that was interrupted.
+    // The data path may still include this copy, if an earlier change of the register was interrupted.
     await mount.dropFailedMirrors();
     let lackingBytes = Infinity;
     try {
@@ -466,7 +524,7 @@ export class Repairs {
           operation.report({ doneBytes, totalBytes });
           this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes));
           lackingBytes = leftBytes;
-          // The next one can use the link during the last flush.
+          // Once all data is sent, let the next resync use the link during the final flush.
           if (doneBytes === totalBytes) return this.#context.resyncs.end(copy.id);
           while (!this.#context.resyncs.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
             await sleep(POLL_MS, scope.signal);
@@ -482,7 +540,7 @@ export class Repairs {
         if (!isListed()) return;
       } while (!await mount.join(copy, scope.signal));
     } catch (error) {
-      // A long copy may be interrupted often. It keeps failing only if it gets no further.
+      // A long resync may be interrupted often. Count it as failing only if it makes no progress.
       if (lackingBytes < (this.#leastLeft.get(copy.id) ?? Infinity) - HEADWAY_BYTES) {
         this.#leastLeft.set(copy.id, lackingBytes);
         this.#failures.delete(copy.id);
@@ -493,7 +551,7 @@ export class Repairs {
       throw error;
     } finally {
       this.progress.delete(copy.id);
-      // A mirror that has not joined gets no further writes.
+      // Stop sending writes to a mirror that has not joined the in-sync set.
       ended.abort();
       this.#context.resyncs.end(copy.id);
     }

@@ -22,14 +22,17 @@ import { askAge } from "./mirror_ages.ts";
 import { RESYNC_BYTES_PER_SECOND } from "./repairs.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
-/** Interval of the checks of an image that is being filled, and the time for which each waits for its daemons; milliseconds. */
+/**
+ * `WATCH_MS` is how often a disk image is checked while a restore writes to it. `ANSWER_MS` is how long each
+ * check waits for the image's daemons. Both are in milliseconds.
+ */
 const [WATCH_MS, ANSWER_MS] = [500, 30_000];
 
-/** Implements {@linkcode ImageRestores}, which describes the methods. */
+/** Restores backups into new disk images. {@linkcode ImageRestores} describes the methods. */
 export class RestoredImages implements ImageRestores {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
-  /** Ids of the staged mirrors that a restore of this agent still needs. */
+  /** Ids of the mirrors of restored data that a restore by this agent still needs. */
   readonly #needed = new Set<string>();
 
   constructor(context: MirrorContext, held: HeldVolumes) {
@@ -47,7 +50,8 @@ export class RestoredImages implements ImageRestores {
   ): Promise<DiskImage> {
     const { files } = this.#context;
     const dataBytes = content.sizeBytes ?? 0;
-    // A volume that this node holds keeps its size, and thus its inodes. Any other must fit this disk.
+    // A volume whose primary is this node keeps its size, and thus its inodes. Any other volume is sized to
+    // fit this node's disk.
     const sizeBytes = growsByItself({ mirroring }) && this.#held.find(name) === undefined
       ? firstSize(dataBytes, [await files.freeBytes(), mirroring.sizeBytes || Infinity])
       : Math.max(mirroring.sizeBytes, leastSize(dataBytes));
@@ -59,7 +63,8 @@ export class RestoredImages implements ImageRestores {
       if (reason !== undefined) throw refusal(name, { action: "restore", reason });
     };
     await guarded(async (signal) => {
-      // An epoch before the volume's history, so that the mirrors of an abandoned image do not count as diverged.
+      // Use epoch 0, which precedes the volume's history, so that the mirrors of an abandoned image do not
+      // count as diverged.
       await primary.mount([], { mountId: randomId(), epoch: 0 });
       await primary.bind(`${dir}/data`);
       await content.fill(dir, signal);
@@ -166,17 +171,20 @@ export class RestoredImages implements ImageRestores {
     if (copy !== undefined) await files.moveTo(copy.id, store.path(name));
     await directory.dropMountPoint();
     if (await exists(imageIn(store.path(name)))) return true;
-    // An interrupted conversion leaves plain files.
+    // An interrupted conversion can leave plain files behind.
     if (!await directory.hasPlainFiles()) return false;
     await directory.unmark();
     return true;
   }
 
-  /** Removes the staged mirrors of failed restores, also those of an earlier agent or holder. Their nodes then delete the files. */
+  /**
+   * Removes the staged mirrors of failed restores from the registers, including those of a previous agent or
+   * primary. Their nodes then delete the files.
+   */
   async dropAbandoned(): Promise<void> {
     const isNeeded = ({ id }: MirrorCopy) => this.#needed.has(id);
     for (const { mount } of this.#held.list()) {
-      // A new epoch would void the offer of a restore.
+      // Skip reserved volumes, because a new epoch would void the offer of a restore in progress.
       if (stagedOf(mount.value).every(isNeeded) || this.#context.directories.reserved.has(mount.name)) {
         continue;
       }
@@ -191,8 +199,9 @@ export class RestoredImages implements ImageRestores {
   }
 
   /**
-   * Returns new copies on the nodes of the present mirrors, which also have the rest of the group, as far as these have room. Other nodes
-   * are used only to reach `min_copies`. `takenBytes` has the room that other volumes will need, by node id.
+   * Chooses the mirrors for restored data. Prefers the nodes of the current mirrors, which also have the rest
+   * of the group, if they have space. Other nodes are used only to reach `min_copies`. `takenBytes` has the
+   * space that other volumes will need, by node id.
    */
   async #chooseMirrors(
     register: Register,
@@ -214,7 +223,10 @@ export class RestoredImages implements ImageRestores {
     return requireEnough(chosen, { register, reasons });
   }
 
-  /** Returns why a new image cannot be filled further: its disk fails, or has reached the reserve that the running workloads need. */
+  /**
+   * Returns why no more data can be written to a new disk image: the disk is failing, or has reached the
+   * reserve that the running workloads need.
+   */
   async #problemOf(primary: Primary): Promise<string | undefined> {
     await this.#context.files.reclaim(0);
     const { roomBytes, reserveBytes } = await this.#context.files.room();
@@ -233,7 +245,10 @@ export class RestoredImages implements ImageRestores {
   }
 }
 
-/** Returns `mirrors`. Throws `precondition` with the `reasons` of the other nodes if they are too few for `min_copies`. */
+/**
+ * Returns `mirrors` if there are enough of them for `min_copies`. Otherwise throws `precondition` with the
+ * other nodes' `reasons`.
+ */
 function requireEnough(
   mirrors: MirrorCopy[],
   { register, reasons }: { register: Register; reasons: readonly string[] },

@@ -6,8 +6,9 @@ import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 
 /**
- * Links the file of a copy into a new volume, which takes no room, and announces that. The caller then removes the copy. `check` reports
- * one that `hasDiverged` until an operator removes that volume.
+ * Sets a copy aside by hard-linking its file into a new volume, which takes no extra space, and emits an
+ * event. The caller then removes the copy. With `hasDiverged`, `check` reports the new volume until an
+ * operator removes it.
  */
 export async function setAside(
   { files, store, directories, note }: MirrorContext,

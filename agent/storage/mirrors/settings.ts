@@ -36,21 +36,30 @@ import {
 } from "./core/mirror_settings.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
-/** Key of the record whose only byte is the number of copies of new volumes. */
+/** Key of the record whose single byte is the default number of copies for new volumes. */
 export const DEFAULT_KEY = "volume-default/copies";
 /** Smallest cluster that still has a majority after the loss of one node. */
 const MIN_NODES = 3;
-/** Most data that a deployment converts between a replica and its successor. */
+/**
+ * The most data that a deployment converts between stopping a replica and starting its successor. Larger
+ * volumes are converted in advance.
+ */
 export const SMALL_DATA = { bytes: 16 << 20, inodes: 1_000 };
-/** Time for which an offer measures plain directories, milliseconds. The room for larger ones is checked before their conversion. */
+/**
+ * How long an offer may spend measuring plain directories, in milliseconds. For larger directories, the free
+ * space is checked only before their conversion.
+ */
 const OFFER_MS = 2_000;
 
-/** Checks and applies what workloads and operators ask of the volumes that this node holds. */
+/**
+ * Validates and applies the mirror settings that workloads and operators request for the volumes whose
+ * primary is this node.
+ */
 export class SettingsManager {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
   readonly #records: Pick<Records, "get" | "put">;
-  /** Makes the workloads that start together with a new volume wait for its copies. */
+  /** Makes workloads that start at the same time with a new volume wait until its copies exist. */
   readonly #starts = new KeyedLock();
 
   constructor(
@@ -62,12 +71,15 @@ export class SettingsManager {
     this.#records = records;
   }
 
-  /** Number of copies of new volumes whose workloads ask for none. */
+  /** The default number of copies for new volumes whose workloads request no number. */
   get byDefault(): number {
     return Math.min(this.#records.get(DEFAULT_KEY)?.value?.[0] || 1, MAX_COPIES);
   }
 
-  /** Sets {@linkcode byDefault} for the cluster. Throws `precondition` if it has too few nodes for that. */
+  /**
+   * Sets the cluster's default number of copies for new volumes. Throws `precondition` if the cluster has too
+   * few nodes for that number.
+   */
   async setDefault(copies: number): Promise<void> {
     const isOwnUsable = await this.#context.files.refusal(0) === undefined;
     const reason = copies === 1
@@ -79,13 +91,19 @@ export class SettingsManager {
     await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies));
   }
 
-  /** See `MirroredVolumes.check`. */
+  /**
+   * Throws if the mirror settings that a workload requests cannot be provided. Implements
+   * `MirroredVolumes.check`.
+   */
   async check(request: MirrorRequest): Promise<void> {
     using deadline = new AbortScope([], { timeoutMs: OFFER_MS });
     await this.#changesFor(request, deadline.signal);
   }
 
-  /** See `MirroredVolumes.convertEarly`. */
+  /**
+   * Converts large volumes ahead of a deployment, while their workloads still run. Implements
+   * `MirroredVolumes.convertEarly`.
+   */
   async convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void> {
     const { groups, manager } = this.#context;
     const names = groups.around(volumeNames(request.mounts));
@@ -101,7 +119,10 @@ export class SettingsManager {
     if (wereServing) await manager.awaitUsers(names, signal);
   }
 
-  /** See `MirroredVolumes.checkRoom`. */
+  /**
+   * Throws `precondition` unless enough other nodes have space for the copies. Implements
+   * `MirroredVolumes.checkRoom`.
+   */
   async checkRoom({ copies, neededBytes }: { copies: number; neededBytes: number }): Promise<void> {
     const count = Math.min(copies, MAX_COPIES) - 1;
     const reason = await this.#placementProblem({ count, neededBytes });
@@ -112,7 +133,10 @@ export class SettingsManager {
     });
   }
 
-  /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
+  /**
+   * Applies the mirror settings that a starting workload requests. Implements `MirroredVolumes.configure`. A
+   * volume that other workloads are using is converted later, when all of them can be stopped.
+   */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
     const { manager, groups, store, log } = this.#context;
     const { filling } = request;
@@ -130,10 +154,12 @@ export class SettingsManager {
           );
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
-          // Another workload of the group may have changed the settings of a volume that was just filled.
+          // A volume that was just seeded may still need its conversion, because another workload of the
+          // group may already have changed its settings.
           const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
             (await store.get(name))?.workload === "";
-          // Only its workloads tell which nodes should get its mirrors, but min_copies cannot wait for them.
+          // Defer the mirrors of a volume that is being seeded, because only its workloads determine the best
+          // nodes for them. `min_copies` cannot wait for the workloads, though.
           const defersMirrors = filling !== undefined && request.minCopies < 2;
           if (defersMirrors) volume.defersMirrorsUntil = filling.signal;
           if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
@@ -142,12 +168,14 @@ export class SettingsManager {
               log.warn("cannot mirror a volume, will retry", { volume: name, reason: reasonOf(error) });
             });
           }
-          // Even the first write to a new volume must survive the loss of this node.
+          // Wait for the mirrors, because even the first write to a new volume must survive the loss of this
+          // node.
           if (isNew && !defersMirrors && volume.mount.isOpen) await volume.repairs.complete({ signal });
         }, { signal });
       }
       for (const [name, minimum] of minimums) {
-        // Another workload of the group is just creating that volume, and sets its minimum.
+        // Skip a volume that another workload of the group is creating. That workload sets the volume's
+        // minimum.
         if (!volumeNames(request.mounts).includes(name) && await this.#isNew(name)) continue;
         await this.#starts.run(name, () => this.#setMinimum(name, { ...minimum, signal }), { signal });
       }
@@ -155,9 +183,10 @@ export class SettingsManager {
   }
 
   /**
-   * Sets the number and minimum of copies and the snapshots of a volume's group, and the size of the volume; zero or absent means
-   * unchanged. Resolves with the names of the group's volumes when their copies are in sync. Throws `precondition` and changes
-   * nothing if that is not possible.
+   * Sets the number of copies, the minimum number of copies and the snapshots for a volume's group, and the
+   * size of the volume itself. A value that is zero or absent stays unchanged. Resolves with the names of the
+   * group's volumes once their copies are in sync. If the change is not possible, throws `precondition` and
+   * changes nothing.
    */
   async set(
     name: string,
@@ -170,7 +199,7 @@ export class SettingsManager {
     },
   ): Promise<string[]> {
     const { groups, directories, files, manager } = this.#context;
-    // This node may just be completing an earlier attempt.
+    // Wait first, because this node may still be completing a conversion from an earlier attempt.
     await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
     const wanted = copies || (register.mirroring?.wanted ?? 1);
@@ -207,7 +236,8 @@ export class SettingsManager {
           ...before,
           wanted,
           snapshots,
-          // A request for one copy is not stored for a plain volume. The next start would take it for a new one, and undo this change.
+          // Record a workload's request for one copy, which is not stored for a plain volume. Otherwise the
+          // next start would treat it as a new request, and undo this change.
           requested: before.requested || (asksForOne ? 1 : 0),
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];
@@ -221,7 +251,8 @@ export class SettingsManager {
         await this.#setMinimum(each, { minCopies, requestedMin, signal });
       }
     };
-    // A volume that waits for copies can be mounted only with the lower minimum, and a higher one needs the copies first.
+    // Lower minimums first, because a volume that is waiting for copies can be mounted only with the lower
+    // one. Raise them last, because that needs the copies.
     await setMinimums(names.filter((each) => minCopies < minCopiesOf(groups.own(each))));
     if (minCopies === 0 || copies > 0 || sizeBytes > 0 || asked !== undefined) {
       await this.#apply(changes, async () => {
@@ -235,7 +266,10 @@ export class SettingsManager {
     return names;
   }
 
-  /** See `MirroredVolumes.fitMinCopies`. */
+  /**
+   * Lowers the `min_copies` of these volumes to what the cluster can provide, and returns warnings.
+   * Implements `MirroredVolumes.fitMinCopies`.
+   */
   async fitMinCopies(names: readonly string[]): Promise<string[]> {
     const { groups, files, nodes, registers, nodeId } = this.#context;
     const warnings: string[] = [];
@@ -257,7 +291,7 @@ export class SettingsManager {
     return warnings;
   }
 
-  /** Throws `precondition` if a volume with `wanted` copies cannot get this minimum. */
+  /** Throws `precondition` if `minCopies` exceeds the volume's number of copies, `wanted`. */
   #checkMinimum(name: string, { minCopies, wanted }: { minCopies: number; wanted: number }): void {
     if (minCopies > wanted) {
       throw refusal(name, {
@@ -267,7 +301,10 @@ export class SettingsManager {
     }
   }
 
-  /** Stores a minimum, once that many copies are in sync. Throws `precondition` if they cannot be. */
+  /**
+   * Stores a volume's `min_copies` once that many copies are in sync. Throws `precondition` if that many
+   * cannot be brought in sync.
+   */
   async #setMinimum(name: string, { signal, ...minimum }: Minimum & { signal?: AbortSignal }): Promise<void> {
     const volume = this.#held.find(name);
     const { minCopies } = minimum;
@@ -287,7 +324,10 @@ export class SettingsManager {
     }
   }
 
-  /** Stores settings, and runs `convert`. If that fails, the volumes that it has not converted get their former settings. */
+  /**
+   * Stores new mirror settings, and runs `convert`. If that fails, restores the former settings of the
+   * volumes that were not converted.
+   */
   async #apply(changes: ReadonlyMap<string, MirrorSettings>, convert: () => Promise<void>): Promise<void> {
     const { groups, registers, log } = this.#context;
     const before = Array.from(changes.keys(), (name) => ({ name, ...groups.own(name)?.mirroring ?? PLAIN }));
@@ -335,7 +375,10 @@ export class SettingsManager {
     return !hasImage(groups.own(name)) && !await exists(store.dataPath(name));
   }
 
-  /** Returns what a request changes, by volume name. Throws `precondition` if that is not possible. */
+  /**
+   * Returns the mirror settings and minimums that a request changes, by volume name. Throws `precondition` if
+   * the changes are not possible.
+   */
   async #changesFor(
     { mounts, copies, minCopies, filling }: MirrorRequest,
     deadline?: AbortSignal,
@@ -359,7 +402,8 @@ export class SettingsManager {
     const flattened = [...changes.keys()].filter((name) =>
       hasImage(groups.own(name)) && wantsImage(this.#settingsOf(name)) && !wantsImage(changes.get(name))
     );
-    // The workload would wait while all files are copied, so large volumes stay disk images.
+    // Keep large volumes as disk images, because the workload would have to wait while all files are copied
+    // to a plain directory.
     for (const path of flattened.map((name) => store.dataPath(name))) {
       if (await exists(path) && isSmall(await imageUsage(path) ?? await treeUsage([path], signal))) continue;
       changes = changedSettings(group, { ...asked, wantsSnapshots: true });
@@ -371,7 +415,10 @@ export class SettingsManager {
     return { changes: await this.#checked(changes, { isStart: true, deadline }), minimums };
   }
 
-  /** Returns the settings with sizes into which the data fits. Throws `precondition` if the cluster cannot provide the copies. */
+  /**
+   * Returns the settings with sizes that the data fits into. Throws `precondition` if the cluster cannot
+   * provide the copies.
+   */
   async #checked(
     changes: ReadonlyMap<string, MirrorSettings>,
     { isStart = false, deadline }: { isStart?: boolean; deadline?: AbortSignal } = {},
@@ -391,7 +438,10 @@ export class SettingsManager {
     return checked;
   }
 
-  /** Throws `precondition` if a volume has outgrown the first size that it is given. A start gets a larger one instead. */
+  /**
+   * Returns the size to set for a volume. Throws `precondition` if an automatically sized volume has more
+   * data than fits the requested size. At a workload's start, returns a larger size instead.
+   */
   async #checkedSize(
     name: string,
     { sizeBytes, isStart, ...settings }: MirrorSettings & { isStart: boolean },
@@ -408,7 +458,10 @@ export class SettingsManager {
     return sizeBytes;
   }
 
-  /** Returns the space that a copy needs; zero if it is not measured by the `deadline`. Unlike an image, a directory needs none for deleted files. */
+  /**
+   * Returns the bytes that a copy of a volume needs, or 0 if they cannot be measured before `deadline`.
+   * Unlike a disk image, a plain directory needs no space for deleted files.
+   */
   async #dataBytes(
     name: string,
     { isForDirectory, deadline }: { isForDirectory?: boolean; deadline?: AbortSignal } = {},
@@ -417,7 +470,7 @@ export class SettingsManager {
     const value = groups.own(name);
     const countsFiles = isForDirectory && this.#held.find(name)?.mount.isOpen;
     if (hasImage(value) && !countsFiles) return (await files.get(value!.copyId).usage()).allocatedBytes;
-    // A directory that stays one needs no room.
+    // A new volume, or a directory that stays a directory, needs no additional space.
     if (await this.#isNew(name) || (isForDirectory && !hasImage(value))) return 0;
     return await volumeSize(store.dataPath(name), deadline ?? signal).catch((error) => {
       if (!deadline?.aborted) throw error;
@@ -425,7 +478,10 @@ export class SettingsManager {
     });
   }
 
-  /** Adds what a volume needs to the room that its `group` needs on this node and on each new mirror, and checks the sums. */
+  /**
+   * Adds a volume's size to the space that its `group` needs on this node and on each new mirror. Returns the
+   * reason if the totals do not fit.
+   */
   async #blocker(
     name: string,
     { wanted, snapshots, sizeBytes, neededBytes, group }: MirrorSettings & {
@@ -449,7 +505,10 @@ export class SettingsManager {
     return await this.#placementProblem({ count, having, neededBytes: group.mirrorBytes });
   }
 
-  /** Returns why `count` more copies cannot be placed; undefined if they can. `having` are the nodes that already have one. */
+  /**
+   * Returns why `count` more copies cannot be placed, or undefined if they can. `having` lists the nodes that
+   * already have a copy.
+   */
   async #placementProblem(
     { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },
   ): Promise<string | undefined> {

@@ -9,7 +9,10 @@ import { setOwnSize } from "./core/steps.ts";
 import type { Repairs } from "./repairs.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Chooses the size of a volume that was given none: the driver of `core/growth.ts`. `Conversions` resizes it. */
+/**
+ * Chooses the size of a volume that has no configured size. This is the driver of `core/growth.ts`.
+ * `Conversions` performs the resize.
+ */
 export class Sizing {
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
@@ -21,7 +24,7 @@ export class Sizing {
     this.#repairs = repairs;
   }
 
-  /** Returns the size of the image that replaces a plain directory with this much data. */
+  /** Returns the size of the disk image that replaces a plain directory with `dataBytes` of data. */
   async firstSize(register: Register, dataBytes: number): Promise<number> {
     if (!growsByItself(register)) return register.mirroring!.sizeBytes;
     const planned = await this.#repairs.plannedNodes(dataBytes);
@@ -29,21 +32,24 @@ export class Sizing {
     return firstSize(dataBytes, [await this.#context.files.freeBytes() + dataBytes, ...freeSpaces]);
   }
 
-  /** Stores a larger size if that is due. Throws `unavailable` without a majority. */
+  /**
+   * Stores a larger size in the register if the volume should grow. Throws `unavailable` without a majority.
+   */
   async review({ sizeBytes, level }: CopyUsage): Promise<void> {
     const { files, note } = this.#context;
     const mount = this.#mount;
     const { value } = mount;
     if (!growsByItself(value) || level === undefined) return;
-    // The image that a restore has replaced stays as it is until a workload uses it.
+    // Do not grow an unused single image, such as one that a restore has replaced.
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
-    // The disk of a missing copy may be full, and a growth would void its dirty bitmap.
+    // Grow only while all copies are in sync. A missing copy's disk may be full, and growing would invalidate
+    // its dirty bitmap.
     const mirrors = mirrorsInSync(value);
     const state = await mount.copy.primary.fileSystem();
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);
     if (!isComplete || state === undefined || state.isDamaged) return;
     if (state.filledBytes < value.mirroring!.sizeBytes) return;
-    // A growth that restarts the workloads, or ends a backup, waits while there is room.
+    // If growing would restart the workloads or abort a backup, wait until the volume is nearly full.
     const isHarmless = state.growsMounted && !mount.copy.primary.isSnapshotInUse;
     if (!isHarmless && !isNearlyFull(level)) return;
     const neededBytes = neededSpace({ sizeBytes, level });
@@ -59,7 +65,7 @@ export class Sizing {
     }
   }
 
-  /** Returns undefined if the node does not tell. */
+  /** Returns the bytes that a copy may occupy on its node, or undefined if the node does not report this. */
   #freeSpace(copy: { id?: string; nodeId: string; neededBytes?: number }): Promise<number | undefined> {
     const { nodes, signal, log } = this.#context;
     return nodes.room(copy, signal).catch((error) => {

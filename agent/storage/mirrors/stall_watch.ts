@@ -5,17 +5,23 @@ import { hasImage } from "../volumes/core/mirroring.ts";
 import type { MirrorContext } from "./context.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Age of the last confirmed heartbeat from which a volume counts as stalled, milliseconds. A dead mirror is dropped sooner. */
+/**
+ * A volume counts as stalled if its last acknowledged heartbeat is older than this many milliseconds. A dead
+ * mirror is dropped sooner.
+ */
 export const STALLED_MS = 12_000;
-/** The words with which the problem of a volume repeats that it takes no writes. */
+/** Matches the prefix of a volume's error message that only repeats that it accepts no writes. */
 const PREAMBLE = /^(its writes are blocked: )?(Cannot use volume "[^"]*": )?/;
 
-/** Marks the workloads of a mirrored volume while it takes no writes, so that no node reports them as running. It repairs nothing. */
+/**
+ * Marks the workloads of a mirrored volume as stalled while the volume accepts no writes, so that no node
+ * reports them as running. It does not repair anything.
+ */
 export class StallWatch implements Disposable {
   readonly #context: Pick<MirrorContext, "manager">;
   readonly #mount: VolumeMount;
   readonly #marked = new Set<Workload>();
-  /** The latest known time at which no write was waiting; monotonic milliseconds. */
+  /** The latest known time at which no write was waiting, in monotonic milliseconds. */
   #wellMs: number | undefined;
 
   constructor(context: Pick<MirrorContext, "manager">, mount: VolumeMount) {
@@ -23,7 +29,10 @@ export class StallWatch implements Disposable {
     this.#mount = mount;
   }
 
-  /** Marks or clears the workloads. `cause` is the volume's problem, if one is known. A healthy volume is read only every few seconds. */
+  /**
+   * Sets or clears the stall mark on the volume's workloads. `cause` is the volume's problem, if known. A
+   * healthy volume is measured only every few seconds.
+   */
   async look(cause = "a disk or a mirror does not respond"): Promise<void> {
     const isMarked = this.#marked.size > 0;
     if (!isMarked && performance.now() - (this.#wellMs ?? -Infinity) < STALLED_MS) return;
@@ -34,7 +43,10 @@ export class StallWatch implements Disposable {
     else this.#mark(cause, waitedMs);
   }
 
-  /** Marks the workloads at once, because the volume is about to be unmounted by force. Never throws. */
+  /**
+   * Marks the workloads as stalled immediately, because the volume is about to be force-unmounted. Never
+   * throws.
+   */
   async interrupted(cause: string): Promise<void> {
     // A mount that has failed may have no record of its heartbeats.
     const waitedMs = await Promise.try(() => this.#mount.copy.primary.unansweredMs()).catch(() => Infinity);
@@ -45,11 +57,11 @@ export class StallWatch implements Disposable {
     this.#clear();
   }
 
-  /** Returns for how long writes have been waiting at most, milliseconds. */
+  /** Returns an upper bound on how long writes have been waiting, in milliseconds. */
   async #measure(): Promise<number> {
     const mount = this.#mount;
     const nowMs = performance.now();
-    // A new agent finds workloads on a mount that it has not opened yet.
+    // After an agent restart, workloads can be running on a mount that this agent has not opened yet.
     const isInherited = this.#wellMs === undefined && hasImage(mount.value);
     const isUsed = (mount.isOpen || isInherited) && this.#running().length > 0;
     const unansweredMs = isUsed ? await mount.copy.primary.unansweredMs() : 0;
@@ -64,7 +76,7 @@ export class StallWatch implements Disposable {
   #mark(cause: string, waitedMs: number): void {
     const reason = `volume "${this.#mount.name}" accepts no writes: ${cause.replace(PREAMBLE, "")}`;
     for (const workload of this.#running()) {
-      // Another one of its volumes has stalled first.
+      // Leave the mark alone if another of the workload's volumes stalled first.
       if (workload.stall !== undefined && !this.#marked.has(workload)) continue;
       this.#marked.add(workload);
       workload.setStall(

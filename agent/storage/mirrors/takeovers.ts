@@ -16,25 +16,37 @@ import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import { askMirrors, findReadierMirror } from "./primary_writes.ts";
 
-/** Interval at which a queued takeover asks for its turn, milliseconds. */
+/** How often a queued takeover checks whether it may begin, in milliseconds. */
 const POLL_MS = 50;
-/** Time for which a takeover is left to a mirror that needs no comparison, milliseconds. Its node may be unable to run the workload. */
+/**
+ * How long this node leaves a takeover to another mirror that needs no comparison, in milliseconds. The wait
+ * is limited, because that mirror's node may be unable to run the workload.
+ */
 const DEFER_MS = 10_000;
 
-/** The mirrored volumes of a move to this node. */
+/** The mirrored volumes that a move transfers to this node. */
 export interface Switch {
   names: string[];
-  /** Id of their holder. */
+  /** Id of the volumes' current primary. */
   from: string;
 }
 
-/** Makes this node the holder of volumes of which it has copies in sync: after the failure of their holder, or in a move. */
+/**
+ * Makes this node the primary of volumes for which it has in-sync copies, either after their primary has
+ * failed or during a move.
+ */
 export class Takeovers {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
-  /** Monotonic times until which volumes may be taken from reachable nodes, by node id, in milliseconds. */
+  /**
+   * Until when volumes may be taken from a reachable node that a witness has blamed, by node id, in monotonic
+   * milliseconds.
+   */
   readonly #blamedUntilMs = new Map<string, number>();
-  /** Monotonic times at which {@linkcode DEFER_MS} ends, by the ids of the volumes that this node has left to others in that epoch. */
+  /**
+   * The volumes whose takeover this node has deferred to another mirror, by volume id, with the epoch and the
+   * monotonic time at which the deferral ends.
+   */
   readonly #deferred = new Map<string, { epoch: number; untilMs: number }>();
 
   constructor(context: MirrorContext, held: HeldVolumes) {
@@ -43,8 +55,9 @@ export class Takeovers {
   }
 
   /**
-   * Takes the volumes of a failed node's workload and of its group, all or none. Throws `precondition` if that would lose
-   * writes, if their holder still serves them or if one no longer exists, and `unavailable` without a majority. `signal` ends only the wait for its turn.
+   * Takes over the volumes of a failed node's workload and of its group, either all or none. Throws
+   * `precondition` if that would lose writes, if their primary still serves them, or if one no longer exists.
+   * Throws `unavailable` without a majority. `signal` cancels only the wait in the takeover queue.
    */
   async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">, signal?: AbortSignal): Promise<void> {
     const { groups, nodeId } = this.#context;
@@ -52,11 +65,12 @@ export class Takeovers {
     const known = groups.ofWorkload(names, request.replica);
     if (known.some(isMirrored)) await this.#takeInTurn(known, { replica: request.replica, signal });
     else {
-      // The failed node may have given up the mirrors without publishing that.
+      // Read the current registers, because the failed node may have removed the mirrors without publishing
+      // that.
       const plain = (await this.#read(known)).find(({ holder }) => holder !== nodeId);
       if (plain !== undefined) throw refusal(plain.name, { action: "take over", reason: "it has no mirror" });
     }
-    // The start would create an empty volume in its place.
+    // Reject a volume that no longer exists, because the start would create an empty one in its place.
     const missing = names.find((name) => groups.own(name) === undefined);
     if (missing !== undefined) {
       throw refusal(missing, { action: "take over", reason: "it was removed or discarded" });
@@ -82,7 +96,10 @@ export class Takeovers {
     }
   }
 
-  /** Returns false if this node had all the volumes already. */
+  /**
+   * Takes over the volumes whose primary is another node. Returns false if this node was already the primary
+   * of all of them.
+   */
   async #takeLost(known: readonly Register[]): Promise<boolean> {
     const { nodes, nodeId } = this.#context;
     const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
@@ -100,7 +117,10 @@ export class Takeovers {
     return lost.length > 0;
   }
 
-  /** Throws `precondition` at first if this node would have to compare its copy with another mirror, which could take over at once. */
+  /**
+   * Throws `precondition` for up to {@linkcode DEFER_MS} if this node would have to compare its copy with
+   * another mirror, while that mirror could take over at once.
+   */
   async #deferIfInterrupted(value: Register): Promise<void> {
     const readier = await findReadierMirror(this.#context, value);
     if (readier === undefined) return;
@@ -116,18 +136,21 @@ export class Takeovers {
     });
   }
 
-  /** Begins to take over the workloads of a holder that a witness of their volumes blames, as far as this node has copies in sync. */
+  /**
+   * Starts taking over the workloads of a primary that a witness has blamed, for the volumes of which this
+   * node has in-sync copies.
+   */
   relieve({ holder, witness }: { holder: string; witness: string }): void {
     this.#relieve(holder, (value) => witnessesOf(value).includes(witness));
   }
 
-  /** Like {@linkcode relieve}, for one workload and its group, because the holder's agent keeps restarting. */
+  /** Starts taking over one workload and its group from a primary whose agent keeps restarting. */
   relieveOf(primary: string, request: VmSpawnRequest): void {
     const group = this.#context.groups.ofWorkload(requestedVolumes(request), request.replica);
     this.#relieve(primary, (value) => group.some(({ id }) => id === value.id));
   }
 
-  /** See {@linkcode askMirrors}. */
+  /** Asks the mirrors of these workloads' volumes when their unreachable primary last wrote to them. */
   askMirrors(holder: string, workloads: readonly WorkloadState[]): Promise<MirrorReport[]> {
     return askMirrors(this.#context, { holder, workloads });
   }
@@ -144,12 +167,15 @@ export class Takeovers {
     );
   }
 
-  /** Resolves once this node has copies in sync, and the holder has flushed the volumes. */
+  /** Prepares a move. Resolves once this node has in-sync copies, and the primary has flushed the volumes. */
   async prepare({ names, from }: Switch, signal?: AbortSignal): Promise<void> {
     await this.#context.nodes.client(from).prepare({ names }, { signal, timeoutMs: NO_TIMEOUT });
   }
 
-  /** Takes the volumes from a holder that has stopped their workloads for this node. `confirm` throws unless they are still stopped. */
+  /**
+   * Takes the volumes from a primary that has stopped their workloads for a move to this node. `confirm` must
+   * throw unless they are still stopped.
+   */
   async switchOver(
     { names, from }: Switch,
     { signal, confirm }: { signal: AbortSignal; confirm?: () => Promise<void> },
@@ -157,21 +183,27 @@ export class Takeovers {
     const { nodes, groups } = this.#context;
     await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });
     const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
-    // If the holder resumes the workloads after this, its mount changes the epoch.
+    // If the old primary resumes the workloads after this check, its new mount changes the epoch, which makes
+    // the promotion fail.
     await confirm?.();
     signal.throwIfAborted();
     await this.take(values, { isUnchanged: true });
     for (const name of names) this.#held.require(name).repairs.keepCopyOn(from, "source");
   }
 
-  /** Reports whether a workload has started with the volumes on this node, so that they stay here. */
+  /**
+   * Returns whether a workload has started with the moved volumes on this node, in which case they stay here.
+   */
   isInUse({ names }: Switch): boolean {
     return names.flatMap((name) => this.#context.manager.usersOf(name)).some(({ phase }) =>
       phase !== "stopping"
     );
   }
 
-  /** Gives back volumes that are not {@linkcode isInUse}, with all writes. Never throws. */
+  /**
+   * Returns the volumes of a failed move to their previous primary, with all writes. They must not be in use.
+   * Never throws.
+   */
   async switchBack({ names, from }: Switch): Promise<void> {
     const { manager, directories, registers, nodeId, log } = this.#context;
     const users = names.flatMap((name) => manager.usersOf(name));
@@ -193,27 +225,39 @@ export class Takeovers {
     }
   }
 
-  /** Returns the mirrored volumes of a workload and its group that other nodes hold, as far as this node knows. */
+  /**
+   * Returns the mirrored volumes of a workload and its group whose primary is another node, as far as this
+   * node knows.
+   */
   heldElsewhere(request: Pick<VmSpawnRequest, "mounts" | "replica">): Register[] {
     return this.#context.groups.heldElsewhere(requestedVolumes(request), request.replica);
   }
 
-  /** Reports whether the volumes of a move are disk images. Either all of them that have a name are, or none. */
+  /** Returns whether the volumes of a move are disk images. Either all of its named volumes are, or none. */
   areMirrored(names: readonly string[]): boolean {
     return this.#context.groups.ofWorkload(names).some(hasImage);
   }
 
-  /** Brings {@linkcode heldElsewhere} up to date. Throws `unavailable` without a majority. */
+  /**
+   * Reads the current registers of a workload's volumes, so that {@linkcode heldElsewhere} is up to date.
+   * Throws `unavailable` without a majority.
+   */
   async readRegisters(request: Pick<VmSpawnRequest, "mounts" | "replica">): Promise<void> {
     await this.#read(this.#context.groups.ofWorkload(requestedVolumes(request), request.replica));
   }
 
-  /** Takes back the volumes of an interrupted move, unless they have changed since these values. Throws like {@linkcode take}. */
+  /**
+   * Takes back the volumes of an interrupted move, unless their registers have changed since `values`. Throws
+   * the errors of {@linkcode take}.
+   */
   takeBack(values: readonly Register[]): Promise<void> {
     return this.take(values, { isUnchanged: true });
   }
 
-  /** Takes volumes from the holders in these values, all or none, and mounts them. Throws like {@linkcode failOver}. */
+  /**
+   * Takes volumes from the primaries named in `values`, either all or none, and mounts them. Throws the
+   * errors of {@linkcode failOver}.
+   */
   async take(values: readonly Register[], { isUnchanged = false } = {}): Promise<void> {
     const { nodeId, files, registers, directories } = this.#context;
     const lacking = (name: string) =>
@@ -227,8 +271,8 @@ export class Takeovers {
           reason: "this node's copy was rolled back to older data",
         });
       }
-      // This node may still have the directory and the workloads from when it last was the primary.
-      // Those that an interrupted move has left behind are the ones to continue.
+      // Clean up the directory and workloads that may remain from when this node was last the primary. Keep
+      // them if an interrupted move left them behind, because those workloads are to be resumed.
       const isAwaited = this.#context.manager.usersOf(value.name).some(awaitsSuccessor) &&
         (await this.#context.store.get(value.name))?.copy?.id === own!.id;
       if (!isAwaited) await directories.settle(value.name);

@@ -22,12 +22,15 @@ export class VolumeDirectory {
     this.#log = log;
   }
 
-  /** Reports whether the directory is marked as mirrored. Only the register then tells where the current data is. */
+  /**
+   * Returns whether the directory is marked as mirrored. If so, only the register tells where the current
+   * data is.
+   */
   async isMarkedAsMirrored(): Promise<boolean> {
     return (await this.#store.get(this.name))?.isMirrored === true;
   }
 
-  /** Reports whether the directory is that of the copy `copyId`, with plain files in use. */
+  /** Returns whether the directory belongs to the copy `copyId` and holds plain files rather than a mount. */
   async isPlain(copyId: string): Promise<boolean> {
     const volume = await this.#store.get(this.name);
     return volume?.copy?.id === copyId && !volume.isMirrored;
@@ -40,7 +43,10 @@ export class VolumeDirectory {
     await syncDirectory(this.#store.path(this.name));
   }
 
-  /** Reverses {@linkcode mark}. Nothing may be mounted. */
+  /**
+   * Moves the plain files back to `data` and clears the mirrored mark, reversing {@linkcode mark}. Nothing
+   * may be mounted.
+   */
   async unmark(): Promise<void> {
     await Deno.rename(this.plain, this.data).catch(ignoreMissing);
     await syncDirectory(this.#store.path(this.name));
@@ -65,7 +71,7 @@ export class VolumeDirectory {
     }
   }
 
-  /** Reports whether there are plain files, after {@linkcode dropMountPoint}. */
+  /** Returns whether the directory contains plain files. Valid only after {@linkcode dropMountPoint}. */
   async hasPlainFiles(): Promise<boolean> {
     return await exists(this.plain) || await exists(this.data);
   }

@@ -22,13 +22,16 @@ export class VolumeGroups {
     this.#options = options;
   }
 
-  /** Returns the register of a volume that this node holds; undefined if it does not. */
+  /** Returns the register of a volume if this node is its primary, otherwise undefined. */
   own(name: string): Register | undefined {
     const { records, nodeId } = this.#options;
     return records.registers(name).find(({ holder }) => holder === nodeId);
   }
 
-  /** Returns these names, and those of the volumes that this node's workloads use with them, sorted. Omits anonymous volumes. */
+  /**
+   * Returns the given volume names plus the names of the volumes that this node's workloads use together with
+   * them, sorted. Omits anonymous volumes.
+   */
   around(names: readonly string[]): string[] {
     const { manager, nodeId } = this.#options;
     const others = names.flatMap((name) => manager.usersOf(name))
@@ -39,8 +42,9 @@ export class VolumeGroups {
   }
 
   /**
-   * Returns the registers of {@linkcode around}, and the requests of their workloads, each with its `workloadId`; jobs do not fail over.
-   * `key` stays the same while the volumes of the group are being created.
+   * Returns the group of a volume: the registers of its volumes, and the spawn requests of their workloads
+   * with `workloadId` set. Jobs are left out, because they do not fail over. `key` stays the same while the
+   * group's volumes are being created.
    */
   of(name: string): { key: string; volumes: Register[]; members: VmSpawnRequest[] } {
     const { manager, apps, records, nodeId } = this.#options;
@@ -54,14 +58,17 @@ export class VolumeGroups {
     return { key, members, volumes: names.flatMap((each) => held.find(({ name }) => name === each) ?? []) };
   }
 
-  /** Returns those of {@linkcode ofWorkload} that are mirrored, and whose primary is on another node. */
+  /** Returns the mirrored volumes of a workload and its group whose primary is another node. */
   heldElsewhere(mounted: readonly string[], replica?: Replica): Register[] {
     return this.ofWorkload(mounted, replica).filter((value) =>
       hasImage(value) && value.copyId !== "" && this.own(value.name) === undefined
     );
   }
 
-  /** Returns the registers of the existing volumes that a workload mounts, and of the others of its group, on any node. */
+  /**
+   * Returns the registers of the existing volumes that a workload mounts, and of the other volumes of its
+   * group, on any node.
+   */
   ofWorkload(
     mounted: readonly string[],
     replica?: Pick<Replica, "application" | "service" | "slotId">,

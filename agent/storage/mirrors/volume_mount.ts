@@ -44,52 +44,74 @@ import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 import { askWitnesses } from "./witness.ts";
 
-/** Time without an answer after which a mirror counts as failed, milliseconds. */
+/** Time without a response after which a mirror counts as failed, in milliseconds. */
 const STALL_MS = 2_500;
-/** Time for which workloads wait for a comparison of all data, if one copy could serve them; milliseconds. Enough for a small volume. */
+/**
+ * How long workloads wait for a comparison of all data if one copy alone could serve them, in milliseconds.
+ * This is enough for a small volume.
+ */
 const FULL_PASS_MS = 1_000;
-/** Time after which a mount goes on without a slow or silent mirror that it does not need, milliseconds. */
+/**
+ * Time after which a mount continues without a slow or unresponsive mirror that it does not need, in
+ * milliseconds.
+ */
 const SLOW_MIRROR_MS = 5_000;
-/** Delay after a mount for which there were too few copies, milliseconds. */
+/** Delay before retrying a mount that failed because there were too few copies, in milliseconds. */
 const REMOUNT_MS = 3_000;
-/** Delay after a mount for which there was no room, milliseconds. */
+/** Delay before retrying a mount that failed for lack of disk space, in milliseconds. */
 const NO_SPACE_MS = 30_000;
-/** Time after a search for the faulty one among several mirrors in which a further stall counts against all, milliseconds. */
+/**
+ * After a search for the faulty one among several mirrors, another stall within this many milliseconds is
+ * blamed on all of them.
+ */
 const REOPEN_MS = 15_000;
 
-/** A volume takes no writes until it has other copies than the usable ones. */
+/** Thrown if a volume cannot accept writes until it has more usable copies. */
 export class CopiesMissingError extends RuntimeError {}
 
-/** Mounts a volume on its primary, and changes its set of mirrors: the driver of `core/protocol.ts`. */
+/**
+ * Mounts a volume on its primary, and changes its set of mirrors. This is the driver of `core/protocol.ts`.
+ */
 export class VolumeMount {
   readonly name: string;
   readonly primary: Primary;
   readonly directory: VolumeDirectory;
-  /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
+  /**
+   * The mirror whose resync the mount is waiting for because of `min_copies`, with its progress from 0 to 1.
+   */
   filling: { mirror: MirrorCopy; ratio: number; canceled: AbortController } | undefined;
-  /** Set while this copy gets a mirror's data before the mount. */
+  /** Set while this node's copy is fetching a mirror's data before the mount. */
   fetching: Fetch | undefined;
-  /** Set while the volume is mounted. Its reason names the node of the mirror that it is about. */
+  /**
+   * The kind of data path in use, set while the volume is mounted. If its reason concerns a mirror, it names
+   * that mirror's node.
+   */
   dataPath: DataPath | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
   readonly #context: MirrorContext;
   readonly #first: Register;
   readonly #turn = new Mutex();
-  /** Set while the volume is mounted; aborted by the unmount. */
+  /** Set while the volume is mounted. The unmount aborts it. */
   #mounted: AbortController | undefined;
   /** Whether a procedure failed halfway, so that writes may be blocked until another one completes. */
   #isUnfinished = false;
-  /** Whether this process has seen the copy receive current data, so that it cannot have been rolled back by a snapshot. */
+  /**
+   * Whether this agent has seen the copy receive current data, which proves that no disk snapshot has rolled
+   * it back.
+   */
   #isUninterrupted = false;
   #hasAnnouncedFetch = false;
-  /** The latest mount, if there were too few copies or no room for it. */
+  /**
+   * The error of the latest mount attempt if it failed for too few copies or lack of space, and when to
+   * retry.
+   */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
-  /** Set while mirrors in sync do not answer. */
+  /** The state of the witnesses' verdicts. Set while in-sync mirrors are not responding. */
   #suspicion: Suspicion | undefined;
-  /** Earliest time of the next search for the faulty mirror. */
+  /** Earliest time of the next search for the faulty mirror, in monotonic milliseconds. */
   #reopenAtMs = 0;
 
-  /** `replace` performs the effect of that name. */
+  /** `replace` performs the protocol's `replace` effect, which adds copies in place of the given ones. */
   constructor(
     context: MirrorContext,
     { value, replace }: { value: Register; replace: (ids: string[]) => Promise<void> },
@@ -107,7 +129,7 @@ export class VolumeMount {
     return this.#context.registers.records.get(this.#first.id) ?? this.#first;
   }
 
-  /** This node's copy. Throws `not-found`. */
+  /** This node's copy of the volume. Throws `not-found` if its file is missing. */
   get copy(): BlockCopy {
     return this.#context.files.get(this.primary.copyId);
   }
@@ -116,19 +138,25 @@ export class VolumeMount {
     return this.#mounted !== undefined;
   }
 
-  /** The mode that the next mount gets. */
+  /** The ext4 data mode that the next mount will use. */
   get wantedDataMode(): DataMode {
     return dataModeFor(this.name, this.#context.apps.writersOf(this.name).count);
   }
 
-  /** Whether the mount waits for a mirror's data, while the mirrors could serve the volume without this copy. */
+  /**
+   * Whether the mount has been waiting for a mirror's data for a while, although the mirrors could serve the
+   * volume without this node's copy.
+   */
   get shouldFailOver(): boolean {
     const { fetching, value } = this;
     return fetching !== undefined && performance.now() - fetching.sinceMs > FULL_PASS_MS &&
       mirrorsInSync(value).length >= minCopiesOf(value) && !hasRepeatedError(value);
   }
 
-  /** Returns a scope that aborts when the present mount ends, or the agent stops. Throws `unavailable` without a mount. */
+  /**
+   * Returns a scope that aborts when the current mount ends or the agent stops. Throws `unavailable` if the
+   * volume is not mounted.
+   */
   whileOpen(signal?: AbortSignal): AbortScope {
     if (this.#mounted === undefined) throw this.#unavailable("it is not mounted");
     return new AbortScope([this.#mounted.signal, this.#context.signal, signal]);
@@ -146,9 +174,9 @@ export class VolumeMount {
   }
 
   /**
-   * Makes the volume's data available in its directory: mounts it, adopts an earlier agent's mount, or completes a conversion to a
-   * plain directory. Does nothing if `isWanted`, which is called under the lock, returns false. `isPromoted` tells that a majority
-   * has just made this copy the primary.
+   * Makes the volume's data available in its directory. This mounts the volume, adopts a previous agent's
+   * mount, or completes a conversion to a plain directory. Does nothing if `isWanted`, which is called under
+   * the lock, returns false. `isPromoted` means that a majority has just made this copy the primary.
    */
   async open(isWanted = () => true, { isPromoted = false } = {}): Promise<void> {
     const { files } = this.#context;
@@ -156,7 +184,8 @@ export class VolumeMount {
     if (this.isOpen) return;
     await this.#turn.runExclusive(async () => {
       if (this.isOpen || !isWanted()) return;
-      // A snapshot from before the conversion has brought the plain files back.
+      // A disk snapshot from before the conversion has brought the plain files back, so mark the directory as
+      // mirrored again.
       if (
         hasImage(this.value) && isPrimary(primary, this.value) && await directory.isPlain(primary.copyId)
       ) {
@@ -169,7 +198,7 @@ export class VolumeMount {
       if (found === "unmounted") {
         await directory.dropMountPoint();
         const continued = await this.#continuedMount();
-        // With an empty change, a majority confirms that this copy is still the primary.
+        // An empty change of the register makes a majority confirm that this copy is still the primary.
         if (!hasImage(isPromoted || continued ? this.value : await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);
@@ -185,14 +214,20 @@ export class VolumeMount {
     });
   }
 
-  /** Reports whether an earlier agent has left parts of a mount, which cannot be adopted. {@linkcode abort} removes them. */
+  /**
+   * Returns whether a previous agent has left a partial mount that cannot be adopted. {@linkcode abort}
+   * removes it.
+   */
   isBroken(): Promise<boolean> {
     return this.#turn.runExclusive(async () =>
       await this.directory.isMarkedAsMirrored() && await this.#find() === "broken"
     );
   }
 
-  /** Writes what the kernel has cached to all copies in sync, for as long as that makes progress. Throws `unavailable` otherwise. */
+  /**
+   * Flushes the kernel's cache to all in-sync copies. Waits as long as the flush makes progress, and
+   * otherwise throws `unavailable`.
+   */
   async flush(signal?: AbortSignal): Promise<void> {
     if (!this.isOpen) return;
     using scope = this.whileOpen(signal);
@@ -202,18 +237,18 @@ export class VolumeMount {
   }
 
   /**
-   * Unmounts an unused volume, and runs `next` before anything can mount it again. Throws rather than lose a write. Call
-   * {@linkcode flush} first, because a failing mirror cannot be dropped meanwhile. `check` is called under the lock, and can throw to
-   * cancel.
+   * Unmounts an unused volume, and runs `next` before anything can mount it again. Throws rather than lose a
+   * write. Call {@linkcode flush} first, because a failing mirror cannot be dropped during the unmount.
+   * `check` is called under the lock, and can throw to cancel.
    */
   close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
     this.#cancelCopying();
     return this.#turn.runExclusive(async () => {
-      // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
+      // A previous agent, or a failed unmount, can leave a mount that this object has not opened.
       const isMounted = this.isOpen ||
         (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();
-      // The next mount of a sole copy continues this one.
+      // A sole copy's unmount is not recorded in the register, because its next mount continues this one.
       if (isMounted) {
         await (isSoleCopy(this.value)
           ? this.#perform({ kind: "unmount" })
@@ -223,7 +258,7 @@ export class VolumeMount {
     });
   }
 
-  /** Ends the mount by force. Processes that have it get I/O errors. */
+  /** Force-unmounts the volume. Processes that still use it get I/O errors. */
   abort(): Promise<void> {
     this.#cancelCopying();
     return this.#turn.runExclusive(async () => {
@@ -234,12 +269,13 @@ export class VolumeMount {
   }
 
   /**
-   * Checks the data path, and continues without the mirrors that have failed. Returns the state that it has found; undefined if the
-   * volume is not open. Throws if writes still wait, unless a witness has said that they should.
+   * Checks the data path, and continues without the mirrors that have failed. Returns the state that it
+   * found, or undefined if the volume is not open. Throws if writes are still blocked, unless a witness has
+   * said that they should wait.
    */
   async dropFailedMirrors(): Promise<PrimaryState | undefined> {
     const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());
-    // Without the lock, for which an unmount would wait.
+    // Ask the witnesses outside the lock, so that an unmount need not wait for them.
     if (drop !== undefined && await this.#mayDropMirrors({ needsGrace: drop.kept.length === 0 })) {
       await this.#turn.runExclusive(async () => {
         if (!this.isOpen || this.value.epoch !== drop.epoch) return;
@@ -249,7 +285,10 @@ export class VolumeMount {
     return state;
   }
 
-  /** Prepares several mirrors for a failover in which they need not compare all their data. */
+  /**
+   * If there are several mirrors, makes them track recent writes, so that a failover need not compare all
+   * their data.
+   */
   async trackWrites(): Promise<void> {
     const mirrors = mirrorsInSync(this.value);
     if (!this.isOpen || mirrors.length < 2) return;
@@ -264,11 +303,14 @@ export class VolumeMount {
     );
   }
 
-  /** Removes a copy from the register, and at once from the data path, where writes would wait for its closed export. */
+  /**
+   * Removes a copy from the register, and immediately from the data path too. Otherwise writes would wait for
+   * its closed export.
+   */
   async remove(id: string): Promise<void> {
     const update = removeCopy(this.primary, id);
     const inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
-    // A mount under way calls this with the lock.
+    // Do not take the lock in this case, because a mount in progress calls this while holding it.
     if (!this.isOpen || !inSync().includes(id)) return void await this.change(update);
     await this.#turn.runExclusive(async () => {
       await this.change(update);
@@ -277,8 +319,9 @@ export class VolumeMount {
   }
 
   /**
-   * Adds a mirror that has caught up to the in-sync set. Returns false if it has missed writes since, as it does when another one
-   * joins first. `signal` must be that of the {@linkcode whileOpen} scope of its catch-up.
+   * Adds a mirror that has finished its resync to the in-sync set. Returns false if it has missed writes
+   * since, which happens when another mirror joins first. `signal` must be the signal of the resync's
+   * {@linkcode whileOpen} scope.
    */
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<boolean> {
     return this.#turn.runExclusive(async () => {
@@ -289,9 +332,13 @@ export class VolumeMount {
     });
   }
 
-  /** Enlarges the copies to the size in the register. Returns false if the file system follows only at the next mount. */
+  /**
+   * Enlarges the copies to the size in the register. Returns false if the file system can grow only at the
+   * next mount.
+   */
   async grow(): Promise<boolean> {
-    // Each mirror gets a new export. If only some have got theirs, writes wait until the rest has one too, or is dropped.
+    // Check first that all mirrors respond. Growing gives each mirror a new export, and if only some get
+    // theirs, writes wait until the rest do or are dropped.
     const { nodes, signal } = this.#context;
     const asked = mirrorsInSync(this.value);
     if (asked.length > 1) await allDone(asked.map((each) => nodes.room(each, signal)));
@@ -332,14 +379,18 @@ export class VolumeMount {
     }
   }
 
-  /** Makes the data path agree with the register. Silent mirrors stay; it returns their `drop`, which needs a verdict. */
+  /**
+   * Makes the data path agree with the register. Does not drop unresponsive mirrors if that needs a witness's
+   * verdict, but returns the pending change as `drop`.
+   */
   async #checkMirrors(): Promise<{ state?: PrimaryState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
     const state = await this.copy.primary.check(STALL_MS);
     if (state.kind === "read-only") await this.#recordError();
     if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
     if (state.kind === "serving" && state.isGuess && performance.now() >= this.#reopenAtMs) {
-      // A mirror whose disk hangs cannot replace its export, so only that one is dropped.
+      // Reopen all exports to find the faulty mirror. A mirror whose disk hangs cannot replace its export, so
+      // only that one is dropped.
       this.#reopenAtMs = performance.now() + REOPEN_MS;
       await this.#run(shrinkInSync(this.primary, state.peers));
       return { state };
@@ -352,7 +403,8 @@ export class VolumeMount {
       return { state, drop: { epoch: this.value.epoch, kept } };
     }
     const retriesAll = needsBackEnd && kept?.length === 0 && this.#needsVerdict;
-    // An unfinished procedure may have closed the exports, so their silence says nothing about the last mirrors.
+    // Retry all mirrors rather than drop the last ones. An unfinished procedure may have closed their
+    // exports, so their silence proves nothing.
     if (kept !== undefined || needsBackEnd) {
       await this.#run(shrinkInSync(this.primary, retriesAll ? state.peers : kept ?? state.peers));
     }
@@ -360,25 +412,36 @@ export class VolumeMount {
     return { state };
   }
 
-  /** Keeps the other copies from being made equal to this one. A sole copy needs neither that nor a majority. */
+  /**
+   * Records a file system error, which keeps the other copies from being overwritten with this one. A sole
+   * copy needs no such record, and thus no majority.
+   */
   async #recordError(): Promise<void> {
     if (copiesOf(this.value).length > 1) await this.change(recordError(this.primary));
   }
 
-  /** Reports whether the file system has had an error that no agent saw, as when the machine went down at once. */
+  /**
+   * Returns whether the file system has had an error that no agent recorded, for example because the machine
+   * went down immediately.
+   */
   async #hasUnrecordedError(): Promise<boolean> {
     if (isErrorOnRecord(this.value) || !await this.copy.primary.hasErrors()) return false;
-    // An interrupted fetch leaves the superblock of a mirror.
+    // Ignore the error flag after an interrupted fetch, because the superblock then comes from a mirror.
     return !(await this.copy.mirror.inspect()).stamp?.isIncomplete;
   }
 
-  /** Whether a mirror could take over, so that this node must not drop them all by itself. */
+  /**
+   * Whether a mirror could take over, in which case this node must ask a witness before dropping all mirrors.
+   */
   get #needsVerdict(): boolean {
     return witnessesOf(this.value).length > 0 &&
       mirrorsInSync(this.value).some(({ nodeId }) => !this.#context.nodes.isRevoked(nodeId));
   }
 
-  /** Asks the witnesses. Throws `unavailable` if none answers. */
+  /**
+   * Asks the witnesses whether this node may drop its unresponsive mirrors. Throws `unavailable` if no
+   * witness responds.
+   */
   async #mayDropMirrors({ needsGrace }: { needsGrace: boolean }): Promise<boolean> {
     const suspicion = this.#suspicion ??= new Suspicion();
     const verdict = await askWitnesses(this.#context, this.value);
@@ -396,10 +459,14 @@ export class VolumeMount {
     throw this.#unavailable("its mirror does not respond, and this node's own network may be the cause");
   }
 
-  /** Returns the identity with which a sole copy is mounted without a majority: that of its last mount, which the register still has. */
+  /**
+   * Returns the identity of a sole copy's last mount, which the register still has, so that the copy can be
+   * mounted again without a majority. Returns undefined if that is not possible.
+   */
   async #continuedMount(): Promise<MountIdentity | undefined> {
     if (!isSoleCopy(this.value)) return undefined;
-    // As for a plain directory, the reachable voters tell whether this node has missed a change.
+    // Ask the reachable voters whether this node has missed a change of the register, as for a plain
+    // directory.
     await this.#context.registers.peek(this.value);
     const { value } = this;
     if (!isSoleCopy(value) || !isPrimary(this.primary, value)) return undefined;
@@ -412,12 +479,13 @@ export class VolumeMount {
   async #mount(): Promise<void> {
     const { nodes, note } = this.#context;
     const { restoredAtMs } = this.value;
-    // Each attempt changes the register, and may compare whole copies.
+    // Back off after a failed mount, because each attempt changes the register and may compare whole copies.
     const refused = this.#refused;
     const minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
     if (await this.#hasUnrecordedError()) await this.#recordError();
-    // A mirror that is needed cannot be dropped later, so one behind a bad link is the last resort.
+    // With `min_copies`, a required mirror cannot be dropped later. So use mirrors behind lossy links only as
+    // a last resort.
     const lossy = minCopies > 1 && refused === undefined ? await this.#lossyNodes() : [];
     await this.#run(
       mount(this.primary, {
@@ -437,7 +505,10 @@ export class VolumeMount {
     if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value));
   }
 
-  /** Returns the ids of the volume's live nodes whose links lose packets; none if all do, because the cause may be this node. */
+  /**
+   * Returns the ids of the volume's live nodes whose links lose packets. Returns an empty list if all do,
+   * because the cause may then be this node.
+   */
   async #lossyNodes(): Promise<string[]> {
     const { nodes, signal } = this.#context;
     const { value } = this;
@@ -467,7 +538,10 @@ export class VolumeMount {
     this.#isUninterrupted = true;
   }
 
-  /** Makes a mirror equal if that is quick. Otherwise it throws {@linkcode PeerError}, and the mirror catches up after the mount. */
+  /**
+   * Resyncs a mirror before the mount if that is quick. Otherwise throws {@linkcode PeerError}, and the
+   * mirror is resynced after the mount.
+   */
   async #equalizeBriefly(mirror: MirrorCopy): Promise<void> {
     const { nodes, nodeId, ballast } = this.#context;
     const peer = this.peer(mirror);
@@ -481,7 +555,8 @@ export class VolumeMount {
         signal,
       });
     } catch (error) {
-      // A mirror that is left out could no longer take over.
+      // If this node's own disk is the cause, fail the mount instead of dropping the mirror, which could then
+      // no longer take over.
       if (!nodes.canStore(nodeId) || await ballast.isFull()) {
         throw this.#unavailable("the disk of its node is full or fails");
       }
@@ -489,7 +564,7 @@ export class VolumeMount {
     }
   }
 
-  /** Makes a mirror equal, however long that takes. A change of `min_copies` ends it. */
+  /** Resyncs a mirror before the mount, however long that takes. A change of `min_copies` cancels it. */
   async #fill(mirror: MirrorCopy): Promise<void> {
     const minCopies = minCopiesOf(this.value);
     const canceled = new AbortController();
@@ -528,7 +603,10 @@ export class VolumeMount {
     }
   }
 
-  /** Completes a restore or a {@linkcode Fetch} whose agent has ended while it replaced the image. */
+  /**
+   * Completes a restore or a {@linkcode Fetch} that was interrupted by an exit of the agent while it replaced
+   * the disk image.
+   */
   async #adoptImage(): Promise<void> {
     const { store, files } = this.#context;
     const copy = (await store.get(this.name))?.copy;
@@ -542,7 +620,10 @@ export class VolumeMount {
     return hasFile ? (await this.copy.primary.check(STALL_MS)).kind : "unmounted";
   }
 
-  /** `isCleared` means that the witnesses have allowed to drop the last mirrors. Throws if the procedure returns a reason to wait. */
+  /**
+   * Runs a protocol procedure by performing its effects. `isCleared` means that the witnesses have allowed
+   * dropping the last mirrors. Throws if the procedure returns a reason to wait.
+   */
   async #run<T>(procedure: Procedure<T>, { isCleared = false } = {}): Promise<T> {
     let step = procedure.next();
     while (!step.done) {
@@ -555,7 +636,8 @@ export class VolumeMount {
       step = procedure.next(result ?? {});
     }
     if (typeof step.value === "string") {
-      // Nothing is dropped, but a mirror must take over if this node's own network is the cause.
+      // Ask the witnesses even though no mirror is dropped, so that a mirror takes over if this node's own
+      // network is the cause.
       if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
       throw new CopiesMissingError("unavailable", this.#unavailable(step.value).message);
     }
@@ -567,7 +649,8 @@ export class VolumeMount {
   async #perform(effect: Effect): Promise<Result | void> {
     switch (effect.kind) {
       case "change":
-        // Such a mount can only replace its back end, which concerns no other copy.
+        // Skip the register change for a mounted sole copy. It can only be replacing its back end, which
+        // concerns no other copy.
         if (this.isOpen && isSoleCopy(this.value)) return { value: this.value };
         return { value: await this.change(effect.update) };
       case "inspect-own":
@@ -608,7 +691,10 @@ export class VolumeMount {
     return this.copy.primary.mount(peers, identity, { dataMode: this.wantedDataMode });
   }
 
-  /** If the flush stalls, the volume stays open, so that its supervision can drop the mirror that is the cause. */
+  /**
+   * Unmounts the volume, and returns whether the unmount was clean. If the flush stalls, the volume stays
+   * open, so that its supervision can drop the mirror that causes the stall.
+   */
   async #unmount(): Promise<boolean> {
     const { isOpen, dataPath } = this;
     this.#endMount();
