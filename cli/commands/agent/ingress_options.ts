@@ -56,7 +56,10 @@ export function ingressConfig(
     : { addresses, command: entryCommand };
 }
 
-/** Returns an address in the notation of RFC 5952, so that all nodes spell it alike. Throws an Error with the reason. */
+/**
+ * Parses a floating address into its canonical notation (RFC 5952), so that all nodes spell it the same.
+ * Throws an Error if it is invalid.
+ */
 export function parseFloatingAddress(text: string): string {
   const bytes = parseAddress(text);
   if (bytes === undefined) throw new Error(`"${text}" is not an IP address without a prefix length`);
