@@ -1,7 +1,7 @@
 import { parseImageName } from "../../agent/trust/policy/pattern.ts";
 import type { ReadService } from "./dependencies.ts";
 import { readDockerfiles } from "./build.ts";
-import type { Reaches } from "./reaches.ts";
+import type { AccessCollector } from "./external_access.ts";
 import type { ImageBuild } from "./types.ts";
 import { entryOf, textOf } from "./value.ts";
 
@@ -18,7 +18,7 @@ const BASE = /(?:^[ \t]*FROM\s+(?:--\S+\s+)*|^[ \t]*ARG\s+\w+=|--from=)(\S+)/gim
  */
 export function withBaseTags(
   builds: readonly ImageBuild[],
-  { services, reaches }: { services: readonly ReadService[]; reaches: Reaches },
+  { services, reaches }: { services: readonly ReadService[]; reaches: AccessCollector },
 ): ImageBuild[] {
   const tagged = builds.map((build) => {
     const { section } = services.find(({ service }) => service.template!.imageRef === build.image)!;

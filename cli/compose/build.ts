@@ -18,7 +18,7 @@ import {
   textsOf,
   type Value,
 } from "./value.ts";
-import { realPath } from "./reaches.ts";
+import { realPath } from "./external_access.ts";
 
 /** Converts one key of a `build` section to command-line flags of the image builder. */
 type ReadArguments = (value: Value, project: Building) => string[];
@@ -178,7 +178,7 @@ function dockerfileOf(value: Value, { folder, project }: { folder: string; proje
   return path;
 }
 
-/** Records an input file of the build. The path must already have been checked by `Reaches.file`. */
+/** Records an input file of the build. The path must already have been checked by `AccessCollector.file`. */
 function addInput({ inputs, reaches }: Building, input: Omit<BuildInput, "resolved">): void {
   inputs.push({ ...input, resolved: reaches.source(input.text ?? input.argument!) });
 }

@@ -10,7 +10,7 @@ import { overlaps } from "../../agent/spec/directories.ts";
 import { isWithin } from "../../agent/spec/mounts.ts";
 import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Project, ProjectFileSchema, ProjectSchema } from "../../proto/gen/hypercore/v1/project_pb.ts";
-import type { Reaches, ReadFile } from "./reaches.ts";
+import type { AccessCollector, ReadFile } from "./external_access.ts";
 import type { ComposeInput, ImageBuild, LocalMount } from "./types.ts";
 
 /**
@@ -25,7 +25,7 @@ interface Parts {
    */
   folder: string;
   files: readonly string[];
-  reaches: Reaches;
+  reaches: AccessCollector;
   services: readonly Service[];
   localMounts: readonly LocalMount[];
   builds: readonly ImageBuild[];

@@ -35,7 +35,7 @@ import { linkNetworks } from "./service/namespace_keys.ts";
 import { pinReaders } from "./service/pinned_directories.ts";
 import { settlePorts } from "./service/ports.ts";
 import type { Project } from "./service/service_draft.ts";
-import { addServiceReaches } from "./service_reaches.ts";
+import { addServiceAccesses } from "./service_access.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild, ProjectOutline } from "./types.ts";
 import { Notes } from "./notes.ts";
 import { entriesOf, entryOf, invalid, type Mapping, parsedBy, plain, textsOf, type Value } from "./value.ts";
@@ -113,7 +113,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
       text: `${printable(name)} is treated as unset, because Compose files cannot read HYPERCORE_* variables`,
     });
   }
-  const own = addServiceReaches(services, { name, isNamedByFiles, reaches });
+  const own = addServiceAccesses(services, { name, isNamedByFiles, reaches });
   return {
     application: create(ApplicationSchema, {
       name,

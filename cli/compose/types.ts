@@ -73,17 +73,17 @@ export interface ComposeApplication {
    */
   ownsFolder: boolean;
   /** Everything that the Compose files access outside the project or application. */
-  reaches: readonly Reach[];
+  reaches: readonly ExternalAccess[];
   /**
    * The application with its volumes and networks, if the Compose files chose the application's name. Any of
    * these that already exist need consent too.
    */
-  ownIfNew: readonly Reach[];
+  ownIfNew: readonly ExternalAccess[];
   /**
    * The application with its volumes, networks and secrets, if the application is named after the project
    * directory. These need consent only if a workload could have renamed the directory.
    */
-  ownByDirectory: readonly Reach[];
+  ownByDirectory: readonly ExternalAccess[];
   /**
    * Local paths that the CLI reads for the deployment, such as env files and build contexts. Includes
    * optional files that are missing.
@@ -96,7 +96,7 @@ export interface ComposeApplication {
 }
 
 /** Something outside the project or the application that Compose files use, which needs the user's consent. */
-export interface Reach {
+export interface ExternalAccess {
   /**
    * What is accessed:
    * - on this machine: a `file` or directory, a `variable` of the user's environment, an option of a `build`

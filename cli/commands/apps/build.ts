@@ -1,6 +1,6 @@
 import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
 import { connectApi } from "../../client/mod.ts";
-import type { ImageBuild, Reach } from "../../compose/types.ts";
+import type { ExternalAccess, ImageBuild } from "../../compose/types.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -15,7 +15,7 @@ import { printDone } from "../../output/done.ts";
 /**
  * The kinds of external access that a build can make. The other kinds need consent only when a service runs.
  */
-const REACHED_BY_BUILDS: readonly Reach["kind"][] = ["file", "variable", "build", "application"];
+const BUILD_ACCESS_KINDS: readonly ExternalAccess["kind"][] = ["file", "variable", "build", "application"];
 
 interface BuildOptions extends ClientOptions, ConsentOptions {
   buildArg?: string[];
@@ -40,7 +40,7 @@ export async function buildServices(given: readonly string[], flags: BuildOption
   if (builds.length === 0) return exitCode.ok;
   const api = connectApi(options, io);
   const action = `Cannot build the images of "${application.name}"`;
-  const matters = ({ kind }: Reach) => REACHED_BY_BUILDS.includes(kind);
+  const matters = ({ kind }: ExternalAccess) => BUILD_ACCESS_KINDS.includes(kind);
   const reaching = {
     ...project,
     reaches: project.reaches.filter(matters),

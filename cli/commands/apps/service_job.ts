@@ -30,7 +30,7 @@ import { knownDirectories } from "./mounts/known_directories.ts";
 import { bindsOf } from "./mounts/binds.ts";
 import { chooseKind } from "./mounts/choice.ts";
 import { type MountPlan, planJobMounts } from "./mounts/mod.ts";
-import { nodePathOf } from "./mounts/path_reaches.ts";
+import { nodePathOf } from "./mounts/path_access.ts";
 import { pathsParagraph, shownPaths } from "./mounts/plan_text.ts";
 import { allowPaths, createPaths } from "./mounts/bind_mounts.ts";
 import { NotePrinter } from "./deployment/notes.ts";

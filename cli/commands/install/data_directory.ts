@@ -10,7 +10,7 @@ import { isWithin } from "../../../agent/spec/mounts.ts";
 import { managedDirectoriesBlocker } from "../../../agent/storage/managed_directories/whole_node.ts";
 import { mountsAt } from "../../../runtime/volumes/mount_table.ts";
 import { statOf } from "../../compose/local_files.ts";
-import { realPath } from "../../compose/reaches.ts";
+import { realPath } from "../../compose/external_access.ts";
 import { CommandError } from "../../exit.ts";
 import { dataDirProblem } from "./layout.ts";
 import { type Machine, reader } from "./machine.ts";

@@ -25,7 +25,7 @@ import { Contents } from "../../compose/contents.ts";
 import { enteredDirectory, managedDirectories } from "../../compose/managed_directories.ts";
 import { fileProblem } from "../../compose/local_files.ts";
 import { type ResolvedPath, resolvePath } from "../../compose/project_path.ts";
-import type { Reach } from "../../compose/types.ts";
+import type { ExternalAccess } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions, ConsentOptions } from "../../options/mod.ts";
@@ -246,7 +246,7 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
     const project = {
       application: { name: application },
       folder,
-      reaches: asked.map(reachOf),
+      reaches: asked.map(accessOf),
       ownIfNew: [],
       ownByDirectory: [],
       sourcePaths: forgeable.map(({ resolved }) => resolved),
@@ -265,7 +265,7 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
   await grantConsent(consents, { ...context, paragraphs });
 }
 
-function reachOf({ declared, resolved: { path, realPath }, mount }: Relink): Reach {
+function accessOf({ declared, resolved: { path, realPath }, mount }: Relink): ExternalAccess {
   return {
     kind: "folder",
     name: `${path}:${mount.readOnly ? "ro" : "rw"}`,

@@ -27,7 +27,7 @@ import {
   type Value,
 } from "../value.ts";
 import { readVariables } from "./project_files.ts";
-import type { Reaches } from "../reaches.ts";
+import type { AccessCollector } from "../external_access.ts";
 import { parseYaml } from "./yaml_file.ts";
 
 /** Compose files to merge, with their base directory and variables. */
@@ -52,7 +52,7 @@ export class ModelReader {
   /** Cache of the parsed files that `extends` references. The keys are the variables used for interpolation and the file's path. */
   readonly #extendedFiles = new Map<FileSet["variables"], Map<string, Mapping>>();
 
-  constructor(private readonly options: { cwd: string; notes: Notes; reaches: Reaches }) {}
+  constructor(private readonly options: { cwd: string; notes: Notes; reaches: AccessCollector }) {}
 
   /** Reads files and merges them into one model. */
   read(set: FileSet): Mapping {

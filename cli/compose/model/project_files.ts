@@ -5,7 +5,7 @@ import { type Lookup, parseVariableFile, Variables } from "./variables.ts";
 import { defaultFiles, existing, FILE_NAMES } from "./default_files.ts";
 import { managedDirectories } from "../managed_directories.ts";
 import { isLink, statOf } from "../local_files.ts";
-import { Reaches } from "../reaches.ts";
+import { AccessCollector } from "../external_access.ts";
 import type { ComposeInput } from "../types.ts";
 
 /** The Compose files of an application, with the project directory and variables. */
@@ -15,7 +15,7 @@ export interface ProjectFiles {
   folder: string;
   /** Variables from `.env` or the files of `--env-file`, overridden by the environment of this process. */
   variables: Variables;
-  reaches: Reaches;
+  reaches: AccessCollector;
   /**
    * Project name derived from the directory that the user selected. Variable files can change the project
    * directory, but not this name.
@@ -44,7 +44,7 @@ export function findProjectFiles(
   };
   const listedByUser = listedBy((name) => environment[name]);
   const chosen = listedByUser ?? found;
-  const reaches = new Reaches(directoryOf(chosen), {
+  const reaches = new AccessCollector(directoryOf(chosen), {
     home: environment.HOME || undefined,
     managed: managedDirectories(),
   });
@@ -94,7 +94,7 @@ export function findProjectFiles(
 export function readVariables(
   paths: readonly { path: string; shown: string }[],
   before: Variables,
-  reaches: Reaches,
+  reaches: AccessCollector,
 ): Variables {
   const variables = new Map<string, string>();
   for (const { path, shown } of paths) {

@@ -1,7 +1,7 @@
 import { resolve } from "node:path";
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
-import type { Reaches } from "../reaches.ts";
+import type { AccessCollector } from "../external_access.ts";
 import type { Value } from "../value.ts";
 
 /** Environment variables that only identify the project, and so can be used without the user's consent. */
@@ -10,7 +10,7 @@ const OF_PROJECT = ["PWD", "COMPOSE_PROJECT_NAME"];
 /** The user's environment variables, with a record of how the Compose files use them. */
 export interface UserEnvironment {
   values: ReadonlyMap<string, string>;
-  reaches: Reaches;
+  reaches: AccessCollector;
   /**
    * Names of Hypercore's own variables that the Compose files referred to. Their values are never revealed.
    */

@@ -3,7 +3,7 @@ import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Contents } from "../contents.ts";
 import type { Notes } from "../notes.ts";
 import { invalid, type Mapping, type Value } from "../value.ts";
-import type { Reaches } from "../reaches.ts";
+import type { AccessCollector } from "../external_access.ts";
 import type { LocalMount } from "../types.ts";
 import type { Variables } from "../model/variables.ts";
 
@@ -15,7 +15,7 @@ export interface Project {
   /** Sections of the services that are deployed: those without profiles or with an active one. */
   sections: readonly Value[];
   variables: Variables;
-  reaches: Reaches;
+  reaches: AccessCollector;
   notes: Notes;
   contents: Contents;
   localMounts: LocalMount[];

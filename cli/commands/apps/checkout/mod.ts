@@ -12,7 +12,7 @@ import type { GetProjectResponse } from "../../../../proto/gen/hypercore/v1/proj
 import { shellWord } from "../../../../runtime/lib/text.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { nameOfDirectory } from "../../../compose/model/project_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { exitCode } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { untilInterrupted } from "../../../interrupt.ts";

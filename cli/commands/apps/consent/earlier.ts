@@ -9,7 +9,7 @@ import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import type { ResolvedPath } from "../../../compose/project_path.ts";
-import type { Reach } from "../../../compose/types.ts";
+import type { ExternalAccess } from "../../../compose/types.ts";
 import type { ProjectKey } from "./state.ts";
 
 const ACTION = "Cannot find out whether the application's name is in use";
@@ -23,7 +23,7 @@ const UNANSWERED = [Code.PermissionDenied, Code.Unimplemented, Code.NotFound];
  * Filters `ownIfNew` down to the applications, volumes and networks that already exist in the cluster.
  * Secrets are always included.
  */
-export async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Reach[]> {
+export async function existing(ownIfNew: readonly ExternalAccess[], api: Api): Promise<ExternalAccess[]> {
   if (ownIfNew.length === 0) return [];
   const { VolumeService } = await import("../../../../proto/gen/hypercore/v1/volume_pb.ts");
   const { states } = await api.client(ClusterService).list({}).catch(api.failure(ACTION));
@@ -34,7 +34,7 @@ export async function existing(ownIfNew: readonly Reach[], api: Api): Promise<Re
   // scopes.
   const listed = await answerOf(api.client(VolumeService).list({}), api);
   const volumes = listed?.volumes.map(({ name }) => name) ?? [];
-  const found: Reach[] = [];
+  const found: ExternalAccess[] = [];
   for (const each of ownIfNew) {
     const exists = each.kind === "application"
       ? await isNameInUse(each.name, { volumes, api })

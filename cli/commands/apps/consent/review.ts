@@ -3,7 +3,7 @@
 import { dirname } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { ResolvedPath } from "../../../compose/project_path.ts";
-import type { ComposeApplication, Reach } from "../../../compose/types.ts";
+import type { ComposeApplication, ExternalAccess } from "../../../compose/types.ts";
 import type { Io } from "../../../io.ts";
 import { printable } from "../../../output/mod.ts";
 import { isRootOnNode } from "../deployment/root.ts";
@@ -22,7 +22,7 @@ const CHECKED_OUT = "checkout";
  * Something that a deployment accesses outside its project or application, and whether that needs new
  * consent.
  */
-export interface PlannedReach extends Reach {
+export interface PlannedAccess extends ExternalAccess {
   /** Whether the user has not yet consented to this access. */
   isNew: boolean;
 }
@@ -31,7 +31,7 @@ export interface PlannedReach extends Reach {
 export interface Consent {
   readonly project: ProjectKey;
   /** Everything that the project accesses outside its directory or application. */
-  readonly reaches: readonly PlannedReach[];
+  readonly reaches: readonly PlannedAccess[];
   /** The reason why `--yes` is not enough to allow the new accesses. Absent if `--yes` is enough. */
   readonly doubt?: string;
   /** The consent to store once the user agrees. Absent if it equals the stored consent. */
@@ -71,17 +71,17 @@ export async function reviewConsent(
 ): Promise<Consent> {
   const stored = await readConsent(project, inquiry.io);
   const given = new Set(stored.allowed);
-  const isNew = (reach: Reach) => keysOf(reach).some((key) => !given.has(key));
+  const isNew = (reach: ExternalAccess) => keysOf(reach).some((key) => !given.has(key));
   const ownIfNew = await mayHaveForgedName(project, { ...inquiry, stored })
     ? project.ownByDirectory
     : project.ownIfNew;
   const doubted = given.has(CHECKED_OUT) ? [] : ownIfNew.filter(isNew);
   const asked = [...inquiry.api ? await existing(doubted, inquiry.api) : doubted, ...project.reaches];
   const linked = [...project.sourcePaths, ...project.mountedPaths].filter(({ links }) => links.length > 0);
-  const newLinks = linked.filter((each) => isNew(linkReach(each)));
+  const newLinks = linked.filter((each) => isNew(linkAccess(each)));
   const askedDirectories = asked.filter((each) => each.kind === "folder" && isNew(each))
     .map(({ name, targets }) => targets === undefined ? name : `${targets[0]}${name.slice(-":rw".length)}`);
-  const newMounts = (hostMounts === undefined ? [] : mountReaches(hostMounts, stored))
+  const newMounts = (hostMounts === undefined ? [] : mountAccesses(hostMounts, stored))
     .filter(({ name }) => !askedDirectories.includes(name));
   const hasNews = asked.some(isNew) || doubted.length + newLinks.length + newMounts.length > 0;
   const writers = await Writers.of(hasNews ? [...project.sourcePaths, ...newLinks] : [], inquiry);
@@ -91,7 +91,7 @@ export async function reviewConsent(
   const escaping = leaving.filter((each) => !inherited.includes(each));
   const reaches = [
     ...asked,
-    ...new Map(escaping.map((each) => [each.path, linkReach(each)])).values(),
+    ...new Map(escaping.map((each) => [each.path, linkAccess(each)])).values(),
     // Report new mounts only if a workload had the project's source files mounted. If services write only
     // their data, paths inside a managed directory need no consent, as in a plain directory.
     ...newMounts.length > 0 && project.sourcePaths.some((each) => writers.wasMounted(each)) ? newMounts : [],
@@ -100,7 +100,7 @@ export async function reviewConsent(
   // gets write access to their directory.
   const remembered = [
     ...asked,
-    ...linked.map(linkReach),
+    ...linked.map(linkAccess),
     ...createsApplication || forgeable === undefined ? ownIfNew : [],
   ];
   const granted = {
@@ -141,14 +141,14 @@ export async function isOwnApplication(
 export function consentParagraph({ reaches }: Consent, { hasPathRows = false } = {}): Paragraph {
   const isTaken = reaches.some(({ kind }) => kind === "application");
   return {
-    text: reachesText(reaches.filter(({ kind }) => !hasPathRows || kind !== "folder")),
+    text: accessesText(reaches.filter(({ kind }) => !hasPathRows || kind !== "folder")),
     needsConsent: reaches.some(({ isNew }) => isNew),
     alternative: isTaken ? "-p NAME selects the application" : undefined,
   };
 }
 
 /** Returns the `--grant` value that allows an external access. */
-export function grantName(reach: Reach): string {
+export function grantName(reach: ExternalAccess): string {
   return `${reach.kind}:${shownName(reach)}`;
 }
 
@@ -192,14 +192,14 @@ function doubtAbout(written: ResolvedPath | undefined, { isUnknown }: Writers): 
     : `a workload could have written ${written.path}`;
 }
 
-function linkReach({ path, realPath }: ResolvedPath): Reach {
+function linkAccess({ path, realPath }: ResolvedPath): ExternalAccess {
   return { kind: "link", name: path, targets: [realPath], usedBy: [] };
 }
 
 /**
  * Returns the mounts that give a service more access than the latest deployment or the stored consent did.
  */
-function mountReaches({ wanted, deployed }: HostMounts, stored: StoredConsent): Reach[] {
+function mountAccesses({ wanted, deployed }: HostMounts, stored: StoredConsent): ExternalAccess[] {
   const earlier = [...deployed, ...stored.mounts];
   const added = wanted.filter(({ path, isReadOnly, needsGrant }) =>
     needsGrant && !earlier.some((each) => isWithin(path, each.path) && (isReadOnly || !each.isReadOnly))
@@ -213,7 +213,7 @@ function mountReaches({ wanted, deployed }: HostMounts, stored: StoredConsent): 
 }
 
 /** Description of each kind of external access. The prompt prints the resource's name after it. */
-const REACHES: Readonly<Record<Reach["kind"], string>> = {
+const ACCESS_DESCRIPTIONS: Readonly<Record<ExternalAccess["kind"], string>> = {
   file: "reads outside the project",
   link: "follows a symbolic link that a workload may have made:",
   variable: "reads your variable",
@@ -231,24 +231,26 @@ const REACHES: Readonly<Record<Reach["kind"], string>> = {
 /**
  * Formats external accesses, one per line. `!` marks the ones that need consent. Names are never shortened.
  */
-function reachesText(reaches: readonly PlannedReach[]): string {
+function accessesText(reaches: readonly PlannedAccess[]): string {
   return reaches.map((reach) => {
     const { kind, usedBy, isNew } = reach;
     const users = usedBy.length === 0
       ? ""
       : ` (${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"})`;
-    return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(shownName(reach), Infinity)}${users}\n`;
+    return `${isNew ? "!" : "="} ${ACCESS_DESCRIPTIONS[kind]} ${
+      printable(shownName(reach), Infinity)
+    }${users}\n`;
   }).join("");
 }
 
-function shownName({ name, targets }: Reach): string {
+function shownName({ name, targets }: ExternalAccess): string {
   return targets === undefined ? name : `${name} -> ${targets.join(" or ")}`;
 }
 
-function keysOf(reach: Reach): string[] {
+function keysOf(reach: ExternalAccess): string[] {
   return [keyOf(reach), ...(reach.targets ?? []).map((target) => JSON.stringify([keyOf(reach), target]))];
 }
 
-function keyOf({ kind, name }: Pick<Reach, "kind" | "name">): string {
+function keyOf({ kind, name }: Pick<ExternalAccess, "kind" | "name">): string {
   return `${kind} ${name}`;
 }

@@ -10,7 +10,7 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../../client/mod.ts";
 import { readApplication, readOutline } from "../../../compose/mod.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication, ComposeInput } from "../../../compose/types.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";

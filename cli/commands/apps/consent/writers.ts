@@ -18,7 +18,7 @@ import type { Api } from "../../../client/mod.ts";
 import { managedDirectories } from "../../../compose/managed_directories.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import type { ResolvedPath } from "../../../compose/project_path.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Io } from "../../../io.ts";
 import type { ClientOptions } from "../../../options/mod.ts";

@@ -19,7 +19,7 @@ import { type Bind, bindsOf, isDeployed } from "./binds.ts";
 import { smallContent } from "./content.ts";
 import type { PathRow } from "./decide.ts";
 import { mayBeHere } from "./facts.ts";
-import { nodePathOf } from "./path_reaches.ts";
+import { nodePathOf } from "./path_access.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /** An entry that must be added to the node's mount allowlist for the application. */

@@ -15,7 +15,7 @@ import { projectVolumeName } from "../../../../runtime/volumes/generated_names.t
 import { Contents } from "../../../compose/contents.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import { openPath } from "../../../compose/project_path.ts";
-import type { ComposeApplication, Reach } from "../../../compose/types.ts";
+import type { ComposeApplication, ExternalAccess } from "../../../compose/types.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Note } from "../../../output/notes.ts";
@@ -24,7 +24,7 @@ import type { PathMount, PathRow } from "./decide.ts";
 import type { SeededPath } from "./seeded.ts";
 import { describeImage, type SentImage } from "./sent_image.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
-import { nodePathOf } from "./path_reaches.ts";
+import { nodePathOf } from "./path_access.ts";
 import { isFileName } from "../../../compose/service/volumes.ts";
 import { MAX_CONTENT_BYTES } from "../../../compose/limits.ts";
 
@@ -109,10 +109,10 @@ export function useCopies(project: ComposeApplication, plan: CopyPlan): void {
  * Returns the external accesses of a deployment that sends copies. The project's paths then count as local
  * files that the CLI reads, and not as host directories of a node.
  */
-export function reachesOfCopies(
+export function accessesOfCopies(
   rows: readonly PathRow[],
   project: ComposeApplication,
-): Reach[] {
+): ExternalAccess[] {
   const isOfNode = (path?: string) =>
     !project.localMounts.some((each) => each.path === path) ||
     rows.some((row) => row.kind === "real" && row.path === path);
@@ -122,11 +122,14 @@ export function reachesOfCopies(
   const outside = read.filter(({ facts }) =>
     !project.ownsFolder || !isWithin(facts!.realPath, project.folder)
   );
-  const files = Array.from(Map.groupBy(outside, ({ facts }) => facts!.realPath), ([name, all]): Reach => ({
-    kind: "file",
-    name,
-    usedBy: [...new Set(all.flatMap(({ mounts }) => mounts).map(({ service }) => `services.${service}`))],
-  }));
+  const files = Array.from(
+    Map.groupBy(outside, ({ facts }) => facts!.realPath),
+    ([name, all]): ExternalAccess => ({
+      kind: "file",
+      name,
+      usedBy: [...new Set(all.flatMap(({ mounts }) => mounts).map(({ service }) => `services.${service}`))],
+    }),
+  );
   return [
     ...files,
     ...project.reaches.filter((reach) => reach.kind !== "folder" || isOfNode(nodePathOf(reach))),

@@ -2,7 +2,7 @@
 
 import { statfsSync } from "node:fs";
 import { mountsAt, readMountTable } from "../../../../runtime/volumes/mount_table.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { CopiedDirectory, Deployment } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";

@@ -3,7 +3,7 @@
 import { resolve } from "node:path";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { UsageError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";

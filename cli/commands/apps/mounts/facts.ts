@@ -16,7 +16,7 @@ import { takesOnlyCopies } from "../../../../agent/spec/vm.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fileProblem } from "../../../compose/local_files.ts";
 import { resolvePath } from "../../../compose/project_path.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";

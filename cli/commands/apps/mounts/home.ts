@@ -11,7 +11,7 @@ import { homeProblem, hostPathOf, tokenProblem } from "../../../../agent/spec/ho
 import { type ProjectHome, ProjectHomeSchema } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { fileIdOf } from "../../../../runtime/write_history.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";

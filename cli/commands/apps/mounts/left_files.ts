@@ -7,7 +7,7 @@ import { existsSync, statSync } from "node:fs";
 import { mountName } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 
 /** Entries that do not count as data, such as the placeholders that a Git clone has in a data directory. */

@@ -9,7 +9,7 @@ import { commonDirectory, overlaps } from "../../../../agent/spec/directories.ts
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { isProtected, type Protection } from "../deployment/protection.ts";
 import { bindsOf } from "./binds.ts";

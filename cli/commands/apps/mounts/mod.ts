@@ -21,7 +21,7 @@ import { requireManageable } from "./managed_directory_refusals.ts";
 import { decideMounts, type MountFacts, type PathMount, type PathRow } from "./decide.ts";
 import { inspectElsewhere, pathFactsOf, pathMountsOf } from "./facts.ts";
 import { requireLivePaths } from "./known_directories.ts";
-import { reachesWith } from "./path_reaches.ts";
+import { accessesWith } from "./path_access.ts";
 import {
   type Allowance,
   missingFileNotes,
@@ -32,7 +32,7 @@ import {
 import { refuseSecondName } from "./second_name.ts";
 import { sharingParagraph, useSharedDirectories } from "./shared_directories.ts";
 import { useSharedVolumes } from "./shared_volumes.ts";
-import { type CopyPlan, planCopies, reachesOfCopies, useCopies } from "./copies.ts";
+import { accessesOfCopies, type CopyPlan, planCopies, useCopies } from "./copies.ts";
 import { planSeeding, type SeededPath } from "./seeded.ts";
 import { planKeptMounts } from "./kept.ts";
 import type { SentImage } from "./sent_image.ts";
@@ -107,7 +107,7 @@ export async function planMountsOffline(project: ComposeApplication, action: str
   const rows = decideMounts(mounts, { isAtHome: false, managed: [], paths });
   const copies = await planCopies(rows, { project, action });
   useCopies(project, copies);
-  project.reaches = reachesOfCopies(rows, project);
+  project.reaches = accessesOfCopies(rows, project);
   project.mountedPaths = resolvedPathsOf(rows);
   return copies;
 }
@@ -157,9 +157,9 @@ async function useRows(
   const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
   const unseeded = await planSeeding(needed.flatMap(({ seeded }) => seeded ?? []), mounting);
   useCopies(project, copies);
-  if (!mounting.isAtHome) project.reaches = reachesOfCopies(rows, project);
+  if (!mounting.isAtHome) project.reaches = accessesOfCopies(rows, project);
   useSharedVolumes(mounting);
-  project.reaches = await reachesWith(rows, mounting);
+  project.reaches = await accessesWith(rows, mounting);
   project.mountedPaths = resolvedPathsOf(rows);
   project.notes = [...project.notes, ...missingFileNotes(rows, missing)];
   return {

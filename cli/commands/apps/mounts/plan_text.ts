@@ -5,13 +5,13 @@ import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isWithin, requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { formatBytes, printable } from "../../../output/mod.ts";
-import type { PlannedReach } from "../consent/review.ts";
+import type { PlannedAccess } from "../consent/review.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { copiesOf, isProtected, protectionOf } from "../deployment/protection.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import type { PathRow } from "./decide.ts";
 import type { MountPlan } from "./mod.ts";
-import { nodePathOf } from "./path_reaches.ts";
+import { nodePathOf } from "./path_access.ts";
 import { bindsIn } from "./bind_mounts.ts";
 import { sizeOf } from "./sizes.ts";
 
@@ -38,10 +38,10 @@ export interface ShownPath extends Pick<PathRow, "kind" | "path" | "isReadOnly" 
  */
 export function shownPaths(
   plan: MountPlan,
-  { reaches, ...mounting }: Mounting & { reaches: readonly PlannedReach[] },
+  { reaches, ...mounting }: Mounting & { reaches: readonly PlannedAccess[] },
 ): ShownPath[] {
   const { project: { application }, known } = mounting;
-  const reachesOf = ({ path }: PathRow) => reaches.filter((each) => nodePathOf(each) === path);
+  const accessesOf = ({ path }: PathRow) => reaches.filter((each) => nodePathOf(each) === path);
   const isAllowedNow = (row: PathRow) =>
     bindsIn(row, application).some(({ mount }) =>
       plan.allowances.some(({ source }) => source === mount.source)
@@ -51,7 +51,7 @@ export function shownPaths(
   const isLeftOut = (row: PathRow) =>
     row.obstacle !== undefined && !row.isReadOnly && (isAllowedNow(row) || isFirst);
   const needsConsent = (row: PathRow) =>
-    reachesOf(row).some(({ isNew }) => isNew || isAllowedNow(row)) ||
+    accessesOf(row).some(({ isNew }) => isNew || isAllowedNow(row)) ||
     isLeftOut(row);
   const isNew = isFirst || plan.allowances.length > 0 || plan.rows.some(needsConsent);
   if (!isNew && !asksForPaths(mounting)) return [];
@@ -63,7 +63,7 @@ export function shownPaths(
   return rows.map((row) => {
     const { kind, path, facts, isReadOnly, hasCopy, obstacle } = row;
     const size = facts?.type === "file" || facts?.type === "folder" ? sizeOf(facts.realPath) : undefined;
-    const realPath = facts?.realPath ?? reachesOf(row)[0]?.targets?.[0];
+    const realPath = facts?.realPath ?? accessesOf(row)[0]?.targets?.[0];
     return {
       kind,
       path,

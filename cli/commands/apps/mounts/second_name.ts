@@ -4,7 +4,7 @@ import { commonDirectory, writtenDirectories } from "../../../../agent/spec/dire
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Project } from "../../../../proto/gen/hypercore/v1/project_pb.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { PathRow } from "./decide.ts";

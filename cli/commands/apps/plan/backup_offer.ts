@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import { howToSave, unprotectedPaths } from "../../../../agent/spec/directories.ts";
 import { OffsiteService } from "../../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { someOf } from "../../../../runtime/lib/wording/repeats.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { isConfirmed } from "../../../input.ts";
 import { printable } from "../../../output/mod.ts";
 import { type BackupFields, parseBackupPolicy } from "../../../parse/backup.ts";

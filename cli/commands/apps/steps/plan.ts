@@ -69,9 +69,9 @@ export async function plan<M extends Migration | undefined>(
   await confirmReverts(deployment);
   const copying = planCopyRecord(mounts.unseeded, deployment);
   const reaches = consentParagraph(consent, { hasPathRows: true });
-  const showsReaches = reaches.needsConsent || options.verbose || options.dryRun;
+  const showsAccesses = reaches.needsConsent || options.verbose || options.dryRun;
   const paragraphs = [
-    showsReaches ? reaches : undefined,
+    showsAccesses ? reaches : undefined,
     copying,
     pathsParagraph(paths, project),
     await unmanagedDirectoryParagraph(mounts, deployment),

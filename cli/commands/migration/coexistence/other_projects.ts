@@ -1,5 +1,5 @@
 import { normalizedName } from "../../../compose/model/project_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import type { ForeignPath } from "../../apps/mounts/directories_to_manage.ts";
 import { type DockerContainer, DockerEngine, ignoreStopped, storedContainers } from "../docker/engine.ts";

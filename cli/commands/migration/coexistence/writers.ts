@@ -10,7 +10,7 @@ import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { enteredDirectory } from "../../../compose/managed_directories.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";

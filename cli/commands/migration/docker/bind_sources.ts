@@ -1,4 +1,4 @@
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import type { Io } from "../../../io.ts";
 import type { ProjectKey } from "../../apps/consent/state.ts";
 import { DockerEngine } from "./engine.ts";

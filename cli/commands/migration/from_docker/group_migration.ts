@@ -6,7 +6,7 @@ import { create } from "@bufbuild/protobuf";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";

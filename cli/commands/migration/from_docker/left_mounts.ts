@@ -10,7 +10,7 @@ import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { statOf } from "../../../compose/local_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { TIME_ZONE_FILES } from "../../../compose/service/volumes.ts";
 import { containersOf, isAnonymous, type Move, sourcesOf } from "./choices.ts";
 import type { DockerContainer, DockerImage, DockerVolume } from "../docker/engine.ts";

@@ -23,7 +23,7 @@ import {
   writtenPaths,
 } from "../docker/project.ts";
 import { idMapsOf, sizeOf } from "./volume_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { entriesAt } from "../../apps/mounts/content.ts";
 
 /** The local Docker engine with its current state, and one of its projects. */

@@ -8,7 +8,7 @@ import { basename, dirname, join } from "node:path";
 import type { Destination } from "../../../../agent/node/root_access.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { statOf } from "../../../compose/local_files.ts";
-import { realPath } from "../../../compose/reaches.ts";
+import { realPath } from "../../../compose/external_access.ts";
 import { ownSharedVolumes } from "../../apps/mounts/shared_volumes.ts";
 import type { Leaving } from "./leaving.ts";
 import { isSeededVolume } from "../../../../agent/spec/home/mount_sources.ts";

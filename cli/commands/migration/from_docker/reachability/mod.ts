@@ -19,7 +19,7 @@ import {
   readFirewall,
 } from "../../../../../runtime/network/firewall/mod.ts";
 import { type MachinePorts, readMachinePorts } from "../../../../../runtime/network/probe/machine_ports.ts";
-import { realPath } from "../../../../compose/reaches.ts";
+import { realPath } from "../../../../compose/external_access.ts";
 import { formatLines } from "../../../../output/mod.ts";
 import type { Deployment } from "../../../apps/deployment/deployment.ts";
 import { rootAccess } from "../../../apps/deployment/root.ts";

@@ -6,7 +6,7 @@ import type { FileAccess } from "./contents.ts";
 import { MAX_FILE_BYTES } from "./limits.ts";
 import { fileProblem, isLink, statOf } from "./local_files.ts";
 import { openPath, type ResolvedPath, resolvePath } from "./project_path.ts";
-import type { ManagedDirectorySpec, Reach } from "./types.ts";
+import type { ExternalAccess, ManagedDirectorySpec } from "./types.ts";
 
 /** Matches the paths through which a shell passes a pipe, such as /dev/stdin and /dev/fd/63. */
 const STREAM = /^\/(dev\/stdin|(dev|proc\/self)\/fd\/\d+)$/;
@@ -27,10 +27,10 @@ export interface ReadFile {
 
 /**
  * Collects everything that the Compose files access outside the project or application, so that the user can
- * be asked for consent. Each such access is a `Reach`.
+ * be asked for consent. Each such access is a `ExternalAccess`.
  */
-export class Reaches {
-  readonly #reaches = new Map<string, Reach>();
+export class AccessCollector {
+  readonly #reaches = new Map<string, ExternalAccess>();
   readonly #given: string;
   readonly #isProject: boolean;
   /** Path of the project directory, with symbolic links resolved. */
@@ -77,7 +77,7 @@ export class Reaches {
   }
 
   /** Records an access that needs consent. `user` is the Compose key or the file that causes the access. */
-  add(kind: Reach["kind"], name: string, user: string): void {
+  add(kind: ExternalAccess["kind"], name: string, user: string): void {
     const key = `${kind} ${name}`;
     const reach = this.#reaches.get(key) ?? { kind, name, usedBy: [] };
     if (!reach.usedBy.includes(user)) reach.usedBy.push(user);
@@ -147,7 +147,7 @@ export class Reaches {
     this.sourcePaths.set(path, { path, realPath: path, links: [], isStream: true });
   }
 
-  get all(): Reach[] {
+  get all(): ExternalAccess[] {
     return [...this.#reaches.values()];
   }
 }

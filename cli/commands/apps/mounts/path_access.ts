@@ -2,7 +2,7 @@
 
 import { posix } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import type { Reach } from "../../../compose/types.ts";
+import type { ExternalAccess } from "../../../compose/types.ts";
 import type { PathRow } from "./decide.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
@@ -12,10 +12,10 @@ import { rootAccess } from "../deployment/root.ts";
  * path counts if it leads out of the project, or if a symbolic link leads it out of a path that a service can
  * write. For root, also resolves the symbolic links in other host paths and devices on this node.
  */
-export async function reachesWith(rows: readonly PathRow[], mounting: Mounting): Promise<Reach[]> {
+export async function accessesWith(rows: readonly PathRow[], mounting: Mounting): Promise<ExternalAccess[]> {
   const root = rootAccess(mounting);
   const local = rows.filter(({ facts }) => mounting.isAtHome && facts !== undefined);
-  const reaches = local.flatMap((row) => reachOf(row, { rows: local, mounting }) ?? []);
+  const reaches = local.flatMap((row) => accessOf(row, { rows: local, mounting }) ?? []);
   for (const reach of mounting.project.reaches) {
     const path = nodePathOf(reach);
     if (local.some((row) => row.path === path)) continue;
@@ -28,15 +28,15 @@ export async function reachesWith(rows: readonly PathRow[], mounting: Mounting):
 /**
  * Returns the host path of an external access to a node's directory or device, or undefined for other kinds.
  */
-export function nodePathOf({ kind, name }: Reach): string | undefined {
+export function nodePathOf({ kind, name }: ExternalAccess): string | undefined {
   if (kind === "folder") return posix.resolve("/", name.replace(/:r[ow]$/, ""));
   return kind === "device" && name.startsWith("/") ? posix.resolve(name.split(":")[0]) : undefined;
 }
 
-function reachOf(
+function accessOf(
   { path, facts, mounts }: PathRow,
   { rows, mounting }: { rows: readonly PathRow[]; mounting: Mounting },
-): Reach | undefined {
+): ExternalAccess | undefined {
   const { project } = mounting;
   const { realPath, links } = facts!;
   const linkOutOf = (directories: readonly string[]) =>

@@ -3,8 +3,8 @@ import { requestedSecrets } from "../../agent/cluster/secrets/requested_secrets.
 import { weakerContainment } from "../../agent/spec/weaker_containment.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
-import type { Reaches } from "./reaches.ts";
-import type { Reach } from "./types.ts";
+import type { AccessCollector } from "./external_access.ts";
+import type { ExternalAccess } from "./types.ts";
 import { isPublicPath } from "../../agent/spec/mounts.ts";
 
 /**
@@ -15,11 +15,11 @@ import { isPublicPath } from "../../agent/spec/mounts.ts";
  * That proves nothing if the Compose files chose the name. So this function returns the application and all
  * resources that count as its own only because of the name.
  */
-export function addServiceReaches(
+export function addServiceAccesses(
   services: readonly ReadService[],
-  { name, isNamedByFiles, reaches }: { name: string; isNamedByFiles: boolean; reaches: Reaches },
-): Reach[] {
-  const own = new Map<string, Reach>([["", { kind: "application", name, usedBy: ["name"] }]]);
+  { name, isNamedByFiles, reaches }: { name: string; isNamedByFiles: boolean; reaches: AccessCollector },
+): ExternalAccess[] {
+  const own = new Map<string, ExternalAccess>([["", { kind: "application", name, usedBy: ["name"] }]]);
   for (const { key, service } of services) {
     const user = `services.${key}`;
     for (const [kind, each] of usesOf(service.template!)) {
@@ -37,7 +37,7 @@ export function addServiceReaches(
   return [...own.values()];
 }
 
-function* usesOf(template: VmSpawnRequest): Generator<[kind: Reach["kind"], name: string]> {
+function* usesOf(template: VmSpawnRequest): Generator<[kind: ExternalAccess["kind"], name: string]> {
   for (const name of requestedSecrets(template)) yield ["secret", name];
   for (const name of template.networks) yield ["network", name];
   for (const { type, source, readOnly } of template.mounts) {

@@ -22,7 +22,7 @@ const AROUND: TestFiles = {
 };
 
 /** Returns the reaches of a project with the files of {@linkcode AROUND}, with paths from the folder above it. */
-async function reachesOf(files: TestFiles, input: Partial<ComposeInput> = {}): Promise<string> {
+async function accessesOf(files: TestFiles, input: Partial<ComposeInput> = {}): Promise<string> {
   const { reaches, folder } = await readFiles({ ...AROUND, ...files }, {
     environment: { KEY: "marker" },
     ...input,
@@ -175,7 +175,7 @@ Deno.test("each supported key of Compose is classified by what it can reach", ()
 
 Deno.test("each way out of the project or the application is listed", async () => {
   for (const [expected, keys, root] of Object.values(OUTSIDE).flat()) {
-    assert.equal(await reachesOf(compose(keys, root)), expected, `${keys} ${root}`);
+    assert.equal(await accessesOf(compose(keys, root)), expected, `${keys} ${root}`);
   }
 });
 
@@ -192,9 +192,9 @@ Deno.test("an ordinary project reaches nothing", async () => {
     ".env": "TAG=1",
     "own/page": { link: "../vars" },
   };
-  assert.equal(await reachesOf(files, { environment: { KEY: "marker", PWD: "/", HOME: "/home/a" } }), "");
-  assert.equal(await reachesOf(compose("command: $A"), { envFiles: ["../out/vars"] }), "");
-  assert.equal(await reachesOf(compose(""), { files: ["compose.yaml", "../out/compose.yaml"] }), "");
+  assert.equal(await accessesOf(files, { environment: { KEY: "marker", PWD: "/", HOME: "/home/a" } }), "");
+  assert.equal(await accessesOf(compose("command: $A"), { envFiles: ["../out/vars"] }), "");
+  assert.equal(await accessesOf(compose(""), { files: ["compose.yaml", "../out/compose.yaml"] }), "");
 });
 
 Deno.test("variable files and the choice of Compose files cannot lead outside unlisted", async () => {
@@ -217,7 +217,7 @@ Deno.test("variable files and the choice of Compose files cannot lead outside un
       }],
       ["file /absent", { ...compose("build: ."), Dockerfile: { link: "/absent" } }],
     ] as [string, TestFiles, Partial<ComposeInput>?][]
-  ) assert.equal(await reachesOf(files, input), expected, JSON.stringify(files));
+  ) assert.equal(await accessesOf(files, input), expected, JSON.stringify(files));
 });
 
 Deno.test("the home directory and shared folders are no project", async () => {
@@ -226,7 +226,7 @@ Deno.test("the home directory and shared folders are no project", async () => {
   stack.defer(() => Deno.remove(cwd, { recursive: true }));
   await Deno.writeTextFile(`${cwd}/compose.yaml`, compose("env_file: vars")["compose.yaml"]);
   await Deno.writeTextFile(`${cwd}/vars`, "A=marker");
-  const withHome = (HOME: string) => reachesOf({}, { cwd, projectName: "a", environment: { HOME } });
+  const withHome = (HOME: string) => accessesOf({}, { cwd, projectName: "a", environment: { HOME } });
   assert.equal(await withHome(`${cwd}-other`), "");
   assert.match(await withHome(cwd), /^file \S*vars$/);
   assert.match(await withHome(`${cwd}/ann`), /^file \S*vars$/);
@@ -303,6 +303,6 @@ Deno.test("a builder's key or cache behind a link is named by its target", async
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   await Deno.symlink("/usr/share", `${dir}/link`);
   for (const key of [`ssh: ["key=${dir}/link"]`, `cache_to: ["type=local,dest=${dir}/link"]`]) {
-    assert.match(await reachesOf(compose(`build: {context: ., ${key}}`)), /; file \/usr\/share$/);
+    assert.match(await accessesOf(compose(`build: {context: ., ${key}}`)), /; file \/usr\/share$/);
   }
 });
