@@ -9,7 +9,7 @@ import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
 import { programOf } from "./commands/program.ts";
 import { commandRefusal, flagRefusal } from "./commands/refusals.ts";
-import { currentSpelling, meantCommand } from "./commands/spellings.ts";
+import { currentSpelling, suggestedCommand } from "./commands/spellings.ts";
 import { showingPaths } from "./commands/shown_paths.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
@@ -112,7 +112,7 @@ function usageError(text: string, parent: CommandUnknownOpts): string {
   const command = UNKNOWN_COMMAND.exec(error)?.[1];
   const reason = command === undefined ? error : `unknown command "${command}"`;
   const suggestions = similar?.split(", ").map((name) => currentSpelling(parent, name)).join(", ");
-  const name = (command && meantCommand(parent, command)) ?? suggestions?.replace(/, (?=[^,]*$)/, " or ");
+  const name = (command && suggestedCommand(parent, command)) ?? suggestions?.replace(/, (?=[^,]*$)/, " or ");
   const hint = name !== undefined ? `; did you mean ${name}?` : command !== undefined ? "; see --help" : "";
   return `hypercore: ${reason}${hint}\n`;
 }

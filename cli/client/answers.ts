@@ -9,7 +9,7 @@ import { type Api, apiError } from "./mod.ts";
 const TIMEOUT_MS = 5_000;
 
 /** The status summary that a command prints before its own output. */
-export interface Situation {
+export interface StatusSummary {
   /**
    * One line for each question: Is everything running? Was data lost? How old is the last backup? The text is
    * not yet sanitized for a terminal.
@@ -23,7 +23,7 @@ export interface Situation {
  * Fetches the status summary of one application, or of everything that the token may see. Never rejects: if
  * the call fails, `answers` holds the error message. An agent of version 0.4.0 sends no answers.
  */
-export async function readSituation(api: Api, application?: string): Promise<Situation> {
+export async function readStatusSummary(api: Api, application?: string): Promise<StatusSummary> {
   try {
     const { answers, findings } = await api.client(LossService)
       .listFindings({ application }, { timeoutMs: TIMEOUT_MS });

@@ -72,6 +72,6 @@ const OTHER_NAMES = new Map(Object.entries({
  * Returns the command to suggest for an unknown subcommand of `parent`, or undefined if there is no
  * suggestion.
  */
-export function meantCommand(parent: CommandUnknownOpts, word: string): string | undefined {
+export function suggestedCommand(parent: CommandUnknownOpts, word: string): string | undefined {
   return OTHER_NAMES.get(parent.parent === null ? word : `${parent.name()} ${word}`);
 }

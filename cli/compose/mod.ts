@@ -18,7 +18,7 @@ import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
 import { noteDefaults } from "./defaults.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
-import { keptProject } from "./kept_project.ts";
+import { storedProject } from "./stored_project.ts";
 import { refuseNamedAddresses } from "./fixed_addresses.ts";
 import { ModelReader } from "./model/mod.ts";
 import {
@@ -119,7 +119,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
       name,
       services: services.map(({ service }) => service),
       contents: contents.all,
-      project: keptProject(input, {
+      project: storedProject(input, {
         ...project,
         files,
         folder,

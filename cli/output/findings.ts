@@ -64,7 +64,7 @@ export function checkText(
  * Formats the status summary (what runs, data loss, last backup), and then each problem with its fix. Each
  * paragraph ends with an empty line.
  */
-export function situationText(
+export function statusSummaryText(
   { answers, findings = [] }: { answers: readonly string[]; findings?: readonly Finding[] },
 ): string {
   const advice = `Run "hypercore check --all"`;

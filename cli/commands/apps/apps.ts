@@ -6,13 +6,13 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { homeDirectoryText } from "../../../agent/spec/home/home_text.ts";
 import { groupSimilar, mergeSentences, someOf } from "../../../runtime/lib/wording/repeats.ts";
-import { readSituation } from "../../client/answers.ts";
+import { readStatusSummary } from "../../client/answers.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTable, formatTime } from "../../output/mod.ts";
-import { situationText } from "../../output/findings.ts";
+import { statusSummaryText } from "../../output/findings.ts";
 import { incidentJson, incidentsText, readIncidents } from "../../output/incidents.ts";
 import { changesJson } from "./rollout/rollout.ts";
 import { operationLines, readOperations } from "../../client/operations.ts";
@@ -32,7 +32,7 @@ export async function apps(
   if (application === undefined) {
     // Print the cluster's status on standard error, because scripts expect the table on the first line of
     // standard output.
-    if (!options.json) await io.err(situationText(await readSituation(api)));
+    if (!options.json) await io.err(statusSummaryText(await readStatusSummary(api)));
     await io.out(
       options.json ? `${JSON.stringify(applications.map(appJson), null, 2)}\n` : overview(applications),
     );
@@ -44,7 +44,7 @@ export async function apps(
   const [history, operations, situation] = await Promise.all([
     readIncidents(api, { name: application, limit: INCIDENTS }),
     hasVolumes && !options.json ? readOperations(api, { application }).then(operationLines) : [],
-    options.json ? "" : readSituation(api, application).then(situationText),
+    options.json ? "" : readStatusSummary(api, application).then(statusSummaryText),
   ]);
   await io.out(
     options.json

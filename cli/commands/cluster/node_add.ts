@@ -36,7 +36,7 @@ export interface NodeAddOptions extends ClientOptions {
 }
 
 /** The state that the steps of `node add` share. */
-interface Addition {
+interface NodeAddContext {
   cluster: Client<typeof ClusterAdminService>;
   login: SshLogin;
   options: NodeAddOptions;
@@ -75,7 +75,7 @@ export async function nodeAdd(destination: SshDestination, options: NodeAddOptio
 }
 
 /** Throws an Error if the agent could not run on the machine. */
-async function checkMachine({ login, options, signal }: Addition): Promise<void> {
+async function checkMachine({ login, options, signal }: NodeAddContext): Promise<void> {
   const facts = await login.run(
     'echo "$(uname -s)/$(uname -m) $(test -d /run/systemd/system && echo systemd)"',
     { signal },
@@ -94,7 +94,7 @@ async function checkMachine({ login, options, signal }: Addition): Promise<void>
   }
 }
 
-async function installAndJoin(executable: Uint8Array, addition: Addition): Promise<Member> {
+async function installAndJoin(executable: Uint8Array, addition: NodeAddContext): Promise<Member> {
   const { cluster, login, options, io, signal } = addition;
   await using cleanup = new AsyncDisposableStack();
   const created = await cluster.createJoinToken({ ttlMs: TOKEN_TTL_MS, uses: 1 });
@@ -135,7 +135,7 @@ function installFlags({ advertiseAddr, newDataDir, yes }: NodeAddOptions): strin
 }
 
 /** Waits until the node that has used a join token is alive. Throws an Error after {@linkcode JOIN_TIMEOUT_MS}. */
-async function joinedMember(tokenId: string, { cluster, io, signal }: Addition): Promise<Member> {
+async function joinedMember(tokenId: string, { cluster, io, signal }: NodeAddContext): Promise<Member> {
   for (let waitedMs = 0; waitedMs < JOIN_TIMEOUT_MS; waitedMs += POLL_INTERVAL_MS) {
     const [{ tokens }, { members }] = await Promise.all([cluster.listJoinTokens({}), cluster.members({})]);
     const nodeId = tokens.find(({ id }) => id === tokenId)?.usedBy[0];

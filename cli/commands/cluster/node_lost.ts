@@ -1,13 +1,13 @@
 import { type LossPlan, LossService, type LostVolume } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { someOf } from "../../../runtime/lib/wording/repeats.ts";
-import { readSituation } from "../../client/answers.ts";
+import { readStatusSummary } from "../../client/answers.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { isConfirmed } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { situationText } from "../../output/findings.ts";
+import { statusSummaryText } from "../../output/findings.ts";
 import { formatAge, formatLines, formatTime, printable } from "../../output/mod.ts";
 import { RESTORING, showProgress } from "../../client/operations.ts";
 
@@ -72,8 +72,8 @@ export async function confirm(action: string, io: Io): Promise<void> {
 
 /** Returns the paragraph with which a plan begins: the state of the cluster before the plan is carried out. */
 export async function answersText(api: Api): Promise<string> {
-  const { answers } = await readSituation(api);
-  return situationText({ answers });
+  const { answers } = await readStatusSummary(api);
+  return statusSummaryText({ answers });
 }
 
 function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan): string {

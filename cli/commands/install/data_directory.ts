@@ -17,7 +17,7 @@ import { type Machine, reader } from "./machine.ts";
 import type { Step } from "./plan.ts";
 
 /** Entries that a data directory may already contain before an agent first runs in it. */
-const HARMLESS = ["lost+found", ALLOWLIST_FILE, "covers"];
+const ALLOWED_ENTRIES = ["lost+found", ALLOWLIST_FILE, "covers"];
 
 /**
  * Resolves the data directory that the user gave, and finds the mount point of its disk. `present` is the
@@ -78,6 +78,6 @@ function changeProblem(path: string, present: string): string | undefined {
   }
   if (!existsSync(path) || existsSync(`${path}/${FORMAT_FILE}`)) return undefined;
   if (!statOf(path)!.isDirectory) return "it is not a directory; choose a new or empty one";
-  if (readdirSync(path).every((name) => HARMLESS.includes(name))) return undefined;
+  if (readdirSync(path).every((name) => ALLOWED_ENTRIES.includes(name))) return undefined;
   return `it contains other files, which the agent might delete; choose a new directory, such as ${path}/hypercore`;
 }

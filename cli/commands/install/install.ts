@@ -162,7 +162,7 @@ export async function install(
   else if (steps.length === 0 && !gotPackages) await io.out(NO_CHANGE);
   if (advice !== "") await io.out(advice);
   if (options.dryRun) return exitCode.ok;
-  if (machine.root === "" && steps.length > 0) await printLacks(io);
+  if (machine.root === "" && steps.length > 0) await printMissingRequirements(io);
   if (await serviceState(machine) === undefined) {
     const start = `sh -ac '. ${SETTINGS_PATH}; exec hypercore agent'`;
     await io.out(`installed; systemd does not run here, so start the agent with: ${start}\n`);
@@ -320,7 +320,7 @@ async function tryContainer({ grpcBindAddr, token, dataDir }: AgentSettings, io:
  * Prints why this machine cannot store mirrors, and whether its restic is too old. A missing restic has
  * already been reported by `installPackages`.
  */
-async function printLacks(io: Io): Promise<void> {
+async function printMissingRequirements(io: Io): Promise<void> {
   const lack = await missingForCopies();
   if (lack !== undefined) await io.out(`this node cannot store mirrored volumes: ${lack}\n`);
   const error = await requireRestic().catch((error) => error);

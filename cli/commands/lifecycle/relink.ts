@@ -223,7 +223,8 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
   // Always ask about links inside the project, because root's `git pull` can bring in a link from any author
   // of the repository.
   const doubted = relinks.filter(({ declared, resolved }) =>
-    !writers.isLedByRoot(resolved) || resolved.links.some((link) => isWithin(link, declared.folder))
+    !writers.isControlledOnlyByRoot(resolved) ||
+    resolved.links.some((link) => isWithin(link, declared.folder))
   );
   const isInProject = ({ declared, resolved }: Relink) =>
     declared.ownsFolder && isWithin(resolved.realPath, declared.folder);

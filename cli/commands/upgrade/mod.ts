@@ -58,14 +58,14 @@ export function addUpgradeCommands(program: Command, io: Io, finish: Finish): vo
       }
       finish(await (await import("./this_node.ts")).upgrade(options, io));
     });
-  addRemoteEnds(program.commands.find((each) => each.name() === "node") as Command, io, finish);
+  addSshCommands(program.commands.find((each) => each.name() === "node") as Command, io, finish);
 }
 
 /**
  * Adds the hidden commands that `upgrade --all` runs over ssh. Other versions call them, so their flags and
  * output may only be extended.
  */
-function addRemoteEnds(node: Command, io: Io, finish: Finish): void {
+function addSshCommands(node: Command, io: Io, finish: Finish): void {
   const describe = node.command("describe-installation", { hidden: true })
     .description(
       "print this node's identity and how Hypercore is installed on it; run over ssh by upgrade --all",

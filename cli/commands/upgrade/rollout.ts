@@ -73,7 +73,7 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
   try {
     // If some nodes are already upgraded, wait for stability, because an earlier run may have just restarted
     // an agent.
-    const blockers = await untilWell(upgraded > 0 ? STABLE_MS : 0, options);
+    const blockers = await waitUntilHealthy(upgraded > 0 ? STABLE_MS : 0, options);
     if (blockers.length > 0) throw new Error(`${blockersText(blockers)}; see "hypercore check"`);
     for (const node of nodes) {
       if (stop.isRequested) throw new Error("interrupted");
@@ -119,7 +119,7 @@ async function upgradeNode(node: ReachedNode, options: RolloutOptions): Promise<
   });
   if (!isOk) throw new Error(message === BUSY ? message : `${message}; ${await restore(node)}`);
   if (message !== "") await io.err(`${name}: ${message}\n`);
-  const blockers = await untilWell(STABLE_MS, options);
+  const blockers = await waitUntilHealthy(STABLE_MS, options);
   if (blockers.length === 0) await io.out(`${name} is upgraded and healthy\n`);
   // If another node is at fault, do not roll this one back, because another restart would only add to the
   // harm.
@@ -144,7 +144,7 @@ async function restore({ session, description }: ReachedNode): Promise<string> {
  * Waits until the cluster has been healthy for `stableMs`. Returns the remaining blockers if the wait times
  * out.
  */
-async function untilWell(stableMs: number, options: RolloutOptions): Promise<readonly Blocker[]> {
+async function waitUntilHealthy(stableMs: number, options: RolloutOptions): Promise<readonly Blocker[]> {
   const { io, stop, nowMs } = options;
   const wait = new HealthWait(stableMs);
   const startMs = nowMs();

@@ -329,7 +329,7 @@ export const DEPLOY_KEYS: KeyReaders = {
  * CPU limits that are ignored, each with a note for the user. The service works without them, but may take
  * CPU time from other services.
  */
-const MISSED: Readonly<Record<string, string>> = {
+const IGNORED_CPU_LIMITS: Readonly<Record<string, string>> = {
   cpu_count: "it has no effect; use cpus to limit CPU time",
   cpu_percent: "it has no effect; use cpus to limit CPU time",
   cpu_quota: "it has no effect; use cpus to limit CPU time",
@@ -372,7 +372,7 @@ const REFUSED: Readonly<Record<string, string>> = {
 
 /** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */
 export const OTHER_KEYS: KeyReaders = {
-  ...ignoredKeys("action", MISSED),
+  ...ignoredKeys("action", IGNORED_CPU_LIMITS),
   ...ignoredKeys("detail", WITHOUT_EFFECT),
   ...Object.fromEntries(
     Object.entries(REFUSED).map(([key, reason]): [string, KeyReaders[string]] => [key, (value) => {

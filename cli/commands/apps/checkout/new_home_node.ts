@@ -26,7 +26,7 @@ import type { Checkout } from "./stored_files.ts";
  * How long the command waits while no data is being transferred, in milliseconds. Long enough for a failover
  * to happen first.
  */
-const PATIENCE_MS = 180_000;
+const STALL_TIMEOUT_MS = 180_000;
 const POLL_MS = 500;
 
 /** The plan for making this node an application's home node. {@linkcode takeHome} carries it out. */
@@ -205,7 +205,7 @@ async function awaitFiles({ application, action, interrupt, api, io }: Checkout)
     if (awaited === undefined) return;
     if (isFirst) await io.err("waiting for the files to move to this node\n");
     idleMs = (await readOperations(api, { application })).length > 0 ? 0 : idleMs + POLL_MS;
-    if (idleMs >= PATIENCE_MS) {
+    if (idleMs >= STALL_TIMEOUT_MS) {
       const { home } = await api.client(AppService).getFolders({ application }).catch(fail);
       const reason = awaited.problem || home?.folders.find(({ absence }) => absence !== "")?.absence;
       throw new CommandError(printable(

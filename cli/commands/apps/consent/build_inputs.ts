@@ -12,7 +12,7 @@ import type { BuildInput, ImageBuild } from "../../../compose/types.ts";
 import { CommandError } from "../../../exit.ts";
 import { extract, pack } from "../../../local_tar.ts";
 import { printable } from "../../../output/mod.ts";
-import { type Inquiry, Writers } from "./writers.ts";
+import { type ConsentContext, Writers } from "./writers.ts";
 
 /**
  * Shell script that bind-mounts build contexts and then runs a command. It is run in a new mount namespace.
@@ -53,7 +53,7 @@ export class BuildInputs implements AsyncDisposable {
    * Opens the inputs that workloads can write. Throws {@linkcode CommandError} if an input is missing, or has
    * been replaced by a symbolic link.
    */
-  static async open(builds: readonly ImageBuild[], inquiry: Inquiry): Promise<BuildInputs> {
+  static async open(builds: readonly ImageBuild[], inquiry: ConsentContext): Promise<BuildInputs> {
     const all = builds.flatMap(({ inputs = [] }) => inputs);
     const writers = await Writers.of(all.map(({ resolved }) => resolved), inquiry);
     await using opening = new AsyncDisposableStack();

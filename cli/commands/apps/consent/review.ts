@@ -10,7 +10,7 @@ import { isRootOnNode } from "../deployment/root.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { existing, isDeployedFrom, linkedBeforeDeployment } from "./earlier.ts";
 import { type HostMount, type ProjectKey, readConsent, type StoredConsent } from "./state.ts";
-import { type Inquiry, Writers } from "./writers.ts";
+import { type ConsentContext, Writers } from "./writers.ts";
 
 /**
  * Consent key which records that the user checked the application out to this directory. Like `-p`, a
@@ -64,7 +64,7 @@ type Project =
  */
 export async function reviewConsent(
   project: Project,
-  { hostMounts, createsApplication = true, ...inquiry }: Inquiry & {
+  { hostMounts, createsApplication = true, ...inquiry }: ConsentContext & {
     hostMounts?: HostMounts;
     createsApplication?: boolean;
   },
@@ -110,7 +110,7 @@ export async function reviewConsent(
   return {
     project,
     reaches: reaches.map((reach) => ({ ...reach, isNew: isNew(reach) })),
-    doubt: doubtAbout(forgeable ?? escaping.at(0), writers),
+    doubt: distrustReason(forgeable ?? escaping.at(0), writers),
     granted: JSON.stringify(granted) === JSON.stringify(stored) ? undefined : granted,
   };
 }
@@ -158,7 +158,7 @@ export function grantName(reach: ExternalAccess): string {
  */
 async function mayHaveForgedName(
   project: Project,
-  { stored, ...inquiry }: Inquiry & { stored: StoredConsent },
+  { stored, ...inquiry }: ConsentContext & { stored: StoredConsent },
 ): Promise<boolean> {
   if (project.ownByDirectory.length === 0) return false;
   if (stored.allowed.includes(keyOf({ kind: "application", name: project.application.name }))) return true;
@@ -177,7 +177,7 @@ async function mayHaveForgedName(
  */
 async function linksOfOldRelease(
   paths: readonly ResolvedPath[],
-  { project, stored, api, ...command }: Inquiry & { project: Project; stored: StoredConsent },
+  { project, stored, api, ...command }: ConsentContext & { project: Project; stored: StoredConsent },
 ): Promise<ResolvedPath[]> {
   if (stored.mounts.length > 0 || stored.allowed.includes(CHECKED_OUT)) return [];
   return api !== undefined && isRootOnNode(command)
@@ -185,7 +185,7 @@ async function linksOfOldRelease(
     : [];
 }
 
-function doubtAbout(written: ResolvedPath | undefined, { isUnknown }: Writers): string | undefined {
+function distrustReason(written: ResolvedPath | undefined, { isUnknown }: Writers): string | undefined {
   if (written === undefined) return undefined;
   return isUnknown
     ? "this machine is a node, and only root or its upgraded agent can tell whether a workload could have written the project's files"

@@ -26,7 +26,7 @@ import { isRootOnNode } from "../deployment/root.ts";
 const USUAL_HOME = /^\/(root|home\/[^/]+)(?=\/|$)/;
 
 /** The home directory and host paths that an application has used so far, in the cluster or in Docker. */
-interface Past {
+interface HomeHistory {
   /** The home directory that the application keeps, unless its existing mounts point to another one. */
   home?: string;
   /** Whether `home` was stored by the latest deployment, rather than guessed. */
@@ -61,7 +61,7 @@ export async function readWithUserHome(
   const isRead = !(first instanceof UsageError);
   if (isRead && first.userHome === undefined) return first;
   // Go on even if reading failed, because the cause may be that `~` expanded to the wrong directory.
-  const past = isRead ? await pastOf(first, source) : await pastOf(keyOf(input, first), source);
+  const past = isRead ? await homeHistoryOf(first, source) : await homeHistoryOf(keyOf(input, first), source);
   const ownHome = input.environment.HOME;
   const preferred = past.home ?? input.home ?? ownHome;
   const candidates = new Set([preferred, input.home, ownHome, ...homesAround(past.paths, source)]);
@@ -99,7 +99,7 @@ export async function rememberUserHome({ project, io }: Pick<Deployment, "projec
   }
 }
 
-async function pastOf(project: ProjectKey, { options, io }: Source): Promise<Past> {
+async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Promise<HomeHistory> {
   const application = project.application.name;
   if (!isRootOnNode({ options, io })) {
     // Each machine has its own home directories, so only deployments from this machine count.

@@ -28,7 +28,7 @@ import { homeOfSudoUser } from "../../sudo_user.ts";
 import { stateDirectory } from "./state.ts";
 
 /** Context of the command that checks paths or consent. Without `api`, no agent is called. */
-export interface Inquiry {
+export interface ConsentContext {
   options: ClientOptions;
   api?: Api;
   io: Io;
@@ -61,7 +61,7 @@ export class Writers {
    * Looks up the writers of the paths. Consults the node on this machine, even if the command calls another
    * cluster, and the user's list of checkouts.
    */
-  static async of(resolved: readonly ResolvedPath[], inquiry: Inquiry): Promise<Writers> {
+  static async of(resolved: readonly ResolvedPath[], inquiry: ConsentContext): Promise<Writers> {
     const all = new Set(resolved.flatMap(({ realPath, links }) => [realPath, ...links]).flatMap(withParents));
     const paths = Array.from(all, (path) => ({ path, fileId: fileIdOf(path) }));
     const onNode = paths.length === 0 ? [] : await writersOnNode(paths, inquiry);
@@ -113,7 +113,7 @@ export class Writers {
   }
 
   /** Whether only root, and no workload or other user, could have changed what the path resolves to. */
-  isLedByRoot({ realPath, links }: ResolvedPath): boolean {
+  isControlledOnlyByRoot({ realPath, links }: ResolvedPath): boolean {
     // Check the parents of the resolved path too, because one of them may have replaced a symbolic link.
     const above = { path: dirname(realPath), realPath: dirname(realPath), links };
     const entries = (links.length > 0 ? links : [realPath]).flatMap(withParents);
@@ -141,7 +141,7 @@ export class Writers {
  */
 export async function recordCheckout(
   directory: string,
-  { folders, options, io }: Inquiry & { folders?: AppFolders },
+  { folders, options, io }: ConsentContext & { folders?: AppFolders },
 ): Promise<void> {
   const path = realPath(directory);
   const entry = { path, fileId: fileIdOf(path), hasUnknownWriters: true };
@@ -171,7 +171,7 @@ export async function recordCheckout(
  */
 async function writersOnNode(
   paths: readonly IdentifiedPath[],
-  { options, api, io }: Inquiry,
+  { options, api, io }: ConsentContext,
 ): Promise<PathWriters[] | undefined> {
   const access = dataAccess(options.dataDir);
   if (access !== "closed") {

@@ -26,7 +26,7 @@ export interface Changes {
   /** The Docker projects that the deployment stops, in the order in which it stops them. */
   stoppedProjects: StoppedProject[];
   /** The applications that replace the stopped Docker projects, in rollout order. */
-  takeOvers: BegunTakeOver[];
+  takeOvers: StartedMigration[];
   /**
    * Docker blocks that are temporarily lifted, while Compose creates the containers for a migration back to
    * Docker.
@@ -77,7 +77,7 @@ export interface MigrationToDocker {
   isInstalled?: boolean;
 }
 
-export interface BegunTakeOver {
+export interface StartedMigration {
   application: string;
   volumes: VolumeSelection;
   /**

@@ -30,7 +30,7 @@ export function textOf(paragraphs: readonly Paragraph[]): string {
  * Prints `text` and asks for confirmation, even with `--yes`. A dry run only prints. Throws {@linkcode
  * CommandError} if the user declines, and {@linkcode UsageError} if there is no terminal.
  */
-export async function insist(
+export async function confirmDespiteYes(
   text: string,
   { reason, advice, action, isDryRun, io }: {
     action: string;

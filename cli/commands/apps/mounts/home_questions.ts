@@ -2,7 +2,7 @@
 
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
-import { insist } from "../deployment/question.ts";
+import { confirmDespiteYes } from "../deployment/question.ts";
 
 /**
  * Asks for confirmation before a deployment reverts an image that `hypercore update` has changed. Throws like
@@ -17,7 +17,7 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
   const lines = reverted.map(({ service, deployed, present }) =>
     `! ${service} goes back to ${deployed} from ${present}, which "hypercore update" has set`
   );
-  await insist(formatLines(lines), {
+  await confirmDespiteYes(formatLines(lines), {
     ...deployment,
     reason: "the deploy would revert an image, and --yes does not confirm that",
     advice: `write ${reverted[0].present} into the Compose file, or confirm in a terminal`,
@@ -32,7 +32,7 @@ export async function confirmOlderJob(service: string, job: Mounting): Promise<v
   const stale = staleImages(job).find((each) => each.service === service);
   if (stale === undefined) return;
   const { deployed, present } = stale;
-  await insist(
+  await confirmDespiteYes(
     formatLines([
       `! the job runs ${deployed} on the data of ${service}, which "hypercore update" has changed to ${present}`,
     ]),

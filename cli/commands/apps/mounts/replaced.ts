@@ -17,7 +17,7 @@ import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
-import { insist, type Paragraph } from "../deployment/question.ts";
+import { confirmDespiteYes, type Paragraph } from "../deployment/question.ts";
 import type { PathRow } from "./decide.ts";
 import { rowsAtHome } from "./bind_mounts.ts";
 import { rootAccess } from "../deployment/root.ts";
@@ -131,7 +131,7 @@ export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: 
     );
   }
   if (lines.length === 0) return;
-  await insist(formatLines(lines), {
+  await confirmDespiteYes(formatLines(lines), {
     reason: "a file system was unmounted",
     advice: "mount it again, or repeat this command in a terminal to use the directory beneath",
     isDryRun: options.dryRun,

@@ -7,7 +7,7 @@ import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { insist } from "../../apps/deployment/question.ts";
+import { confirmDespiteYes } from "../../apps/deployment/question.ts";
 import { DockerEngine } from "./engine.ts";
 import { isOfApplication, labelOf, serviceOf } from "./project.ts";
 
@@ -29,7 +29,7 @@ export async function confirmFormerVersions(deployment: Deployment): Promise<voi
   const acceptedIds = builds.map(({ Id }) => Id);
   const service = await serviceWithOtherVersion(application.name, { engine, api, imageRefs, acceptedIds });
   if (service === undefined) return;
-  await insist(
+  await confirmDespiteYes(
     formatLines([
       `! Docker has a different version of ${service} than the cluster last ran, and may have updated its data`,
     ]),

@@ -19,7 +19,14 @@ import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
 import type { DockerState } from "../docker/engine.ts";
 import { actionOf, describeMove, failureOf, planMove } from "./mod.ts";
-import { inStartOrder, type Neighbor, neighborsOf, type Tie, tiesOf, tieText } from "./neighbors.ts";
+import {
+  inStartOrder,
+  type Neighbor,
+  neighborsOf,
+  type SharedResource,
+  sharedResourcesOf,
+  sharedResourceText,
+} from "./neighbors.ts";
 import { refuseIfPresent } from "./present.ts";
 import {
   directoriesOf,
@@ -81,7 +88,7 @@ export async function planGroupMigration(
   }
   checkSharedDirectories(plans, command.action);
   checkSharedVolumes(plans, { ...command, docker: found.docker });
-  const cuts = planCuts(plans, { ...command, all, docker: found.docker });
+  const cuts = planBrokenConnections(plans, { ...command, all, docker: found.docker });
   const reachability = await planReachability(plans, { ...command, all, networks, docker: found.docker });
   const downtime = forecastDowntime(plans.map(migratingProject));
   const final = plans.at(-1)!;
@@ -157,7 +164,7 @@ function checkSharedDirectories(plans: readonly Moving[], action: string): void 
   for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
     const { project, others } = plan.move;
     for (const other of others) {
-      const shared = tiesOf(project, other).flatMap(({ kind, name }) =>
+      const shared = sharedResourcesOf(project, other).flatMap(({ kind, name }) =>
         kind === "folder" ? realPath(name) : []
       );
       const path = commonDirectory(shared, copiedPaths(plan));
@@ -191,8 +198,10 @@ async function chooseProjects(
   const named = [own, ...withNames(options.with ?? [])];
   const neighbors = neighborsOf(named, docker).filter(({ kind }) => kind === "project");
   const lines = neighbors.map((neighbor, at) => {
-    const shared = [...named, ...neighbors.slice(0, at)].find((each) => tiesOf(each, neighbor).length > 0)!;
-    const ties = tiesOf(shared, neighbor).map(tieText).join(" and ");
+    const shared = [...named, ...neighbors.slice(0, at)].find((each) =>
+      sharedResourcesOf(each, neighbor).length > 0
+    )!;
+    const ties = sharedResourcesOf(shared, neighbor).map(sharedResourceText).join(" and ");
     return `Docker's project ${neighbor.name} shares ${ties} with ${shared.name}; --with ${neighbor.name} migrates it too`;
   });
   await io.err(formatLines(lines));
@@ -268,18 +277,18 @@ function isOnlyTraefik({ containers }: DockerProject): boolean {
  * Describes the connections that break for projects and containers that stay in Docker. Throws {@linkcode
  * UsageError} if any break and the user cannot be asked.
  */
-function planCuts(
+function planBrokenConnections(
   plans: readonly Planned[],
   command: Deployment & { all: DockerProject[]; docker: DockerState },
 ): { paragraph: Paragraph; json: object } {
   const { all, docker, isDryRun, action } = command;
   const moving = { containers: all.flatMap(({ containers }) => containers) };
   const copied = plans.flatMap(copiedPaths);
-  const breaks = ({ kind, name }: Tie) =>
+  const breaks = ({ kind, name }: SharedResource) =>
     kind !== "folder" || commonDirectory([realPath(name)], copied) !== undefined;
   const cuts = neighborsOf(all, docker).map((neighbor) => ({
     ...neighbor,
-    ties: tiesOf(moving, neighbor).filter(breaks),
+    ties: sharedResourcesOf(moving, neighbor).filter(breaks),
   }))
     .filter(({ ties }) => ties.length > 0);
   if (cuts.length > 0 && !isDryRun && !canAsk(command)) {
@@ -306,11 +315,11 @@ function planCuts(
   };
 }
 
-function cutText({ kind, name, containers, ties }: Neighbor & { ties: Tie[] }): string {
+function cutText({ kind, name, containers, ties }: Neighbor & { ties: SharedResource[] }): string {
   const losses = ties.map((tie) =>
     tie.kind === "network"
-      ? `no longer reach the migrated services on ${tieText(tie)}`
-      : `no longer see the current files of ${tieText(tie)}`
+      ? `no longer reach the migrated services on ${sharedResourceText(tie)}`
+      : `no longer see the current files of ${sharedResourceText(tie)}`
   );
   const members = kind === "project" ? ` (${containers.map(nameOf).join(", ")})` : "";
   return `Docker's ${kind} ${name}${members} would ${losses.join(", and ")}`;

@@ -14,7 +14,7 @@ import { apiUrl, sshDestination } from "../../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { insist, type Paragraph } from "../../apps/deployment/question.ts";
+import { confirmDespiteYes, type Paragraph } from "../../apps/deployment/question.ts";
 import { bindsOf } from "../../apps/mounts/binds.ts";
 import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
@@ -54,7 +54,7 @@ export async function planMove(deployment: Deployment, joint: GroupMigration): P
   const kept = await refuseIfPresent({ ...deployment, action });
   const plan = await survey(deployment, { ...joint, kept }).catch(failureOf(deployment));
   if (plan.otherVersions.length > 0) {
-    await insist(formatLines(plan.otherVersions.map((text) => `! ${text}`)), {
+    await confirmDespiteYes(formatLines(plan.otherVersions.map((text) => `! ${text}`)), {
       ...deployment,
       action,
       reason: "--yes does not confirm a change of image version",

@@ -20,7 +20,7 @@ export interface Neighbor {
 /**
  * A network, volume or directory that containers share. For two nested directories, `name` is the inner one.
  */
-export interface Tie {
+export interface SharedResource {
   kind: "network" | "volume" | "folder";
   name: string;
 }
@@ -45,7 +45,9 @@ export function neighborsOf(projects: readonly DockerProject[], docker: DockerSt
   const found: Neighbor[] = [];
   const queue: Containers[] = [...projects];
   for (const from of queue) {
-    const added = candidates.filter((each) => !found.includes(each) && tiesOf(from, each).length > 0);
+    const added = candidates.filter((each) =>
+      !found.includes(each) && sharedResourcesOf(from, each).length > 0
+    );
     found.push(...added);
     queue.push(...added.filter(({ kind }) => kind === "project"));
   }
@@ -55,20 +57,20 @@ export function neighborsOf(projects: readonly DockerProject[], docker: DockerSt
 type Containers = Pick<Neighbor, "containers">;
 
 /** Returns what two sets of containers share. Ignores directories that both only read. */
-export function tiesOf(a: Containers, b: Containers): Tie[] {
-  const networks = [...networksOf(a).intersection(networksOf(b))].map((name): Tie => ({
+export function sharedResourcesOf(a: Containers, b: Containers): SharedResource[] {
+  const networks = [...networksOf(a).intersection(networksOf(b))].map((name): SharedResource => ({
     kind: "network",
     name,
   }));
-  const data = sharedMounts(a, b).map(([own, other]): Tie =>
+  const data = sharedMounts(a, b).map(([own, other]): SharedResource =>
     own.Type === "volume"
       ? { kind: "volume", name: own.Name! }
       : { kind: "folder", name: [own.Source, other.Source].sort()[1] }
   );
-  return [...new Map([...networks, ...data].map((tie) => [tieText(tie), tie])).values()];
+  return [...new Map([...networks, ...data].map((tie) => [sharedResourceText(tie), tie])).values()];
 }
 
-export function tieText({ kind, name }: Tie): string {
+export function sharedResourceText({ kind, name }: SharedResource): string {
   return `the ${kind === "folder" ? "directory" : kind} ${name}`;
 }
 

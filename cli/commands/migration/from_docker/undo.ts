@@ -9,7 +9,7 @@ import { findApplication } from "../../../client/names.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { Undoing } from "../../apps/journal/undo.ts";
-import type { BegunTakeOver, Changes, Journal } from "../../apps/deployment/changes.ts";
+import type { Changes, Journal, StartedMigration } from "../../apps/deployment/changes.ts";
 import { addDockerBlocks, removeDockerBlock } from "../docker/docker_block.ts";
 import { restoreProject } from "../docker/containers.ts";
 import { DockerEngine } from "../docker/engine.ts";
@@ -47,7 +47,7 @@ export async function returnToDocker(
  * already served clients.
  */
 async function discard(
-  takeOver: BegunTakeOver,
+  takeOver: StartedMigration,
   { api, journal }: Undoing & { journal: Pick<Journal, "save"> },
 ): Promise<boolean> {
   const { application } = takeOver;
@@ -125,7 +125,7 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
  * Sets all of an application's volumes aside under other names. They may hold new data even though the ports
  * stayed closed, because a service can fetch and acknowledge work on its own.
  */
-async function keepVolumes({ application, volumes }: BegunTakeOver, { api, io }: Undoing): Promise<void> {
+async function keepVolumes({ application, volumes }: StartedMigration, { api, io }: Undoing): Promise<void> {
   const fail = api.failure(`Cannot set aside the volumes of "${application}"`);
   const names = (await selectedVolumes(volumes, api).catch(fail)).map(({ name }) => name);
   if (names.length === 0) return;

@@ -53,7 +53,7 @@ export async function completeMigrationsToDocker(
   }
   for (const migration of migrations.filter(({ isInstalled }) => !isInstalled)) {
     using held = new DisposableStack();
-    const leaving = { ...await leavingOf(migration, undoing), held };
+    const leaving = { ...await returningProjectOf(migration, undoing), held };
     await requireStopped(migration.destinations, leaving);
     // Copy the data again: the agent may have remounted the managed directories, and local programs may have
     // written to them.
@@ -67,7 +67,7 @@ export async function completeMigrationsToDocker(
     await save();
   }
   for (const migration of migrations) {
-    const leaving = await leavingOf(migration, undoing);
+    const leaving = await returningProjectOf(migration, undoing);
     const { signal } = leaving;
     await restorePolicies(leaving, signal);
     const released = await selectedVolumes({ names: migration.released, slots: [] }, api);
@@ -93,7 +93,7 @@ export async function changeApplication(
   }
 }
 
-async function leavingOf(
+async function returningProjectOf(
   { application, folder, cwd, env, selection, services }: MigrationToDocker,
   { options, api, io }: Undoing,
 ) {

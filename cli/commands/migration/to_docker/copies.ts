@@ -12,9 +12,12 @@ import { allDone } from "../../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { whenUnused } from "../../volumes/when_unused.ts";
-import type { Leaving } from "./leaving.ts";
+import type { ReturningProject } from "./returning_project.ts";
 
-type Copying = Pick<Leaving, "known" | "root" | "api" | "io"> & { application: string; signal: AbortSignal };
+type Copying = Pick<ReturningProject, "known" | "root" | "api" | "io"> & {
+  application: string;
+  signal: AbortSignal;
+};
 
 /**
  * Opens the copies that are not yet in place, and adds them to `held`. Skips copies that were already put in
@@ -129,7 +132,7 @@ export async function removeReleased(names: readonly string[], { api, io, signal
 }
 
 /** Whether an earlier run has already marked the source volume of a copy as outdated. */
-export function isOutdated({ destination }: PlainCopy, { known }: Pick<Leaving, "known">): boolean {
+export function isOutdated({ destination }: PlainCopy, { known }: Pick<ReturningProject, "known">): boolean {
   return Object.hasOwn(known.folders?.outdated ?? {}, destination.volume);
 }
 
@@ -137,7 +140,7 @@ function isLocal({ destination }: PlainCopy): boolean {
   return destination.remoteBytes === undefined;
 }
 
-function announce({ destination }: PlainCopy, io: Leaving["io"]): Promise<void> {
+function announce({ destination }: PlainCopy, io: ReturningProject["io"]): Promise<void> {
   return io.err(formatLines([`copying the files for ${destination.path}`]));
 }
 

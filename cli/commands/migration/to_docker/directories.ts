@@ -10,11 +10,11 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { ownSharedVolumes } from "../../apps/mounts/shared_volumes.ts";
-import type { Leaving } from "./leaving.ts";
+import type { ReturningProject } from "./returning_project.ts";
 import { isSeededVolume } from "../../../../agent/spec/home/mount_sources.ts";
 import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 
-type Project = Pick<Leaving, "project" | "known" | "root">;
+type Project = Pick<ReturningProject, "project" | "known" | "root">;
 
 /**
  * Returns the application's managed directories as copy destinations. Throws if one is not mounted on this
@@ -86,7 +86,7 @@ export function seededMounts({ project, known: { folders } }: Omit<Project, "roo
  * Returns the paths whose content Docker or Git would execute as root. For a symbolic link, includes both the
  * link and its target.
  */
-function instructionPaths({ folder, sourcePaths }: Leaving["project"]): string[] {
+function instructionPaths({ folder, sourcePaths }: ReturningProject["project"]): string[] {
   return [
     ...sourcePaths.map(({ path }) => path).filter((path) => !statOf(path)?.isDirectory),
     join(folder, ".git"),

@@ -26,13 +26,13 @@ import { formatLines } from "../../../output/mod.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
 import type { Journal } from "../../apps/deployment/changes.ts";
 import { mountsOfOthers } from "../../apps/mounts/shared_volumes.ts";
-import type { Leaving } from "./leaving.ts";
+import type { ReturningProject } from "./returning_project.ts";
 
 /** Keeps a `pull_policy` such as `always` or `build` from replacing the images that ran in the cluster. */
 const KEEP_IMAGES = "--pull=missing";
 
 /** The fields needed to find and run a project in Docker. */
-type Located = Pick<Leaving, "options" | "io"> & {
+type ProjectLocation = Pick<ReturningProject, "options" | "io"> & {
   project: { application: { name: string }; folder: string };
   /** Compose keys of the services to run. Defaults to the services of the active profiles. */
   services?: readonly string[];
@@ -46,7 +46,7 @@ type Located = Pick<Leaving, "options" | "io"> & {
  * Compose also replaces containers with other images, which a reboot would otherwise start.
  */
 export async function volumeDestinations(
-  leaving: Leaving & { journal: Journal; folders: readonly Destination[] },
+  leaving: ReturningProject & { journal: Journal; folders: readonly Destination[] },
   signal: AbortSignal,
 ): Promise<Destination[]> {
   const { project: { application: { name: application, services } }, folders, io } = leaving;
@@ -117,7 +117,7 @@ export async function volumeDestinations(
  */
 async function unmountedVolume(
   volume: string,
-  { engine, projectName, ...leaving }: Leaving & { engine: DockerEngine; projectName: string },
+  { engine, projectName, ...leaving }: ReturningProject & { engine: DockerEngine; projectName: string },
 ): Promise<DockerVolume | undefined> {
   const application = leaving.project.application.name;
   const declared = Object.entries(leaving.compose?.config.volumes ?? {}).find(([, { name }]) =>
@@ -154,7 +154,10 @@ async function directoryOf({ Name, Mountpoint, Driver, Options }: DockerVolume):
  * Throws if Docker is running a container of the project, or any container that can write to these
  * destinations.
  */
-export async function requireStopped(destinations: readonly Destination[], leaving: Located): Promise<void> {
+export async function requireStopped(
+  destinations: readonly Destination[],
+  leaving: ProjectLocation,
+): Promise<void> {
   const docker = await stateOf(leaving);
   const own = projectOf(docker, leaving)?.containers ?? [];
   const paths = destinations.map(({ path }) => path);
@@ -175,7 +178,7 @@ export async function requireStopped(destinations: readonly Destination[], leavi
  * Lifts the Docker block, and restores the restart policies from the Compose files, which the migration from
  * Docker had changed.
  */
-export async function restorePolicies(leaving: Located, signal: AbortSignal): Promise<void> {
+export async function restorePolicies(leaving: ProjectLocation, signal: AbortSignal): Promise<void> {
   const docker = await stateOf(leaving);
   const project = projectOf(docker, leaving);
   const engine = DockerEngine.find(leaving.io)!;
@@ -201,7 +204,7 @@ export async function restorePolicies(leaving: Located, signal: AbortSignal): Pr
  * the machine has no Docker.
  */
 export async function startProject(
-  { options, services, io }: Located,
+  { options, services, io }: ProjectLocation,
   { except, recreates, signal }: { except: readonly string[]; recreates?: boolean; signal: AbortSignal },
 ): Promise<boolean> {
   const engine = DockerEngine.find(io);
@@ -228,11 +231,11 @@ function policyOf(
   return { none: "no", any: "always" }[condition] ?? (attempts ? `${condition}:${attempts}` : condition);
 }
 
-async function stateOf({ io }: Located): Promise<DockerState> {
+async function stateOf({ io }: ProjectLocation): Promise<DockerState> {
   return await DockerEngine.find(io)?.state() ?? { containers: [], volumes: [] };
 }
 
-function projectOf(docker: DockerState, leaving: Located): DockerProject | undefined {
+function projectOf(docker: DockerState, leaving: ProjectLocation): DockerProject | undefined {
   const named = projectsNamed(leaving.project.application.name, {
     projects: projectsOf(docker),
     folders: projectDirectories(leaving),
@@ -247,7 +250,7 @@ function projectOf(docker: DockerState, leaving: Located): DockerProject | undef
  */
 async function withMissingNetworks(
   error: Error,
-  { leaving, engine }: { leaving: Leaving; engine: DockerEngine },
+  { leaving, engine }: { leaving: ReturningProject; engine: DockerEngine },
 ): Promise<Error> {
   const external = Object.values(leaving.compose?.config.networks ?? {}).filter((each) => each.external)
     .map(({ name }) => name);

@@ -15,8 +15,8 @@ import { composeConfig } from "../docker/network_block.ts";
 import { isOfApplication, labelOf, nameOf } from "../docker/project.ts";
 import { type FoundDocker, localEngine } from "../from_docker/survey.ts";
 import { variantOf } from "../docker/versions.ts";
-import { insist } from "../../apps/deployment/question.ts";
-import type { Leaving } from "./leaving.ts";
+import { confirmDespiteYes } from "../../apps/deployment/question.ts";
+import type { ReturningProject } from "./returning_project.ts";
 
 /**
  * An image name in Docker that must be pointed at a different image: either one that Docker has (`id`), or
@@ -34,7 +34,7 @@ interface Blocker {
  * Returns the images that {@linkcode returnImages} must tag or load. Asks for confirmation, even with
  * `--yes`, if a service may get a different version.
  */
-export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
+export async function planImages(leaving: ReturningProject): Promise<ReturnedImage[]> {
   const { project: { application }, known, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return [];
   const found = await localEngine(io);
@@ -89,12 +89,12 @@ export async function planImages(leaving: Leaving): Promise<ReturnedImage[]> {
 
 async function confirm(
   blockers: readonly (Blocker & { service: string })[],
-  leaving: Leaving,
+  leaving: ReturningProject,
 ): Promise<void> {
   const lines = blockers.map(({ service, reason }) =>
     `! Docker may open the data of ${service} with a different image version: ${reason}`
   );
-  await insist(formatLines(lines), {
+  await confirmDespiteYes(formatLines(lines), {
     ...leaving,
     reason: "--yes does not confirm a change of image version",
     advice: `${blockers[0].advice}, or confirm in a terminal`,
@@ -104,7 +104,7 @@ async function confirm(
 /** Tags or loads images in Docker, so that each name refers to the version that ran in the cluster. */
 export async function returnImages(
   images: readonly ReturnedImage[],
-  { api, io, signal }: Leaving & { signal: AbortSignal },
+  { api, io, signal }: ReturningProject & { signal: AbortSignal },
 ): Promise<void> {
   const engine = DockerEngine.find(io)!;
   async function* archiveOf(request: { name: string; manifestDigest: string }) {
@@ -123,7 +123,7 @@ export async function returnImages(
  */
 async function planImage(
   image: ServiceImage,
-  { name, engine, docker, project, api }: Leaving & Omit<FoundDocker, "project"> & { name: string },
+  { name, engine, docker, project, api }: ReturningProject & Omit<FoundDocker, "project"> & { name: string },
 ): Promise<ReturnedImage | Blocker | undefined> {
   if (name.includes("@")) return undefined; // pinned by digest, so Compose pulls exactly that version
   const present = (await engine.inspect("image", [name])).at(0);
@@ -151,7 +151,7 @@ async function planImage(
 }
 
 /** Returns the image name that Compose uses for each service, by the service's name in the cluster. */
-async function namesInDocker(leaving: Leaving): Promise<Map<string, string>> {
+async function namesInDocker(leaving: ReturningProject): Promise<Map<string, string>> {
   const { name, services } = await composeConfig(leaving);
   return new Map(
     Object.entries(services).map((

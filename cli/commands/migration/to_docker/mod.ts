@@ -43,12 +43,12 @@ import {
 } from "./copies.ts";
 import { requireStopped, restorePolicies, volumeDestinations } from "./docker_project.ts";
 import { returnImages } from "./images.ts";
-import type { SelectedProject } from "./leaving.ts";
+import type { SelectedProject } from "./returning_project.ts";
 import { joins, type Plan, planProjects, requireOwnVolumes } from "./plan.ts";
 import { awaitFreePorts } from "./ports.ts";
 import { selectProject, sourceOfOther, startCommand, usedVolumes } from "./selection.ts";
 
-const GOES_ON =
+const CONTINUES_IN_BACKGROUND =
   "it is too late to undo this: the migration back to Docker continues in the background, and starts the project in Docker\n";
 
 /** The state that all projects in one run of `down --to-docker` share. */
@@ -59,7 +59,7 @@ interface Run extends Pick<Deployment, "options" | "api" | "io"> {
 }
 
 /** A project whose data is being copied. */
-interface Writing extends Plan, Run {
+interface CopyingProject extends Plan, Run {
   application: string;
   copies: PlainCopy[];
   /** Disposing this stack closes the copies. */
@@ -135,7 +135,7 @@ async function selectProjects(
 async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
   const { journal, io, signal } = run;
   using all = new DisposableStack();
-  const projects = plans.map((plan): Writing => {
+  const projects = plans.map((plan): CopyingProject => {
     const held = all.use(new DisposableStack());
     return {
       ...run,
@@ -179,7 +179,7 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
     await awaitFreePorts(projects, signal);
     signal.throwIfAborted();
   } catch (cause) {
-    await io.err(GOES_ON);
+    await io.err(CONTINUES_IN_BACKGROUND);
     throw new Error(
       `${reasonOf(cause)}; fix the cause, and if the project does not start then, repeat this command`,
       { cause },
@@ -197,7 +197,7 @@ function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): bool
 }
 
 /** Creates a project's images, containers and volumes in Docker, and opens the copies of its data. */
-async function prepare(writing: Writing): Promise<void> {
+async function prepare(writing: CopyingProject): Promise<void> {
   const folders = [...writing.managed, ...writing.seeded];
   await returnImages(writing.images, writing);
   const destinations = [...folders, ...await volumeDestinations({ ...writing, folders }, writing.signal)];
@@ -210,11 +210,11 @@ async function prepare(writing: Writing): Promise<void> {
  * the journal, and removes the applications. Returns the names of the volumes that were in use at the end.
  */
 async function migrateToDocker(
-  projects: readonly Writing[],
+  projects: readonly CopyingProject[],
   { journal, api, io, signal }: Run,
 ): Promise<Set<string>> {
   const migrations: MigrationToDocker[] = [];
-  const deployed: Writing[] = [];
+  const deployed: CopyingProject[] = [];
   for (const writing of projects) {
     const { application, project: { folder }, compose, options, copies } = writing;
     const destinations = copies.map(({ destination }) => destination);
@@ -273,18 +273,18 @@ async function migrateToDocker(
  * Rolls back a failed migration back to Docker by restarting the applications. If a removal has begun and is
  * unfinished, or the command was interrupted after it, leaves the rest to the cleanup process.
  */
-async function undo(projects: readonly Writing[], run: Run): Promise<void> {
+async function undo(projects: readonly CopyingProject[], run: Run): Promise<void> {
   const { journal, api, io, signal } = run;
   const { departures, stoppedServices } = journal.changes;
   const findAll = () =>
     Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
   // Restarting only some of the applications would split the site between Docker and the cluster.
-  if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(GOES_ON);
+  if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(CONTINUES_IN_BACKGROUND);
   await undoMigration(journal, run);
   const states = await findAll();
   const removed = stoppedServices.filter((_, at) => states[at] === undefined);
   const isRemoving = states.some((state) => state?.status === "removing") && departures.length > 0;
-  if (isRemoving || (removed.length > 0 && signal.aborted)) return await io.err(GOES_ON);
+  if (isRemoving || (removed.length > 0 && signal.aborted)) return await io.err(CONTINUES_IN_BACKGROUND);
   await journal.end("failed");
   for (const { application, copies, held, known } of projects) {
     for (const copy of copies) if (!isOutdated(copy, { known })) await copy.discard();
@@ -302,7 +302,7 @@ async function undo(projects: readonly Writing[], run: Run): Promise<void> {
 
 async function report(
   { destinations, released, recreates }: MigrationToDocker,
-  writing: Writing,
+  writing: CopyingProject,
 ): Promise<void> {
   const { application, known, inventory, compose, node, volumes, together, io } = writing;
   const written = new Set([

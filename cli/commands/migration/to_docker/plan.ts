@@ -21,16 +21,16 @@ import { LABEL } from "../docker/network_block.ts";
 import { mountedVolumes, selectedVolumes } from "../from_docker/present.ts";
 import { hostMountsOf } from "../../apps/mounts/home.ts";
 import { mountsOfOthers, requireNoSharers } from "../../apps/mounts/shared_volumes.ts";
-import { insist, textOf } from "../../apps/deployment/question.ts";
+import { confirmDespiteYes, textOf } from "../../apps/deployment/question.ts";
 import { requireStopped } from "./docker_project.ts";
 import { managedDirectories, seededMounts, seededPaths } from "./directories.ts";
 import { planImages, type ReturnedImage } from "./images.ts";
-import type { Leaving, SelectedProject } from "./leaving.ts";
+import type { ReturningProject, SelectedProject } from "./returning_project.ts";
 import { requirePorts } from "./ports.ts";
 import { strayEntries } from "./stray_entries.ts";
 
 /** A project to migrate back to Docker, with the directories and images that it gets back. */
-export interface Plan extends Leaving {
+export interface Plan extends ReturningProject {
   managed: Destination[];
   seeded: Destination[];
   images: ReturnedImage[];
@@ -53,7 +53,7 @@ export async function planProjects(selected: readonly SelectedProject[]): Promis
   }
   await requireNetworks(plans);
   await requirePorts(plans);
-  await confirmCuts(plans[0]);
+  await confirmBrokenConnections(plans[0]);
   await confirm(plans);
   return plans;
 }
@@ -62,7 +62,7 @@ export async function planProjects(selected: readonly SelectedProject[]): Promis
  * Throws if a volume is unreadable, has moved to another node, or is used by anything other than the
  * migrating applications.
  */
-export async function requireOwnVolumes(leaving: Leaving): Promise<void> {
+export async function requireOwnVolumes(leaving: ReturningProject): Promise<void> {
   const { together, volumes, root, api } = leaving;
   await requireNoSharers(await root.managedDirectories(), { ...leaving, except: together });
   const names = volumes.map(({ name }) => name);
@@ -138,7 +138,10 @@ async function requireNetworks(plans: readonly Plan[]): Promise<void> {
  * Plans the migration of one project back to Docker. `taken` names the volumes that earlier projects in the
  * same run already migrate.
  */
-async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly string[]): Promise<Plan> {
+async function planProject(
+  selected: Omit<ReturningProject, "volumes">,
+  taken: readonly string[],
+): Promise<Plan> {
   const { project, project: { application }, known, inventory, nodeId, root, api, io } = selected;
   const home = known.folders?.home ?? known.home;
   if (home !== undefined && home.nodeId !== nodeId) {
@@ -181,7 +184,7 @@ async function planProject(selected: Omit<Leaving, "volumes">, taken: readonly s
 }
 
 /** Reports whether an earlier run has removed the application, and has given Docker the data of all its volumes. */
-function isMigratedBack({ state, volumes, inventory }: Leaving): boolean {
+function isMigratedBack({ state, volumes, inventory }: ReturningProject): boolean {
   const isOutdated = (name: string) => inventory.some((each) => each.name === name && each.isOutdated);
   return state === undefined && volumes.length > 0 && volumes.every(({ name }) => isOutdated(name));
 }
@@ -190,7 +193,7 @@ function isMigratedBack({ state, volumes, inventory }: Leaving): boolean {
  * Returns the names of the shared volumes that other applications have migrated back to Docker, or migrate in
  * this run. Throws if the owner of such a volume stays in the cluster.
  */
-function returnedByOthers(leaving: Omit<Leaving, "volumes">): string[] {
+function returnedByOthers(leaving: Omit<ReturningProject, "volumes">): string[] {
   const { project, known, inventory, together } = leaving;
   const mounts = mountsOfOthers(leaving);
   const waiting = mounts.find(({ shared }) => !shared.isOutdated && !together.includes(shared.application))
@@ -212,7 +215,7 @@ function returnedByOthers(leaving: Omit<Leaving, "volumes">): string[] {
  * volumes that the Compose files mount.
  */
 async function requireWholeProject(
-  { project: { application }, known, state, volumes, io }: Leaving,
+  { project: { application }, known, state, volumes, io }: ReturningProject,
   mounted: readonly string[],
 ): Promise<void> {
   if (
@@ -236,7 +239,9 @@ async function requireWholeProject(
 }
 
 /** Throws if a volume's node is unreachable, or if two nodes have different volumes with the same name. */
-function requireReadable({ project: { application, folder }, known, inventory, volumes }: Leaving): void {
+function requireReadable(
+  { project: { application, folder }, known, inventory, volumes }: ReturningProject,
+): void {
   const taken = inventory.filter(({ name }) => volumes.some((each) => each.name === name));
   for (const [name, [{ node, mirrorNodes }, namesake]] of Map.groupBy(taken, ({ name }) => name)) {
     if (namesake !== undefined) {
@@ -260,7 +265,7 @@ function requireReadable({ project: { application, folder }, known, inventory, v
  * Asks for confirmation, even with `--yes`, if a running application that stays in the cluster shares a
  * network with a migrating one.
  */
-async function confirmCuts(leaving: Leaving): Promise<void> {
+async function confirmBrokenConnections(leaving: ReturningProject): Promise<void> {
   const { together, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return;
   const { states } = await api.client(ClusterService).list({});
@@ -280,7 +285,7 @@ async function confirmCuts(leaving: Leaving): Promise<void> {
     return `! "${application}" stays in the cluster, and will no longer reach "${peer}" on the network "${network}"`;
   });
   const flags = new Set(cuts.map(({ application }) => `--with ${application}`));
-  await insist(formatLines([...new Set(lines)]), {
+  await confirmDespiteYes(formatLines([...new Set(lines)]), {
     ...leaving,
     reason: "--yes does not confirm disconnecting another application",
     advice: `add ${[...flags].join(" ")} to migrate them together, or confirm in a terminal`,

@@ -22,7 +22,7 @@ import { parseSocket } from "../../../../runtime/network/probe/listening_sockets
 import { PROXY_USER } from "../../../../runtime/lib/processes.ts";
 import { formatLines } from "../../../output/mod.ts";
 import type { ComposeConfig } from "../docker/network_block.ts";
-import type { Leaving } from "./leaving.ts";
+import type { ReturningProject } from "./returning_project.ts";
 
 /**
  * How long to wait for the proxy to close the ports of a removed application, and how often to check, in
@@ -47,7 +47,7 @@ export interface TakenPort extends HostPorts {
 }
 
 /** Throws unless Docker can publish all ports of these projects once they have left the cluster. */
-export async function requirePorts(projects: readonly Leaving[]): Promise<void> {
+export async function requirePorts(projects: readonly ReturningProject[]): Promise<void> {
   const wanted = projects.flatMap(({ compose }) => compose ? wantedPorts(compose) : []);
   if (wanted.length === 0) return;
   const taken = [...await portsOfOthers(projects[0]), ...await listeningPorts({ withProxy: false })];
@@ -57,7 +57,10 @@ export async function requirePorts(projects: readonly Leaving[]): Promise<void> 
 }
 
 /** Waits until the proxy has closed the ports of removed applications. Prints a warning if a port stays in use. */
-export async function awaitFreePorts(projects: readonly Leaving[], signal: AbortSignal): Promise<void> {
+export async function awaitFreePorts(
+  projects: readonly ReturningProject[],
+  signal: AbortSignal,
+): Promise<void> {
   const [{ io }] = projects;
   const wanted = projects.flatMap(({ compose }) => compose ? wantedPorts(compose) : []);
   for (let waitedMs = 0; wanted.length > 0; waitedMs += POLL_MS) {
@@ -135,7 +138,7 @@ function collide(wanted: HostPorts, taken: TakenPort): boolean {
  * Returns the host ports of the applications and workloads that stay in the cluster. Every node opens these
  * ports, wherever the workloads run.
  */
-async function portsOfOthers({ together, api }: Leaving): Promise<TakenPort[]> {
+async function portsOfOthers({ together, api }: ReturningProject): Promise<TakenPort[]> {
   const { states } = await api.client(ClusterService).list({});
   return states.flatMap(({ workloads }) => workloads).flatMap((workload) => {
     const { id, sourceRequest: request } = workload;

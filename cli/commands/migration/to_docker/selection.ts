@@ -24,7 +24,7 @@ import { localEngine } from "../from_docker/survey.ts";
 import { knownDirectories } from "../../apps/mounts/known_directories.ts";
 import { rootAccess } from "../../apps/deployment/root.ts";
 import { readProject } from "../../apps/project/read_project.ts";
-import type { ProjectInDocker, SelectedProject } from "./leaving.ts";
+import type { ProjectInDocker, SelectedProject } from "./returning_project.ts";
 
 type Command = Pick<Deployment, "options" | "action" | "api" | "io">;
 

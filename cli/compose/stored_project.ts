@@ -35,7 +35,7 @@ interface Parts {
  * Returns the project files and command-line arguments that the cluster stores for the application read from
  * `input`.
  */
-export function keptProject(input: ComposeInput, parts: Parts): Project {
+export function storedProject(input: ComposeInput, parts: Parts): Project {
   const { folder, reaches, builds } = parts;
   const { environment } = input;
   const flags = (flag: string, values: readonly string[]) => values.flatMap((value) => [flag, value]);

@@ -38,7 +38,7 @@ export interface ProjectInDocker {
 }
 
 /** One project in a run of `down --to-docker`. */
-export interface Leaving extends SelectedProject {
+export interface ReturningProject extends SelectedProject {
   /** The cluster volumes whose data is migrated back with this project. */
   volumes: readonly Volume[];
   /** Names of all applications that this run migrates back to Docker, including this one. */
