@@ -26,7 +26,7 @@ export function checkNoTtl({ ttlSeconds }: VmSpawnRequest): void {
  * Returns a client's request unchanged. Throws `invalid` if it sets `expires_at_ms`, which only nodes may
  * set.
  */
-export function requireUnbegunTtl<Request extends Partial<VmSpawnRequest>>(request: Request): Request {
+export function requireNoExpiryTime<Request extends Partial<VmSpawnRequest>>(request: Request): Request {
   const { expiresAtMs } = request;
   if (expiresAtMs) throw invalid("expires_at_ms", String(expiresAtMs), "only nodes set it; use ttl_seconds");
   return request;

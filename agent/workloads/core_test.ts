@@ -4,7 +4,7 @@ import { isNearlyUsedUp, MAX_WORKLOADS } from "../spec/limits.ts";
 import { AdmissionLedger } from "./admission.ts";
 import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "../spec/restart_policy.ts";
 import { decodeLabels, encodeLabels, PAYLOAD_LABEL } from "./labels.ts";
-import { type Belief, reconcile } from "./reconcile.ts";
+import { type KnownState, reconcile } from "./reconcile.ts";
 import { planRoutes, publishedUrl, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
 import { parseSpawn, type ReplicaSpec } from "../spec/mod.ts";
@@ -174,7 +174,7 @@ function container(fields: Partial<ContainerInfo> = {}, labels = {}): ContainerI
     ...fields,
   };
 }
-const belief: Belief = { id: "c1", phase: "running", pid: 7, address: "10.0.0.2", isBusy: false };
+const belief: KnownState = { id: "c1", phase: "running", pid: 7, address: "10.0.0.2", isBusy: false };
 
 Deno.test("an adopted workload is pinned to its running image", () => {
   const imageDigest = `sha256:${"a".repeat(64)}`;
@@ -183,7 +183,7 @@ Deno.test("an adopted workload is pinned to its running image", () => {
   assert.equal(action.record.request.imageDigest, imageDigest);
 });
 
-const kinds = (containers: ContainerInfo[], beliefs: Belief[] = []) =>
+const kinds = (containers: ContainerInfo[], beliefs: KnownState[] = []) =>
   reconcile(containers, beliefs).map((action) => action.kind);
 
 Deno.test("the reconciler plans the actions for each difference", () => {

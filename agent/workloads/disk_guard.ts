@@ -47,7 +47,7 @@ interface Reading {
 }
 
 /** What a `DiskGuard` knows about one workload's disk usage. */
-interface Account {
+interface DiskUsageRecord {
   /** When the last measurement started, and the highest free amount seen since then. */
   since: Reading;
   /** The reading at the start of the measurement in progress, if there is one. */
@@ -78,7 +78,7 @@ interface Account {
  */
 export class DiskGuard {
   readonly #reserveOf: (total: number) => number;
-  readonly #accounts = new Map<string, Account>();
+  readonly #accounts = new Map<string, DiskUsageRecord>();
   #now?: Reading;
   #reserve = 0;
   /**
@@ -213,7 +213,7 @@ export class DiskGuard {
    * Returns a workload's share of the drop in free space. If its measurement is taking long, estimates the
    * share from its earlier growth rate.
    */
-  #shareOf(id: string, { since, measuring, rate, blame }: Account): number {
+  #shareOf(id: string, { since, measuring, rate, blame }: DiskUsageRecord): number {
     const { atMs } = this.#now!;
     if (blame !== undefined || measuring === undefined || atMs - measuring.atMs < PATIENCE_MS) {
       return blame ?? 0;

@@ -27,7 +27,7 @@ export const [DISK_POLL_MS, FAST_POLL_MS] = [1_000, 100];
  * How much a workload can write within {@linkcode DISK_POLL_MS} on a fast machine. With less headroom than
  * this, the disk is polled faster.
  */
-const REACH: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
+const MAX_WRITE_PER_POLL: DiskAmount = { bytes: 2 * 2 ** 30, inodes: 100_000 };
 /**
  * Interval between routine measurements of a workload's disk usage, in milliseconds: for a workload with a
  * disk limit, and for one without.
@@ -140,7 +140,7 @@ export class DiskWatch implements AsyncDisposable {
       }).then(() => {
         this.#polling = undefined;
         const isNear = this.#measured.size > 0 &&
-          this.#watched?.some(({ guard, resource }) => guard.headroom < REACH[resource]);
+          this.#watched?.some(({ guard, resource }) => guard.headroom < MAX_WRITE_PER_POLL[resource]);
         this.#schedule(
           isNear || this.#results.length > 0
             ? FAST_POLL_MS

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { EXPIRED, requireUnbegunTtl } from "../spec/ttl.ts";
+import { EXPIRED, requireNoExpiryTime } from "../spec/ttl.ts";
 import type { WorkloadManager } from "./manager.ts";
 import { drain, type FakeClock, request, settle, startManager, UNCHECKED_VOLUMES } from "./testing.ts";
 
@@ -107,5 +107,5 @@ Deno.test("what cannot be extended, and what is no time to live, is refused", as
   await manager.spawn(sandbox());
   await assert.rejects(manager.extend("box", 2 ** 32 - 1), { code: "invalid" });
   await assert.rejects(manager.spawn(request({ ttlSeconds: 2 ** 32 - 1 })), { code: "invalid" });
-  assert.throws(() => requireUnbegunTtl(sandbox({ expiresAtMs: 1n })), /only nodes set it/);
+  assert.throws(() => requireNoExpiryTime(sandbox({ expiresAtMs: 1n })), /only nodes set it/);
 });

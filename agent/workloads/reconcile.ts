@@ -3,7 +3,7 @@ import { decodeLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import type { Outcome } from "../spec/restart_policy.ts";
 
 /** The agent's view of a workload. */
-export interface Belief {
+export interface KnownState {
   id: string;
   phase: Phase;
   /** Process id of the latest known run; 0 for none. */
@@ -37,7 +37,7 @@ export type Action =
  * Compares containerd's containers with the agent's view. Returns the actions that correct the differences. Ignores containers of
  * other programs.
  */
-export function reconcile(containers: readonly ContainerInfo[], beliefs: readonly Belief[]): Action[] {
+export function reconcile(containers: readonly ContainerInfo[], beliefs: readonly KnownState[]): Action[] {
   const known = new Map(beliefs.map((belief) => [belief.id, belief]));
   const seen = new Set(containers.map((container) => container.id));
   const actions = containers.flatMap((container) => decide(container, known.get(container.id)) ?? []);
@@ -47,7 +47,7 @@ export function reconcile(containers: readonly ContainerInfo[], beliefs: readonl
   return actions;
 }
 
-function decide(container: ContainerInfo, belief: Belief | undefined): Action | undefined {
+function decide(container: ContainerInfo, belief: KnownState | undefined): Action | undefined {
   if (belief?.isBusy) return undefined;
   const { id } = container;
   const decoded = decodeLabels(container.labels);

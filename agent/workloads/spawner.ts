@@ -25,7 +25,7 @@ import { useImagePort } from "./image_port.ts";
 import { encodeLabels, encodeState, expiryLabels, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { checkSharing, filterLabels, rejoinNetworks, startJoined } from "./shared_namespaces.ts";
-import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
+import { requireVolumesNotMoving, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
@@ -115,7 +115,11 @@ export async function checkAdmission(
   await context.options.checkPlatform?.(request);
   // Ignore the resources of workloads that will be gone before this one starts: its older instance, and
   // conflicting workloads that are already stopping.
-  const ending = new Set([workloadId, ...replacedIds, ...endingNamesakes(context, spec).map(({ id }) => id)]);
+  const ending = new Set([
+    workloadId,
+    ...replacedIds,
+    ...stoppingConflicts(context, spec).map(({ id }) => id),
+  ]);
   const refusal = context.ledger.refusal(spec, ending);
   if (refusal !== undefined) throw refusal;
   return spec;
@@ -149,14 +153,14 @@ async function admit(
   await context.options.volumes.readDirectories?.require(request);
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
-  await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
+  await Promise.all(stoppingConflicts(context, spec).map((each) => stopWorkload(context, each)));
   checkRunning(context);
   const id = options.id ?? freshId(context);
   if (context.workloads.has(id)) {
     throw new RuntimeError("already-exists", `Cannot spawn workload "${id}": it is on this node already`);
   }
   // No await until the workload is recorded, so that concurrent spawns cannot both get the last resources.
-  requireStaying(context, volumeNames(spec.mounts));
+  requireVolumesNotMoving(context, volumeNames(spec.mounts));
   const admission = policies.admit(chosen.own, { ...spec, id });
   context.ledger.reserve(id, spec);
   const kept = withPolicy(request, chosen.policyJson);
@@ -407,7 +411,7 @@ export function spawnWarnings({ container }: Pick<Workload, "container">): strin
  * Returns the stopping workloads that conflict with a new workload, because they still occupy its name or slot, or one of its
  * domains or volumes.
  */
-function endingNamesakes(
+function stoppingConflicts(
   context: WorkloadContext,
   { name, domains, mounts, replica }: WorkloadSpec,
 ): Workload[] {

@@ -10,7 +10,7 @@ import type { HealthStatus } from "../spec/health_check.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import type { ReasonCode } from "../spec/state_reasons.ts";
 import type { WorkloadRecord } from "./labels.ts";
-import type { Belief, Phase } from "./reconcile.ts";
+import type { KnownState, Phase } from "./reconcile.ts";
 import type { Routable } from "./routes.ts";
 
 /** A workload event. `hypercore.v1.WorkloadEvent` lists the types. */
@@ -362,7 +362,7 @@ export class Workload {
   }
 
   /** Returns the agent's view of this workload, for a reconciliation. */
-  belief(isBusy: boolean): Belief {
+  belief(isBusy: boolean): KnownState {
     const { id, phase, container } = this;
     return { id, phase, pid: container?.pid ?? 0, address: container?.address, isBusy };
   }

@@ -35,7 +35,7 @@ export function usersOfAny({ workloads }: WorkloadContext, names: readonly strin
  * anything that a new workload wrote to it would be left behind. After the handover, starting a workload
  * would take the volume back, and so cancel a move whose old instance is already gone.
  */
-export function requireStaying({ workloads }: WorkloadContext, names: readonly string[]): void {
+export function requireVolumesNotMoving({ workloads }: WorkloadContext, names: readonly string[]): void {
   for (const { hold, record, stopFailures } of names.length > 0 ? workloads.values() : []) {
     // After a failed stop, the new node may be dead, so the handover must not keep blocking the volumes.
     const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
@@ -109,7 +109,7 @@ export class SlotVolumes {
     const { id, spec, record } = this.#workload;
     const mounts = slotMounts(spec.replica!.slotId, targets);
     const whole = { ...spec, mounts: [...spec.mounts, ...mounts] };
-    requireStaying(this.#context, mounts.map(({ name }) => name));
+    requireVolumesNotMoving(this.#context, mounts.map(({ name }) => name));
     ledger.change(id, whole);
     this.#workload.spec = whole;
     const acquired = await volumes.acquire(mounts, {

@@ -19,7 +19,7 @@ import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts"
 import { withDirectoryVolumes } from "../../spec/directory_volumes.ts";
 import { commonDirectory, pinnedDirectories } from "../../spec/directories.ts";
 import { mountName } from "../../spec/home/mount_sources.ts";
-import { requireUnbegunTtl } from "../../spec/ttl.ts";
+import { requireNoExpiryTime } from "../../spec/ttl.ts";
 import type { ChangeOptions } from "./changes/types.ts";
 import { contentKeyAfter, withKeyedNames } from "./changes/content_names.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
@@ -215,7 +215,7 @@ function jobRequest(
     commonDirectory(pinnedDirectories(template), pinnedDirectories(workload.sourceRequest!)) !== undefined
   );
   return {
-    ...requireUnbegunTtl(template),
+    ...requireNoExpiryTime(template),
     name: jobName({ application, service: service.name }, id),
     job: create(JobSchema, { attached: !isDetached, temporary: isTemporary, application }),
     node: template.node || (sharer?.nodeId ?? ""),

@@ -12,7 +12,7 @@ import { runRequest } from "./scheduler.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
-import { requireUnbegunTtl } from "../../spec/ttl.ts";
+import { requireNoExpiryTime } from "../../spec/ttl.ts";
 import { clientName } from "../../rpc/principal.ts";
 
 /** Maximum number of schedules in the cluster. */
@@ -47,7 +47,7 @@ async function createSchedule(
   const nextMs = times.next(createdAtMs);
   if (nextMs === undefined) throw invalid("cron", cron, "it is never due");
   const request = create(VmSpawnRequestSchema, {
-    ...requireUnbegunTtl(given),
+    ...requireNoExpiryTime(given),
     restart: given.restart || "no",
   });
   checkRequest(request);

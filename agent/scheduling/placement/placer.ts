@@ -32,7 +32,7 @@ import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";
 import type { ServiceGroups } from "../../spec/service_groups.ts";
-import { requireUnbegunTtl } from "../../spec/ttl.ts";
+import { requireNoExpiryTime } from "../../spec/ttl.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByDirectories } from "./directory_choice.ts";
 import type { DirectoryRecords } from "./directory_records.ts";
@@ -160,7 +160,7 @@ export class Placer {
     if (isScheduled) checkPinnedImage(given);
     else checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
-    const request = withNetworkOwner(this.#withLoadedImage(requireUnbegunTtl(given)), this.#options.core);
+    const request = withNetworkOwner(this.#withLoadedImage(requireNoExpiryTime(given)), this.#options.core);
     this.#options.checkMounts(request);
     if (dryRun) {
       await uniqueness.check(spec);

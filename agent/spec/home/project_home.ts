@@ -37,10 +37,10 @@ export interface HomeRequest {
  * node.
  */
 export function tokenProblem(home: ProjectHome, { isDeployed }: { isDeployed: boolean }): string {
-  return goHome(home) + (isDeployed ? ', or change an image with "hypercore update"' : "");
+  return runOnHomeNodeAdvice(home) + (isDeployed ? ', or change an image with "hypercore update"' : "");
 }
 
-function goHome({ folder, node }: ProjectHome): string {
+function runOnHomeNodeAdvice({ folder, node }: ProjectHome): string {
   return `its project directory is ${folder} on ${node}; run this there as root`;
 }
 
@@ -52,7 +52,7 @@ export function homeProblem(directories: AppFolders, request: HomeRequest): stri
   const { home } = directories;
   const { application, from, services, kept, isDeployed } = request;
   if (home === undefined) return undefined;
-  const reason = goHome(home);
+  const reason = runOnHomeNodeAdvice(home);
   const isSameNode = from?.nodeId === home.nodeId;
   if (isSameNode && from.folder === home.folder) return undefined;
   if (directories.volumes.length > 0) {

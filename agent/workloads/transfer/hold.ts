@@ -133,7 +133,7 @@ export function giveWorkload(
       await context.options.ballast?.makeSpace("removal");
       await context.options.volumes.handover.release(groupVolumes);
       const labels = givenLabels(successor.nodeId, groupVolumes);
-      await storeSurely(context, () => context.options.engine.setLabels(id, labels));
+      await storeUntilAnswered(context, () => context.options.engine.setLabels(id, labels));
       workload.record = { ...workload.record, givenTo: successor.nodeId, groupVolumes, isStopping: true };
     } catch (error) {
       for (const hold of holds) hold.isEnding = false;
@@ -157,7 +157,7 @@ export function giveWorkload(
  * Retries a write until containerd confirms or rejects it. If the result stayed unknown, this agent and a restarted one could
  * disagree about whether the workload was handed over.
  */
-async function storeSurely(context: WorkloadContext, write: () => Promise<void>): Promise<void> {
+async function storeUntilAnswered(context: WorkloadContext, write: () => Promise<void>): Promise<void> {
   await retry(write, {
     isRetryable: (error) =>
       error instanceof RuntimeError && UNANSWERED.includes(error.code) && !context.closing.signal.aborted,

@@ -50,7 +50,7 @@ export async function completeMove(
   // From here on, `signal` is ignored: only the former node and the volumes' voters decide the outcome of the move.
   let isGiven: boolean;
   try {
-    isGiven = await askPatiently(context, workload);
+    isGiven = await isGivenWithRetries(context, workload);
     if (isGiven) await complete(context, workload);
   } catch (cause) {
     decideLater(context, workload);
@@ -171,7 +171,7 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   workload.enter(workload.phase, workload.reason);
 }
 
-async function askPatiently(context: WorkloadContext, workload: Workload): Promise<boolean> {
+async function isGivenWithRetries(context: WorkloadContext, workload: Workload): Promise<boolean> {
   return await retry(() => isGiven(context, workload), {
     isRetryable: () => !context.closing.signal.aborted,
     maxAttempts: ASK_TIMES,
