@@ -43,7 +43,7 @@ interface Root extends ContainerRoot {
 }
 
 /**
- * Copies files from and to containers, with GNU tar on the host (`host_root.ts`, `ended_root.ts`) or in the
+ * Copies files from and to containers, with GNU tar on the host (`host_root.ts`, `stopped_root.ts`) or in the
  * container's virtual machine (`guest_root.ts`).
  */
 export class ContainerFiles implements FileAccess {

@@ -1,7 +1,7 @@
 /**
  * User namespaces, in which a container's root is an unprivileged user of the host ({@linkcode UserNamespaces}).
- * Each container gets its own host ids (`id_ranges.ts`), and ID-mapped mounts of its files (`second_mounts.ts`).
- * `mount_calls.ts` has the system calls for mounts and namespaces.
+ * Each container gets its own host ids (`id_ranges.ts`), and ID-mapped mounts of its files
+ * (`id_mapped_mounts.ts`). `mount_calls.ts` has the system calls for mounts and namespaces.
  */
 
 import { dirname } from "node:path";

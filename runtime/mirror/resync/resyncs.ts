@@ -1,6 +1,7 @@
 /**
- * Catch-ups of a mounted volume. The outdated mirror first gets each new write, and then the blocks that it lacks, so one pass suffices
- * under any writer. See docs/explanations/mirrors.md.
+ * Resyncs the mirrors of a mounted volume. The outdated mirror first starts to receive each new write, and
+ * then gets the blocks that it lacks, so one pass suffices even while the volume is being written. See
+ * docs/explanations/mirrors.md.
  *
  * ```text
  * back end: quorum ─┬─ copies in sync
@@ -9,7 +10,8 @@
  *                      backup job ────────┘
  * ```
  *
- * The branch reports each write as failed, and the quorum's threshold stays. So it can neither confirm a write nor fail one.
+ * The branch reports each write as failed, and the quorum's threshold stays the same. So the branch can
+ * neither acknowledge a write nor make it fail.
  *
  * @module
  */

@@ -1,13 +1,13 @@
 /**
- * The part of a snapshot that is in the front end, where it outlasts all back ends.
+ * The part of a snapshot that is in the front end, where it survives changes of the back end.
  *
  * ```text
  * slot → copy-before-write ─┬─ next slot, or the volume
  *                           └─ NBD → the snapshot's daemon
  * ```
  *
- * A slot is a `raw` node, because QEMU can exchange the child of such a node while it is in use. For that, QEMU 7.2 needs the graph
- * below it to be a tree.
+ * A slot is a `raw` block node, because QEMU can replace the child of such a node while it is in use. For
+ * that, QEMU 7.2 needs the graph below the node to be a tree.
  *
  * @module
  */

@@ -54,17 +54,14 @@ done
  * volume's data path. One signal then ends the snapshot and frees its space, without an agent and even if the
  * front end is blocked.
  *
- * A block must not be saved, and then overwritten, while it is being read from the live image. The
- * `copy-on-read` filter prevents that, because QEMU makes writes wait for that filter's reads. The filter
- * copies nothing, because the quorum below it reports all blocks as allocated.
- *
  * ```text
  * FUSE file → overlay for the replayed journal → copy-on-read ─┬→ quorum → overlay with the old blocks → the live image
  *                                          front end ─ NBD ────┘
  * ```
  *
- * A block must not be saved, and then overwritten, while it is being read from the live image. `copy-on-read` is there because QEMU makes
- * writes wait for the reads of that filter. It copies nothing, since a quorum reports all blocks as its own.
+ * A block must not be saved, and then overwritten, while it is being read from the live image. The
+ * `copy-on-read` filter prevents that, because QEMU makes writes wait for that filter's reads. The filter
+ * copies nothing, because the quorum below it reports all blocks as allocated.
  */
 export class SnapshotDisk {
   /** Path of the FUSE file. Do not read it before the snapshot is taken. */
