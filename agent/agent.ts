@@ -55,36 +55,52 @@ type NodeImages = Images & Pick<ImageStore, "ensure"> & AsyncDisposable;
 
 /** Options of {@linkcode runAgent} and {@linkcode openAgent} besides the configuration. */
 export interface AgentOptions {
-  /** Stops the agent on abort. */
+  /** Aborting this signal stops the agent. */
   signal: AbortSignal;
   log: Log;
   version: string;
   /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
   onReload?: (listener: () => void) => () => void;
-  /** For `runAgent`: called once the agent serves, and knows whether it can start containers. */
+  /** Called once the agent is serving and knows whether it can start containers. Only used by `runAgent`. */
   onReady?: () => Promise<void>;
-  /** Called with the reason why this node cannot start containers, or undefined if it can: at the start and after each change. */
+  /**
+   * Called at startup and after each change with the reason why this node cannot start containers, or with
+   * undefined if it can.
+   */
   onRuntimeResult?: (failure: string | undefined) => void;
-  /** Called if the node has joined a cluster although some of its ports are closed, with the effects and remedies. */
+  /**
+   * Called if the node has joined a cluster although some of its ports are closed. Each text describes an
+   * effect and its remedy.
+   */
   onJoinWarnings?: (texts: readonly string[]) => void;
-  /** For `runAgent`: reports whether `signal` has aborted because the machine shuts down. The workloads are then stopped too. */
+  /**
+   * Returns whether `signal` has aborted because the machine is shutting down, in which case the workloads
+   * are stopped too. Only used by `runAgent`.
+   */
   isMachineStopping?: () => Promise<boolean>;
-  /** Whether the agent is a systemd service, whose cgroup containerd and its shims must leave. */
+  /**
+   * Whether the agent runs as a systemd service. If so, containerd and its shims must be moved out of the
+   * service's cgroup.
+   */
   isService?: boolean;
-  /** For `openAgent`: called when the agent must stop, because the node has left the cluster or lost a name conflict. */
+  /**
+   * Called when the agent must stop, because the node has left the cluster or lost a name conflict. Only used
+   * by `openAgent`.
+   */
   stop?: () => void;
-  /** For `openAgent`: called when the agent must be opened again, because the node has a new subnet. */
+  /** Called when the agent must be restarted, because the node has a new subnet. Only used by `openAgent`. */
   restart?: () => void;
   /** Creates the image store; replaced in tests. */
   openImages?: (parts: OpenImagesOptions) => Promise<NodeImages>;
 }
 
 /**
- * Runs an agent until `signal` aborts or the node leaves the cluster. Its containers keep running afterwards, unless the
- * machine shuts down. Throws if the agent cannot start.
+ * Runs an agent until `signal` aborts or the node leaves the cluster. The agent's containers keep running
+ * afterwards, unless the machine is shutting down. Throws if the agent cannot start.
  */
 export async function runAgent(config: AgentConfig, options: AgentOptions): Promise<void> {
-  // This thread renews leases, votes and answers probes, so it goes before the programs that it starts.
+  // Give this thread scheduling priority over the programs that it starts, because it renews leases, votes
+  // and responds to probes.
   const slices = new TimeSlices();
   slices.prefer();
   try {
@@ -97,7 +113,7 @@ export async function runAgent(config: AgentConfig, options: AgentOptions): Prom
   }
 }
 
-/** Runs an agent until it must stop, or start again in another subnet. */
+/** Runs an agent until it must stop, or must restart with another subnet. */
 async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"stop" | "restart"> {
   const { signal } = options;
   const end = Promise.withResolvers<"stop" | "restart">();
@@ -129,7 +145,10 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   return "stop";
 }
 
-/** Starts an agent. Disposing of the returned node stops the agent, but neither its containers nor their proxy. */
+/**
+ * Starts an agent. Disposing of the returned node stops the agent, but leaves the containers and the proxy
+ * running.
+ */
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
@@ -177,7 +196,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log,
     }),
   );
-  proxy.open().catch(() => {}); // awaited after the runtime
+  proxy.open().catch(() => {}); // the error is thrown by the second `open` call, after the runtime has been opened
   const { engine, images, networks, check: runtimeCheck, processes, watchResolvers } = stack.use(
     await openRuntime<NodeImages>({
       ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
@@ -245,7 +264,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
   stack.use(watchResolvers());
-  // Awaited only after the node, whose background work would slow down the last step.
+  // Stop the garbage collection now, but wait for it only after the node has closed, because the node's
+  // background work would slow down its last step.
   stack.defer(afterNode.use(collectPeriodically(engine, log)).stop);
   if (config.insecure) log.warn("the API requires no token: every client that reaches it controls this node");
   log.info("ready", {
@@ -269,8 +289,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
 }
 
 /**
- * Stops the workloads and the proxy that an earlier agent left running, as for a shutdown of the machine. The next agent starts them again. Throws
- * if an agent runs, or if containerd cannot be started.
+ * Stops the workloads and the proxy that an earlier agent left running, as in a shutdown of the machine. The
+ * next agent starts them again. Throws if an agent is running, or if containerd cannot be started.
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
@@ -283,22 +303,32 @@ export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<
   }
 }
 
-/** Flushes and unmounts the mirrored volumes that an earlier agent has left, and closes its exports. */
+/**
+ * Flushes and unmounts the mirrored volumes that an earlier agent left mounted, and closes that agent's block
+ * exports.
+ */
 async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<void> {
   using blocks = new QemuBlockStore({ stateDir, log });
   using deadline = new AbortScope([], { timeoutMs: SHUTDOWN_FLUSH_MS });
   await Promise.all((await blocks.active()).map((id) => blocks.end(id, deadline.signal)));
 }
 
-/** Throws if the node has a new floating address or entry command that cannot work. Changes nothing. */
+/**
+ * Throws if the node is configured with a new floating address or ingress command that cannot work. Changes
+ * nothing.
+ */
 async function checkNewIngress({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
   if (entry === undefined) return;
-  // Only the states of its cluster tell a node whether a member has the address: see `Entry.start`.
+  // In a cluster, another member may legitimately hold the address. Only the cluster's states can tell, so
+  // that is checked when the ingress starts.
   const hasCluster = cluster.joins.length > 0 || await exists(`${dataDir}/${SECRETS_FILE}`);
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld: () => hasCluster });
 }
 
-/** If the node has a new subnet, ends the processes of its workloads and removes the former one from the machine. */
+/**
+ * If the node has a new subnet, stops the processes of its workloads and removes the previous subnet from the
+ * machine.
+ */
 async function leaveFormerSubnet(
   config: AgentConfig,
   options: AgentOptions & { ownSubnet: OwnSubnet },
@@ -339,7 +369,10 @@ function runtimeSettings(config: AgentConfig, subnets: MachineSubnets) {
   return { ...config, ...subnets, proxyHosts: config.proxyBindHosts, logLimits, openImages };
 }
 
-/** Each worker has a heap of its own, and a second one gains little on a machine with up to four CPUs. */
+/**
+ * Returns the default number of proxy workers. Each worker has its own heap, and a second worker gains little
+ * on a machine with up to four CPUs.
+ */
 function defaultProxyWorkers(): number {
   const cpus = navigator.hardwareConcurrency;
   return cpus <= 4 ? 1 : cpus;
@@ -348,10 +381,10 @@ function defaultProxyWorkers(): number {
 function proxySettings(config: AgentConfig) {
   return {
     bindHosts: config.proxyBindHosts,
-    // The proxy cannot read the limits of its cgroup.
+    // The agent chooses the number of workers, because the proxy cannot read the limits of its cgroup.
     workers: config.proxyWorkers || defaultProxyWorkers(),
     accessLog: config.accessLog && { hasQueries: config.accessLog.hasQueries },
-    // Deno raises the soft limit to the hard one.
+    // Pass this process's limit of open files, which Deno has raised from the soft limit to the hard limit.
     openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
   };
 }

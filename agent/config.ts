@@ -17,59 +17,86 @@ export interface AgentConfig {
   containerdNamespace: string;
   /** Listen address of the API for Connect, gRPC and gRPC-Web. */
   grpcBindAddr: HostPort;
-  /** Listen address of the plain HTTP API (compatible with the Go original), health checks and metrics. */
+  /**
+   * Listen address of the plain HTTP API (compatible with the upstream Go implementation), health checks and
+   * metrics.
+   */
   httpBindAddr: HostPort;
   /**
    * TLS certificate of both APIs. If absent, a self-signed certificate is used, or plain HTTP if both APIs listen on loopback or
    * `insecure` is set.
    */
   apiTls?: TlsFiles;
-  /** The flags that are also settings of the cluster. `NodeSettings` has the values that are in force. */
+  /** Values of the agent's flags that are also cluster settings. `NodeSettings` has the effective values. */
   settings: SettingValues;
   /** Certificate of the reverse proxy in front of the workloads; absent means plain HTTP. */
   proxyTls?: TlsFiles;
-  /** These two are as in {@linkcode AcmeConfig}. They hold for any authority, also that of the cluster. */
+  /**
+   * `acmeCaCerts` and `acmeDnsCommand` are the same as `caCerts` and `dnsCommand` in {@linkcode AcmeConfig}.
+   * They apply to any certificate authority, including one that is set for the whole cluster.
+   */
   acmeCaCerts?: string;
   acmeDnsCommand?: string;
   /** Local addresses on which the proxy listens for requests to workloads' host ports. */
   proxyBindHosts: readonly string[];
-  /** How clients find a live node; absent if this node has no part in that. */
+  /**
+   * Ingress configuration, which lets clients find a live node. Absent if this node takes no part in the
+   * ingress.
+   */
   entry?: IngressConfig;
-  /** Proxy threads; 0 means one for up to four CPUs, and otherwise one per CPU. */
+  /**
+   * Number of proxy threads. 0 means automatic: one thread on machines with up to four CPUs, and otherwise
+   * one per CPU.
+   */
   proxyWorkers: number;
   /** Access log of the proxy: its file, and whether query strings are logged. If absent, requests are not logged. */
   accessLog?: { file: string; hasQueries: boolean };
   /**
-   * Whether to disable the API token, and TLS outside loopback. On a node without a cluster's keys, it also disables join tokens and,
-   * unless a gossip key is given, gossip encryption.
+   * Whether to disable the API token, and to allow plain HTTP outside loopback. On a node without cluster
+   * keys, this also disables join tokens and, unless a gossip key is given, gossip encryption.
    */
   insecure: boolean;
-  /** API token; by default the one in the data directory, generated at the first start. */
+  /** API token. Defaults to the token in the data directory, which is generated at the first start. */
   token?: string;
   /** File with the node's Ed25519 key, generated at the first start; by default in the data directory. */
   identityFile?: string;
   cniPath: readonly string[];
-  /** Subnet of a cluster's first node, IPv4 CIDR; absent to choose one. A node that joins gets another one of this size: see `OwnSubnet`. */
+  /**
+   * Subnet of a cluster's first node, in IPv4 CIDR notation; chosen automatically if absent. A node that
+   * joins a cluster gets a different subnet of this size; see `OwnSubnet`.
+   */
   subnet?: string;
-  /** Network that becomes the cluster's pool of subnets, IPv4 CIDR; absent to leave the pool as it is. */
+  /**
+   * Network to set as the cluster's subnet pool, in IPv4 CIDR notation. If absent, the pool is left
+   * unchanged.
+   */
   subnetPool?: string;
-  /** Network of this node's virtual addresses, a /16 in CIDR notation; absent to keep it, take that of the cluster, or choose one. */
+  /**
+   * Network of this node's virtual addresses, a /16 in CIDR notation. If absent, the node keeps its current
+   * network, uses the cluster's, or chooses one.
+   */
   virtualNetwork?: string;
-  /** DNS servers for workloads that specify none; empty means those of the node. */
+  /** DNS servers for workloads that specify none. If empty, the node's own DNS servers are used. */
   dns?: readonly string[];
   /** Host directories that workloads may mount, including their subdirectories; none by default. */
   allowedMounts?: readonly string[];
   /** Host devices that workloads may use: device paths, directories of devices, and CDI names or kinds; none by default. */
   allowedDevices?: readonly string[];
-  /** Directories of CDI (Container Device Interface) specifications; those of the CDI standard by default. */
+  /**
+   * Directories with CDI (Container Device Interface) specifications. Defaults to the directories that the
+   * CDI standard defines.
+   */
   cdiDirs?: readonly string[];
   /** Whether to run workloads in user namespaces, on machines that support them; true by default. */
   hasUserNamespaces?: boolean;
-  /** Settings for virtual machines; those of the runtime by default. */
+  /** Settings for virtual machines. If absent, the runtime's defaults apply. */
   vm?: VmSettings;
-  /** Interval between two proofs of a running workload, milliseconds. */
+  /** Interval between two signed proofs of a running workload's resource use, in milliseconds. */
   proofIntervalMs: number;
-  /** Time for which this node must be well and in sync before applications return whose home it is, milliseconds. */
+  /**
+   * How long this node must be healthy and in sync before applications fail back to it as their home node, in
+   * milliseconds.
+   */
   failbackMs: number;
   /** Hosts of image registries that are accessed by plain HTTP, besides loopback. */
   insecureRegistries: readonly string[];
@@ -80,11 +107,14 @@ export interface AgentConfig {
    * the disk.
    */
   diskReserve: number;
-  /** Fraction that one workload may hold of the connection table's entries that all others leave free; 1 disables the check. */
+  /**
+   * Maximum fraction of the available connection tracking entries that one workload may use. Available
+   * entries are the entries that all other workloads leave free. 1 disables the check.
+   */
   connectionShare: number;
-  /** Fraction of the disk above which unused images are deleted, 0 to 1; 1 disables it. */
+  /** Disk usage above which unused images are deleted, as a fraction from 0 to 1. 1 disables the deletion. */
   imageDiskLimit: number;
-  /** Size at which a workload's log is rotated, bytes. */
+  /** Size at which a workload's log is rotated, in bytes. */
   logMaxBytes: number;
   /** Maximum number of rotated log files per workload, in addition to the current one. */
   logMaxFiles: number;
@@ -120,8 +150,8 @@ export interface ClusterConfig {
   /** Listen address for gossip and calls between nodes, UDP and TCP. */
   bind: HostPort;
   /**
-   * Address at which other nodes reach this one; by default `bind` or, if that is a wildcard address, this machine's private
-   * address.
+   * Address at which other nodes reach this node. Defaults to `bind` or, if that is a wildcard address, to
+   * this machine's private address.
    */
   advertise?: HostPort;
   /** Addresses of members through which this node joins the cluster: `host[:port]`, or names of SRV records. */
@@ -143,19 +173,22 @@ export interface ClusterConfig {
    */
   quorum: "any" | "majority";
   /**
-   * Whether nodes that run the Go original can join without enrolment. If so, every participant in gossip can publish states, and
-   * start and stop workloads.
+   * Whether nodes that run the upstream Go implementation can join without enrolment. If so, every
+   * participant in gossip can publish states, and start and stop workloads.
    */
   allowsOriginals: boolean;
   /** Whether to reject unsigned states of other nodes. */
   requireSigned: boolean;
 }
 
-/** The way in. Each address, and the program, has one holder among the nodes that are configured with it. */
+/**
+ * Ingress configuration. Each floating address is held by one of the nodes that are configured with it, and
+ * likewise only one node runs the command.
+ */
 export interface IngressConfig {
   /** Floating addresses, in the notation of RFC 5952. */
   addresses: readonly string[];
-  /** Absolute path of the program that points DNS records or a cloud's address at live nodes. */
+  /** Absolute path of the program that points DNS records, or a cloud provider's address, at live nodes. */
   command?: string;
 }
 
@@ -168,8 +201,8 @@ export interface AcmeConfig {
   /** External account binding (EAB): key id and HMAC key from the authority; `key` is base64url. */
   external?: { kid: string; key: string };
   /**
-   * Root certificates for HTTPS connections to a private certificate authority, PEM. They are trusted in addition to the default
-   * ones.
+   * Root certificates for HTTPS connections to a private certificate authority, in PEM format. They are
+   * trusted in addition to the default root certificates.
    */
   caCerts?: string;
   /** Program that creates the DNS records for DNS-01 challenges; absent to use HTTP-01 challenges. */

@@ -4,27 +4,35 @@ import type { AgentConfig } from "./config.ts";
 import type { Feature } from "./rpc/mod.ts";
 import type { NodeSettings } from "./settings/mod.ts";
 
-/** What every wing gets from its node. What a wing needs from other wings is in its own options. */
+/**
+ * What the node passes to every subsystem. A subsystem's dependencies on other subsystems are in its own
+ * options.
+ */
 export interface NodeContext {
   config: AgentConfig;
   settings: NodeSettings;
   nodeId: string;
   /** Version of the agent. */
   version: string;
-  /** Start of the node, before it restarts any workload; milliseconds since the epoch. */
+  /**
+   * Time at which the node started, before it restarted any workload, in milliseconds since the Unix epoch.
+   */
   startedMs: number;
-  /** Takes all that a wing opens. The wings share it, because their parts must close in the reverse order of the whole start. */
+  /**
+   * Owns everything that a subsystem opens. All subsystems share this stack, because their parts must close
+   * in the reverse order of the whole startup.
+   */
   stack: FeatureStack;
   registry: Registry;
   log: Log;
 }
 
-/** A stack of resources that also lists the features among them. */
+/** A disposable stack that also keeps a list of the features that were added to it. */
 export class FeatureStack extends AsyncDisposableStack {
-  /** In the order of their opening. */
+  /** The features, in the order in which they were opened. */
   readonly features: Feature[] = [];
 
-  /** Like `use`, and the node also starts the feature and serves its calls. */
+  /** Adds a feature to the stack, like `use`. The node also starts the feature and serves its API calls. */
   add<F extends Feature>(feature: F): F {
     this.features.push(feature);
     this.defer(() => feature[Symbol.asyncDispose]?.());

@@ -10,8 +10,8 @@ export interface AccessRule {
   /** Settings for the method's audit log entries; absent if its calls are not recorded. */
   recorded?: Recorded;
   /**
-   * Permits the call to clients whose token is limited to a {@linkcode Scope}; if absent, they cannot make it. The fields of their
-   * requests are checked in both cases, see {@linkcode ClientApi.fields}.
+   * Allows clients whose token is limited to a {@linkcode Scope} to make this call. If absent, such clients
+   * are denied. With either value, the request's fields are checked; see {@linkcode ClientApi.fields}.
    *
    * - `request`: the request names an object, which must be in the scope.
    * - `any`: the call concerns no workload, or its response is filtered.
@@ -25,7 +25,10 @@ export interface Recorded {
   fields: readonly string[];
   /** Records the call at its first response instead of at its end. Set for long-running calls, such as sessions. */
   isSession?: true;
-  /** Set for a unary call that lasts as long as its client likes. Like a stream, it gets an entry with the result `started` meanwhile. */
+  /**
+   * Set for a unary call that lasts for as long as the client wants. Like a stream, it gets an audit entry
+   * with the result `started` while it runs.
+   */
   isSlow?: true;
 }
 
@@ -34,24 +37,39 @@ export interface MethodRule<Response = Message> extends AccessRule {
   /** Returns the part of a unary response that a client with a scope may see. */
   filter?(response: Response, scope: Scope): Response;
   /**
-   * Set if the call succeeds without a majority, although the other side of a partition can change the same thing, and only one
-   * change wins. The client then gets a warning.
+   * Set if the call succeeds without a majority, although a conflicting change on the other side of a
+   * partition could later override it. The client then gets a warning.
    */
   isOverridable?: true;
-  /** Set if the call adds data to the node, and is refused while its disk is full: the action for the error, such as "deploy". */
+  /**
+   * Set if the call adds data to the node, and must be rejected while the node's disk is full. The value is
+   * the action for the error message, such as "deploy".
+   */
   stores?: string;
-  /** Set if the call frees space, but first writes to containerd's database or the records, for which the node makes room. */
+  /**
+   * Set if the call frees disk space, but must first write to containerd's database or the records. On a full
+   * disk, the node frees a little space for that write.
+   */
   freesSpace?: true;
-  /** Set if the call reaches into the workload in its field `id`. If that has host privileges, it needs the role `admin`. */
+  /**
+   * Set if the call gives access to the inside of the workload named in the field `id`. If that workload has
+   * host privileges, the call needs the role `admin`.
+   */
   entersWorkload?: true;
-  /** For a streaming method: the call to which a client is sent that uses plain JSON, such as `GET /logs?id=NAME`. */
+  /**
+   * For a streaming method, the alternative to suggest to a client that calls it with plain JSON, such as
+   * `GET /logs?id=NAME`.
+   */
   instead?: string;
 }
 
-/** Rule of a call that changes nothing and that every token without a scope may make. */
+/** Access rule for a read-only call that every token without a scope may make. */
 export const READ: AccessRule = { role: "read" };
 
-/** Returns the rule of a call that needs `role` and is recorded with these fields. Tokens with a scope cannot make it. */
+/**
+ * Returns the access rule for a call that needs `role`, and is recorded in the audit log with these request
+ * fields. Tokens with a scope cannot make such a call.
+ */
 export function changes(role: Role, ...fields: string[]): AccessRule {
   return { role, recorded: { fields } };
 }
@@ -67,7 +85,7 @@ export interface ClientApi<S extends DescService = DescService> {
   fields: FieldRules;
 }
 
-/** Declares a service for clients. It does not compile if a method has no rule. */
+/** Declares a service for clients. The call fails to compile if a method has no access rule. */
 export function clientApi<S extends DescService>(
   service: S,
   { methods, access, fields = [] }: Pick<ClientApi<S>, "methods" | "access"> & { fields?: FieldRules },

@@ -4,7 +4,7 @@ import { Semaphore } from "../../runtime/lib/locks.ts";
 /** Maximum number of concurrent calls to nodes. */
 const MAX_ASKED = 16;
 
-/** A node as the cluster's core lists it, see `NodeSummary`. */
+/** A node as the cluster core lists it; see `NodeSummary`. */
 export interface KnownNode {
   id: string;
   name: string;
@@ -14,8 +14,9 @@ export interface KnownNode {
 }
 
 /**
- * Calls `ask` concurrently for all live nodes that match `isWanted`. This node is included; nodes that run the original Go
- * implementation are skipped. Returns the error messages of failed calls by node name. Rejects only if `signal` aborts.
+ * Calls `ask` concurrently for all live nodes that match `isWanted`. Includes the local node, and skips nodes
+ * that run the upstream Go implementation. Returns the error messages of failed calls by node name. Rejects
+ * only if `signal` aborts.
  */
 export async function askNodes<Node extends KnownNode>(
   core: { nodes(): readonly Node[] },

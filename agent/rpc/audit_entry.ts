@@ -3,24 +3,33 @@ import { Buffer } from "node:buffer";
 /** Sink for audit log entries. */
 export interface Audit {
   record(entry: NewEntry): void;
-  /** Records a refused call. Equal ones are aggregated. */
+  /** Records a refused call. Identical refusals are aggregated into one entry. */
   refused(entry: NewEntry): void;
 }
 
 /** Entry of the audit log for a call. */
 export interface AuditEntry {
   atMs: number;
-  /** Name of the client; `node/ID` if a node made the call on its own behalf; `-` for refused tokens and trims. */
+  /**
+   * Name of the client. `node/ID` if a node made the call on its own behalf, and `-` for rejected tokens and
+   * for entries about trimming the log.
+   */
   who: string;
   /** Id of the node that forwarded the client's call. */
   via?: string;
-  /** IP address of the caller; `gossip` for a gossip query from a node that runs the original Go implementation. */
+  /**
+   * IP address of the caller; `gossip` for a gossip query from a node that runs the upstream Go
+   * implementation.
+   */
   from: string;
-  /** Method, see `callName`, or HTTP path. */
+  /** Name of the method (see `callName`), or the HTTP path. */
   call: string;
   /** Id or name of the workload, volume or other object of the call. */
   object?: string;
-  /** `ok`, `started`, `named`, an error code, `rate_limited`, or the HTTP status of a failed request. */
+  /**
+   * Outcome of the call: `ok`, `started`, `named`, an error code, `rate_limited`, or the HTTP status of a
+   * failed request.
+   */
   result: string;
   /** Signature header of a signed command from another node; see `agent/trust/beacon/signed_command.ts`. */
   signed?: string;
@@ -28,10 +37,10 @@ export interface AuditEntry {
   count?: number;
 }
 
-/** An entry before it gets its time. */
+/** An audit entry without its timestamp, which the log adds. */
 export type NewEntry = Omit<AuditEntry, "atMs">;
 
-/** Maximum size of a text field of an entry in the file, bytes. Longer texts are truncated. */
+/** Maximum size of a text field of an entry in the audit log file, in bytes. Longer texts are truncated. */
 export const MAX_AUDIT_TEXT = 160;
 
 /** Value of {@linkcode AuditEntry.who} for entries without a client. */
@@ -47,13 +56,16 @@ export const REFUSED = {
 /** Value of {@linkcode AuditEntry.result} for a stream that has not ended yet. */
 export const STARTED = "started";
 
-/** Value of {@linkcode AuditEntry.result} for a name that a call has given to an image. One call can give many. */
+/**
+ * Value of {@linkcode AuditEntry.result} for an entry that records a name given to an image. One call can
+ * produce many such entries.
+ */
 export const NAMED = "named";
 
 /** Value of {@linkcode AuditEntry.from} for gossip queries. */
 export const GOSSIP = "gossip";
 
-/** Returns an entry without empty texts, and with the others truncated. */
+/** Returns a copy of an entry without empty fields, and with all texts truncated. */
 export function truncated(entry: NewEntry): NewEntry {
   const fields = Object.entries(entry).filter(([, value]) => value !== undefined && value !== "");
   return Object.fromEntries(
@@ -80,9 +92,11 @@ export function parseEntry(line: string): AuditEntry | undefined {
 }
 
 /**
- * Returns to whom an entry is attributed when a full log is trimmed (see `fairShare`). The party is the client or, for a forwarded
- * call, the forwarding node, which could invent names of clients to get a larger share. Within a party, each client has one group for
- * the results of its accepted calls, of which the limits of a token allow few, and one for the other entries.
+ * Returns whose share an entry counts toward when a full audit log is trimmed (see `fairShare`).
+ *
+ * The party is the client or, for a forwarded call, the forwarding node, which could otherwise invent client
+ * names to get a larger share. Within a party, each client has two groups. One contains the results of the
+ * client's accepted calls, which the token's rate limit keeps few. The other contains all remaining entries.
  */
 export function accountOf({ who, via, from, result }: NewEntry): { party: string; group: string } {
   const group = [STARTED, NAMED, ...Object.values(REFUSED)].includes(result) ? `${who} other` : who;

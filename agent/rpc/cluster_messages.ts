@@ -16,8 +16,8 @@ import {
 import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /**
- * Wraps a message in a `ClusterMessage`, the envelope of gossip queries and responses, and encodes it. The original agent, written
- * in Go, uses the same format.
+ * Wraps a message in a `ClusterMessage`, the envelope of gossip queries and responses, and encodes it. The
+ * upstream Go implementation uses the same format.
  */
 export function encodeClusterMessage<S extends DescMessage>(
   event: ClusterEvent,
@@ -36,11 +36,11 @@ export function packMessage(message: ClusterMessage): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Maximum payload of a response to a gossip query, bytes. Serf limits the whole packet, with the responder's name and other
- * fields, to 1 KiB. A longer response is truncated.
+ * Maximum payload of a response to a gossip query, in bytes. Serf limits the whole packet, with the
+ * responder's name and other fields, to 1 KiB. A longer response is truncated.
  */
 export const MAX_ANSWER_BYTES = 800;
-/** Maximum size of the text in an error response, bytes. */
+/** Maximum size of the text in an error response, in bytes. */
 export const MAX_REFUSAL_BYTES = 512;
 
 /** Truncates a text to at most `maxBytes` of UTF-8. A truncated text ends with `…`. */

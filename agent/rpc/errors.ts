@@ -34,14 +34,15 @@ export function toConnectError(error: unknown, log: Log): ConnectError {
     const tag = tagOf(error);
     return new ConnectError(error.message, CODES[error.code], tag && { [ERROR_TAG_HEADER]: tag });
   }
-  // Node's streams throw an error of this name that is no DOMException.
+  // Match by name, because Node's streams throw an AbortError that is not a DOMException.
   if (error instanceof Error && error.name === "AbortError") {
     return new ConnectError("Cannot go on: canceled", Code.Canceled);
   }
   if (error instanceof DOMException && error.name === "TimeoutError") {
     return new ConnectError("Cannot go on: timed out", Code.DeadlineExceeded);
   }
-  // The caller has gone away while it was still sending, or before the end of a streamed response.
+  // These codes mean that the caller disconnected while it was still sending, or before the end of a streamed
+  // response.
   const { code } = (error ?? {}) as { code?: unknown };
   if (code === "ERR_STREAM_PREMATURE_CLOSE" || code === "ERR_HTTP2_INVALID_STREAM") {
     return new ConnectError("Cannot go on: the connection was closed", Code.Unavailable);

@@ -33,7 +33,10 @@ export function fieldsOf(message: unknown): Record<string, unknown> {
   return (request?.case === "start" ? request.value : message) as Record<string, unknown>;
 }
 
-/** Yields a stream again after its first message was read: `first`, which may have been changed, and then the rest. */
+/**
+ * Reassembles a stream whose first message was already read. Yields `first`, which may have been modified,
+ * and then the rest.
+ */
 export async function* withFirst<T>(first: T, rest: AsyncIterator<T>): AsyncGenerator<T> {
   yield first;
   for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;

@@ -1,7 +1,7 @@
 /**
- * What all features share to serve calls: the shape of a feature, access rules, scopes, the calling client, errors and metrics.
- * A feature's mod.ts returns a {@linkcode Feature}, its wing adds that to the node, and agent/api/mod.ts serves its calls.
- * Nothing here knows a particular feature.
+ * Shared building blocks for serving API calls: the `Feature` interface, access rules, scopes, the calling
+ * client, errors and metrics. A feature's mod.ts returns a {@linkcode Feature}, the feature's subsystem adds
+ * it to the node, and agent/api/mod.ts serves its calls. Nothing here depends on a particular feature.
  */
 
 import type { ClientApi, PeerApi } from "./access.ts";
@@ -11,13 +11,17 @@ export interface Feature extends Partial<AsyncDisposable> {
   readonly clientApis?: readonly ClientApi[];
   readonly peerApis?: readonly PeerApi[];
   readonly recordKinds?: RecordKinds;
-  /** Starts the background work. Called once the node has the states and records of the others, before it serves clients. */
+  /**
+   * Starts the feature's background work. Called once the node has the other nodes' states and records, and
+   * before it serves clients.
+   */
   start?(): void | Promise<void>;
 }
 
 /**
- * Describes a feature's records to operators after a revocation, by the first part of their key or by the whole key. `name` is the
- * rest of the key. A function may throw if the value is damaged.
+ * Functions that describe a feature's records to operators after a revocation. They are keyed by the first
+ * segment of the record key, or by the whole key. `name` is the rest of the key. A function may throw if the
+ * value is damaged.
  */
 export type RecordKinds = Readonly<
   Record<string, (record: { key: string; name: string; value: Uint8Array }) => Partial<RecordSubject>>
@@ -25,12 +29,21 @@ export type RecordKinds = Readonly<
 
 /** A record as operators see it after a revocation. */
 export interface RecordSubject {
-  /** The key, or for an image its name. All records of an application have the subject `app/NAME`. */
+  /**
+   * The record's key, or for an image the image's name. All records of an application have the subject
+   * `app/NAME`.
+   */
   subject: string;
-  /** What the record does. Never has a secret. */
+  /** What the record does. Never contains a secret. */
   detail: string;
-  /** How to replace its secret; absent if it has none, or one that is useless outside the cluster. */
+  /**
+   * How to replace the secret in the record. Absent if the record has no secret, or if the secret is useless
+   * outside the cluster.
+   */
   remedy?: string;
-  /** Why the record must be replaced instead of discarded, with the way to do that; absent if it can be discarded. */
+  /**
+   * Why the record must be replaced instead of discarded, and how to replace it. Absent if it can be
+   * discarded.
+   */
   discardRefusal?: string;
 }

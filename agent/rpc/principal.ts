@@ -12,11 +12,14 @@ export interface Principal {
   role: Role;
   /** Names of the applications and workloads that the client may use, see `Scope`. If absent, the client may use all workloads. */
   scope?: string;
-  /** Domains, ports and images that the workloads of the scope may have; none if absent. */
+  /** Domains, ports and images that the workloads in the scope may use. If absent, none are granted. */
   grants?: Grants;
 }
 
-/** What the workloads of a token with a scope may use besides the names in it. See `ApiToken` in token.proto. */
+/**
+ * What the workloads of a scoped token may use in addition to the names in the scope. See `ApiToken` in
+ * token.proto.
+ */
 export interface Grants {
   domains: string[];
   ports: string[];
@@ -38,14 +41,18 @@ export function hasRole({ role }: Principal, needed: Role): boolean {
 }
 
 /**
- * Reports whether a client is root on this node: nobody else can read the token in the data directory, and no other node accepts it.
- * Without a client, a member acts, which may do as much.
+ * Returns whether a client is root on this node. Only root can read the token in the data directory, and no
+ * other node accepts that token. An undefined client means that another member is calling, which has the same
+ * rights.
  */
 export function isRoot(client: Principal | undefined): boolean {
   return client === undefined || client === LOCAL || client === ANYONE;
 }
 
-/** Reports whether a client has the role `admin`, or a member acts. */
+/**
+ * Returns whether a client has the role `admin`. Also true for an undefined client, which means that another
+ * member is calling.
+ */
 export function isAdmin(client: Principal | undefined): boolean {
   return client === undefined || hasRole(client, "admin");
 }
@@ -53,13 +60,13 @@ export function isAdmin(client: Principal | undefined): boolean {
 /** Client of a call. */
 export interface ApiClient {
   principal: Principal;
-  /** IP address. */
+  /** IP address of the client. */
   host: string;
-  /** Absent if the client may use all workloads. */
+  /** The scope to which the client's token is limited. Absent if the client may use all workloads. */
   scope?: Scope;
 }
 
-/** Context key of {@linkcode ApiClient}; set on calls from clients, not on those from other nodes. */
+/** Context key of {@linkcode ApiClient}. Set on calls from clients, but not on calls from other nodes. */
 export const CLIENT = createContextKey<ApiClient | undefined>(undefined, { description: "calling client" });
 
 /** Returns the name of a call's client. It is sent with forwarded calls, for the audit logs of other nodes. */
@@ -67,7 +74,7 @@ export function clientName(context: Pick<HandlerContext, "values">): string | un
   return context.values.get(CLIENT)?.principal.name;
 }
 
-/** Returns a call's client; undefined if another node calls. */
+/** Returns a call's client; undefined if the caller is another node. */
 export function principalOf(context: Pick<HandlerContext, "values">): Principal | undefined {
   return context.values.get(CLIENT)?.principal;
 }
@@ -77,20 +84,27 @@ export function scopeOf(context: Pick<HandlerContext, "values">): Scope | undefi
   return context.values.get(CLIENT)?.scope;
 }
 
-/** Returns the options with which a client's call is forwarded to another node. It takes as long as the client waits. */
+/**
+ * Returns the options for forwarding a client's call to another node. The forwarded call has no deadline, and
+ * lasts for as long as the client waits.
+ */
 export function forwarded(context: Pick<HandlerContext, "values" | "signal">): CallOptions {
   return { signal: context.signal, timeoutMs: 0, headers: onBehalfOf(clientName(context)) };
 }
 
 /**
- * Returns the name of the token for whose share of `Slots` a call counts, also if another node has forwarded it. Undefined for
- * the token in a data directory and for a node's own calls, which may take all slots.
+ * Returns the name of the token whose share of `Slots` (a concurrency limit) a call counts toward, even if
+ * another node has forwarded the call. Returns undefined for the token in a data directory and for a node's
+ * own calls, which may use all slots.
  */
 export function slotHolder(context: Pick<HandlerContext, "values" | "requestHeader">): string | undefined {
   return holderOf(clientName(context) ?? clientOfCall(context.requestHeader));
 }
 
-/** Like {@linkcode slotHolder}, for the name of a client. */
+/**
+ * Returns the name under which a client's use of `Slots` is counted; undefined for clients that may use all
+ * slots.
+ */
 export function holderOf(name: string | undefined): string | undefined {
   return name === LOCAL.name || name === ANYONE.name ? undefined : name;
 }

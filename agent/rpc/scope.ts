@@ -10,15 +10,19 @@ import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 
 /**
- * Restricts a client to the workloads in its token's scope. The scope "web" includes only that name, and "web-*" the names "web-…". The methods
- * `require…` throw `denied`. Implemented by `TokenScope` in agent/api/scope.ts.
+ * Restricts a client to the workloads in its token's scope. The scope "web" includes only that name, and
+ * "web-*" includes all names that start with "web-". The `require…` methods throw `denied`. Implemented by
+ * `TokenScope` in agent/api/scope.ts.
  */
 export interface Scope {
   /** The scope as `token list` shows it, such as "web,web-*". */
   readonly name: string;
   /** Reports whether the scope includes the name of an application, or of a workload that belongs to no application. */
   covers(name: string): boolean;
-  /** Like {@linkcode covers}, for the listed name of any workload. Replicas and the jobs of `run SERVICE` belong to their application. */
+  /**
+   * Returns whether the scope includes a workload, given its listed name. Replicas and the jobs of `run
+   * SERVICE` are checked by the name of their application.
+   */
   coversWorkload(name: string): boolean;
   /**
    * Returns the id of a workload in the scope. The name of a removed workload is returned unchanged, because its log can still be
@@ -29,39 +33,56 @@ export interface Scope {
   includes(id: string): boolean;
   /** Filters a list of workloads by the scope. */
   list(all: NodesStateResponse): NodesStateResponse;
-  /** Checks the name of a workload or application. `action` is a verb phrase for the error, such as "spawn workload". */
+  /**
+   * Throws `denied` unless the name of a workload or application is in the scope. `action` is a verb phrase
+   * for the error, such as "spawn workload".
+   */
   requireName(action: string, name: string): void;
-  /** Reports whether a volume, network or secret is in the scope. Those of an application begin with its name and `_` or `.`. */
+  /**
+   * Returns whether a volume, network or secret is in the scope. The name of an application's resource starts
+   * with the application's name, followed by `_` or `.`.
+   */
   owns(name: string): boolean;
-  /** Checks the name of a volume, network or secret. */
+  /** Throws `denied` unless the name of a volume, network or secret is in the scope. */
   requireResource(kind: "volume" | "network" | "secret", name: string): void;
   /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */
   requireImage(text: string): void;
-  /** Checks the domains of a request. Ignores malformed ones, with which no workload starts. */
+  /**
+   * Throws `denied` unless the token may use all domains of a request. Ignores malformed domains, because no
+   * workload can start with them.
+   */
   requireDomains(request: Pick<VmSpawnRequest, "domains">): void;
-  /** Checks a host port. `isShared` is true for an HTTP port that other workloads can have too. */
+  /**
+   * Throws `denied` unless the token may use a host port. `isShared` is true for an HTTP port that other
+   * workloads can use too.
+   */
   requirePort(port: number, options: { isShared: boolean }): void;
 }
 
 /**
- * What a field means for a token with a scope:
+ * How a request field is checked for a token with a scope:
  *
- * - `free`: any value concerns only the caller's own workloads or response. Policies limit resources.
- * - `nested`: it contains messages, whose fields have rules too.
- * - `refused`: it must not be set.
- * - a function, which throws if the field exceeds the scope, and may rewrite it. It is also called if the field is not set.
+ * - `free`: any value is allowed, because it affects only the caller's own workloads or response. Policies
+ *   limit resources.
+ * - `nested`: the field contains messages, whose fields have their own rules.
+ * - `refused`: the field must not be set.
+ * - a function, which throws if the field exceeds the scope, and may rewrite the field. It is called even if
+ *   the field is not set.
  */
 type Rule<M> = "free" | "nested" | "refused" | ((message: M, scope: Scope, isNested: boolean) => void);
 
-/** Rules by the names of fields in TypeScript. */
+/** Rules for the fields of one message, keyed by the fields' TypeScript names. */
 export type Rules<M> = Readonly<Record<string, Rule<M>>>;
 
-/** Rules for the fields of several messages, see {@linkcode rules}. tests/cluster/access_test.ts fails for a field without one. */
+/**
+ * Rules for the fields of several messages; see {@linkcode rules}. tests/cluster/access_test.ts fails if a
+ * field has no rule.
+ */
 export type FieldRules = readonly { typeName: string; rules: Rules<never> }[];
 
 /**
- * Applies field rules to a request, in which names of workloads become ids. Throws `denied` or `not-found` if it exceeds
- * the scope. Fields that have the same value in `present` are not checked.
+ * Applies field rules to a request, and replaces workload names in it with ids. Throws `denied` or
+ * `not-found` if the request exceeds the scope. Fields that have the same value in `present` are not checked.
  */
 export function limitRequest(
   message: Message,
@@ -73,7 +94,8 @@ export function limitRequest(
     present?: Message;
   },
 ): void {
-  // A node of a later version would act on a field that this one only passes on.
+  // Reject unknown fields. This node would pass them on unchecked, and a node with a newer version would act
+  // on them.
   const unknown = message.$unknown?.[0];
   if (unknown !== undefined) {
     throw denied("set field", `${schema.name}.${unknown.no}`, "only fields that the agent knows are allowed");
@@ -105,7 +127,10 @@ export function all(rule: "free" | "nested" | "refused", names: string): Rules<u
   return Object.fromEntries(names.split(" ").map((name) => [name, rule]));
 }
 
-/** Rule for a field `id` with the id or name of a workload, which must be in the scope. A name becomes the id. */
+/**
+ * Rule for a field `id` with the id or name of a workload, which must be in the scope. A name is replaced
+ * with the workload's id.
+ */
 export function ownWorkload(request: { id: string }, scope: Scope): void {
   request.id = scope.workload(request.id);
 }
@@ -115,7 +140,7 @@ export function ownApplication(request: { application: string }, scope: Scope): 
   scope.requireName("use application", request.application);
 }
 
-/** Returns a name in a scope for messages, such as "web" or "web-NAME". */
+/** Returns an example of a name within a scope, for messages, such as "web" or "web-NAME". */
 export function exampleName({ name }: Pick<Scope, "name">): string {
   return name.split(",")[0].replace("*", "NAME");
 }
@@ -133,7 +158,7 @@ export function* allMessages(message: Message, schema: DescMessage): Generator<M
   }
 }
 
-/** Returns the messages that a set field contains. */
+/** Returns the messages contained in a field. The field must be set. */
 function messagesIn(message: Message, field: DescField): Message[] {
   if (field.message === undefined) return [];
   const values = message as unknown as Record<string, never>;

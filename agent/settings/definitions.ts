@@ -4,11 +4,14 @@ import { isHostName } from "../../runtime/lib/hosts.ts";
 import type { SettingName } from "../config.ts";
 import { parseNetwork } from "../proxy/routing/forwarded.ts";
 
-/** Base domain of a node that has no other: a reserved one (RFC 2606), which no cluster can own. */
+/** Default base domain. It is a reserved domain (RFC 2606), which no cluster can own. */
 export const DEFAULT_BASE_URL = "example.com";
-/** Base domain that `hypercore install` gives each node. Unlike any other value of a flag, it yields to the cluster's setting. */
+/**
+ * Base domain that `hypercore install` configures on each node. Unlike any other flag value, this one does
+ * not override the cluster's setting.
+ */
 export const INSTALLED_BASE_URL = "localhost";
-/** Maximum of `hsts`: two years, in seconds. */
+/** Maximum value of the setting `hsts`: two years, in seconds. */
 export const MAX_HSTS_SECONDS = 2 * 366 * 86_400;
 
 /** ACME directory URLs of well-known certificate authorities, by name. */
@@ -22,7 +25,7 @@ const UNITS: Readonly<Record<string, number>> = { d: 86_400, h: 3_600, m: 60, s:
 interface Definition {
   /** Returns a value in its canonical form. Throws an Error with the reason if it is invalid. */
   parse(text: string): string;
-  /** Whether it can have several values. */
+  /** Whether the setting can have several values. */
   isList?: true;
 }
 
@@ -42,26 +45,32 @@ export function isSettingName(text: string): text is SettingName {
   return Object.hasOwn(SETTINGS, text);
 }
 
-/** Returns the directory URL for a value of `acme`. */
+/** Returns the ACME directory URL for a value of the setting `acme`. */
 export function directoryOf(authority: string): string {
   return Object.hasOwn(AUTHORITIES, authority) ? AUTHORITIES[authority] : authority;
 }
 
-/** Splits a value of `acme-eab`. Throws an Error, which does not contain the value, if it is invalid. */
+/**
+ * Splits a value of the setting `acme-eab` into key id and key. Throws an Error, which does not contain the
+ * value, if the value is invalid.
+ */
 export function accountBindingOf(text: string): { kid: string; key: string } {
   const [, kid, key] = /^(.+):([\w-]+)=*$/.exec(text) ?? [];
   if (key === undefined) throw new Error("must be KID:KEY as given by the authority, or @file");
   return { kid, key };
 }
 
-/** Splits a value of `registry-mirror`. */
+/** Splits a value of the setting `registry-mirror` into the registry's host and the mirror's URL. */
 export function mirrorOf(text: string): { registry: string; url: string } {
   const equals = text.indexOf("=");
   if (equals < 1) throw new Error(`"${text}" is not HOST=URL, such as docker.io=https://mirror.example.org`);
   return { registry: text.slice(0, equals), url: text.slice(equals + 1) };
 }
 
-/** Returns the seconds of a value of `hsts`, such as `365d`. Throws an Error if it is invalid. */
+/**
+ * Converts a value of the setting `hsts`, such as `365d`, to seconds. Throws an Error if the value is
+ * invalid.
+ */
 export function hstsSeconds(text: string): number {
   const [, count, unit] = /^(\d{1,9})([dhms])$/.exec(text) ?? [];
   const seconds = Number(count) * UNITS[unit];
@@ -69,7 +78,7 @@ export function hstsSeconds(text: string): number {
   throw new Error(`"${text}" is not a time from 0s to ${hstsText(MAX_HSTS_SECONDS)}`);
 }
 
-/** Returns the value of `hsts` for a whole number of seconds. */
+/** Formats a whole number of seconds as a value of the setting `hsts`, such as `365d`. */
 export function hstsText(seconds: number): string {
   const unit = Object.keys(UNITS).find((unit) => seconds > 0 && seconds % UNITS[unit] === 0) ?? "s";
   return `${seconds / UNITS[unit]}${unit}`;

@@ -1,6 +1,7 @@
 /**
- * The settings that are in force on this node: its own flags, and otherwise those of the cluster. They change while the agent runs.
- * definitions.ts has their names and values. agent/operations/settings/ stores those of the cluster, and passes them here.
+ * The effective settings of this node: its own flags where they are set, and otherwise the cluster's
+ * settings. The settings can change while the agent runs. definitions.ts defines their names and values.
+ * agent/operations/settings/ stores the cluster's settings, and passes them to this module.
  */
 
 import { createHash } from "node:crypto";
@@ -19,20 +20,23 @@ import {
 /** What this node knows of the cluster's settings. */
 export interface ClusterSettings {
   inForce: SettingValues;
-  /** Those that a revoked node wrote. One that cannot be read is here too, without values. */
+  /**
+   * The quarantined settings, which a revoked node wrote. A setting that cannot be read is listed here too,
+   * without values.
+   */
   suspended: SettingValues;
   /** False while this node may lack a setting that the other nodes have. */
   isComplete: boolean;
 }
 
-/** The settings as the wings use them. */
+/** The effective settings, in the form in which the subsystems use them. */
 export interface EffectiveSettings extends SiteSettings {
   baseDomain: string;
   /** Certificate authority for the domains of workloads; absent if this node orders no certificates. */
   acme?: AcmeConfig;
-  /** Whether the cluster has an authority, so that all its nodes order certificates. */
+  /** Whether a certificate authority is set for the whole cluster, so that all nodes order certificates. */
   hasCommonAuthority: boolean;
-  /** Base URLs that are tried before a registry, by its host. */
+  /** Base URLs of the mirrors that are tried before a registry, by the registry's host. */
   registryMirrors: Readonly<Record<string, readonly string[]>>;
 }
 
@@ -40,13 +44,19 @@ type Flags = Pick<AgentConfig, "settings" | "acmeCaCerts" | "acmeDnsCommand" | "
 
 /** The settings of a running node. Until the first {@linkcode update}, only its flags are known. */
 export class NodeSettings {
-  /** Digests of the flags that win over the cluster's settings, by name. The node publishes them. */
+  /**
+   * Digests of the flags that override the cluster's settings, by setting name. The node publishes these
+   * digests.
+   */
   readonly ownDigests: Readonly<Record<string, string>>;
   readonly #flags: Flags;
   readonly #listeners = new Set<() => unknown>();
   #cluster: ClusterSettings = { inForce: {}, suspended: {}, isComplete: false };
   #current: EffectiveSettings;
-  /** Absent after a failure, so that the next update tries again. */
+  /**
+   * Resolves when the listeners have applied the current settings. Cleared after a failure, so that the next
+   * update tries again.
+   */
   #applied?: Promise<unknown> = Promise.resolve();
 
   constructor(flags: Flags) {
@@ -57,12 +67,12 @@ export class NodeSettings {
     );
   }
 
-  /** The same object until a setting changes. */
+  /** The effective settings. Stays the same object until a setting changes. */
   get current(): EffectiveSettings {
     return this.#current;
   }
 
-  /** Reports whether a revoked node wrote the cluster's value of a setting. */
+  /** Returns whether the cluster's value of a setting is quarantined, because a revoked node wrote it. */
   isQuarantined(name: SettingName): boolean {
     return name in this.#cluster.suspended;
   }
@@ -73,7 +83,10 @@ export class NodeSettings {
     return () => this.#listeners.delete(apply);
   }
 
-  /** Takes the cluster's settings. Resolves once all listeners have applied them, and throws the error of one that has failed. */
+  /**
+   * Updates the cluster's settings. Resolves once all listeners have applied them. If a listener fails,
+   * throws its error.
+   */
   async update(cluster: ClusterSettings): Promise<void> {
     const next = effectiveSettings(this.#flags, this.#cluster = cluster);
     if (this.#applied === undefined || !isDeepStrictEqual(next, this.#current)) {
@@ -87,7 +100,10 @@ export class NodeSettings {
   }
 }
 
-/** Returns a short text by which nodes compare the values of a setting, in any order, without revealing them. */
+/**
+ * Returns a short digest of a setting's values, regardless of their order. Nodes compare digests so that the
+ * values are not revealed.
+ */
 export function digestOf(values: readonly string[]): string {
   return createHash("sha256").update(JSON.stringify(values.toSorted())).digest("base64url").slice(0, 8);
 }
@@ -102,7 +118,7 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
   const values = { ...flags.settings, ...inForce, ...own };
   const [baseDomain = DEFAULT_BASE_URL] = values["cluster-base-url"] ?? [];
   const [hsts] = values.hsts ?? [];
-  // The cluster's account binding is for the cluster's authority.
+  // Use the cluster's external account binding only with the cluster's certificate authority.
   if (inForce.acme !== undefined && inForce.acme[0] !== values.acme![0]) values["acme-eab"] = own["acme-eab"];
   const mirrors = Map.groupBy((values["registry-mirror"] ?? []).map(mirrorOf), ({ registry }) => registry);
   return {

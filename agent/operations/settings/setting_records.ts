@@ -7,7 +7,7 @@ import { accountBindingOf, mirrorOf, SETTING_NAMES, SETTINGS } from "../../setti
 import type { ClusterSettings } from "../../settings/mod.ts";
 
 export const SETTING_PREFIX = "setting/";
-/** Maximum number of values of a setting, and of characters of a value. */
+/** Maximum number of values per setting, and maximum length of a value in characters. */
 export const MAX_SETTING_VALUES = 256, MAX_VALUE_CHARS = 1_024;
 
 /** Returns the cluster's settings from this node's records. */
@@ -24,7 +24,7 @@ export function readSettings(
   return all;
 }
 
-/** Stores the result of {@linkcode parseValues}. Without values, removes the setting. */
+/** Stores a setting's values, as returned by {@linkcode parseValues}. An empty list removes the setting. */
 export async function writeSetting(
   records: Pick<RecordStore, "put" | "remove">,
   { name, values }: { name: SettingName; values: string[] },
@@ -34,14 +34,20 @@ export async function writeSetting(
   await records.put(SETTING_PREFIX + name, value, { isSecret: true });
 }
 
-/** Returns the values in a record. Throws an Error if they are invalid, since a hostile member may have written anything. */
+/**
+ * Decodes the values in a setting's record. Throws an Error if they are invalid, because a hostile member may
+ * have written anything.
+ */
 export function decodeSetting(name: SettingName, value: Uint8Array): string[] {
   const values = parseValues(name, fromBinary(SettingRecordSchema, value).values);
   if (values.length === 0) throw new Error("it has no value");
   return values;
 }
 
-/** Returns the canonical values of a setting of the cluster. Throws an Error with the reason if one is invalid. */
+/**
+ * Validates the values of a cluster setting, and returns them in canonical form. Throws an Error with the
+ * reason if a value is invalid.
+ */
 export function parseValues(name: SettingName, given: readonly string[]): string[] {
   const { parse, isList } = SETTINGS[name];
   if (given.length > (isList ? MAX_SETTING_VALUES : 1)) {
@@ -55,12 +61,15 @@ export function parseValues(name: SettingName, given: readonly string[]): string
   return values;
 }
 
-/** Returns values as clients may see them. */
+/** Returns a setting's values in the form that clients may see, with secrets masked. */
 export function shownValues(name: SettingName, values: readonly string[]): string[] {
   return values.map((text) => name === "acme-eab" ? `${accountBindingOf(text).kid}:…` : text);
 }
 
-/** Throws an Error for a mirror that would fail the pulls of some nodes, match no image, or reveal a password to all clients. */
+/**
+ * Validates a registry mirror for the whole cluster. Throws an Error if the mirror would make pulls fail on
+ * some nodes, would match no image, or would reveal a password to all clients.
+ */
 function checkCommonMirror(text: string): void {
   const { registry } = mirrorOf(text);
   const url = new URL(mirrorOf(text).url);

@@ -1,24 +1,29 @@
-/**
- * Whether this node can run a container, found out by running one.
- */
+/** Checks whether this node can run containers, by running a trial container. */
 
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 
-/** Time after which a trial is given up, milliseconds. */
+/** Timeout of a trial container, in milliseconds. */
 export const TRIAL_TIMEOUT_MS = 120_000;
-/** Time for which a result is reused, milliseconds. A failure expires sooner, because the owner repairs the machine and asks again. */
+/**
+ * How long the result of a trial is reused, in milliseconds. A failure expires sooner, because the operator
+ * is likely to repair the machine and check again.
+ */
 export const REUSE_MS = { success: 60_000, failure: 10_000 };
-/** Errors of a node that is slow, full or restarting, for which there are other reports. */
+/**
+ * Error codes that make a trial inconclusive. They mean that the node is slow, full or restarting, which is
+ * reported elsewhere.
+ */
 const INCONCLUSIVE: readonly RuntimeError["code"][] = ["timeout", "canceled", "exhausted", "unavailable"];
 const REMEDY =
   'fix that error, or reinstall the packages containerd, runc and containernetworking-plugins, and run "hypercore check"';
 
 /**
- * Starts a real container when `install` or `check` asks, and at no other time. However many ask, one runs at a time, and its result is
- * reused. The result is only reported: it does not keep workloads from the node.
+ * Starts a real trial container, only when `install` or `check` asks for it. Concurrent callers share one
+ * trial, and its result is reused for a while. The result is only reported, and does not keep workloads off
+ * the node.
  */
 export class ContainerTrial implements AsyncDisposable {
   readonly #engine: Pick<ContainerEngine, "tryContainer">;
@@ -34,14 +39,15 @@ export class ContainerTrial implements AsyncDisposable {
   }
 
   /**
-   * Returns why a container does not start, with the way out; undefined if nothing speaks against it. If the trial takes longer than
-   * `waitMs`, it goes on, and the previous result is returned. Never rejects.
+   * Returns why a container cannot start on this node, with the remedy; undefined if no problem is known. If
+   * the trial takes longer than `waitMs`, it continues in the background, and the previous result is
+   * returned. Never rejects.
    */
   async failure({ waitMs = TRIAL_TIMEOUT_MS } = {}): Promise<string | undefined> {
     if (performance.now() >= this.#reusedUntilMs) {
       this.#running ??= this.#run().finally(() => this.#running = undefined);
       using patience = new AbortScope([], { timeoutMs: waitMs });
-      await untilAborted(this.#running, patience.signal).catch(() => {}); // only the timeout rejects
+      await untilAborted(this.#running, patience.signal).catch(() => {}); // this rejects only on the timeout, after which the previous result is used
     }
     return this.#failure;
   }
