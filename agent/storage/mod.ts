@@ -1,8 +1,10 @@
 /**
- * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups (backups/), and images (images/).
- * managed_directories/ shows volumes at the paths from which they came.
- * It opens in three steps: what is on this disk, what the cluster has recorded about it, and the work with other nodes.
- * After the death of a node, {@linkcode Takeovers} brings its mirrored volumes here.
+ * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups
+ * (backups/), and images (images/). managed_directories/ mounts volumes at the host paths that their data
+ * came from.
+ *
+ * The subsystem opens in three steps: the data on this disk, the cluster's records about it, and the work
+ * with other nodes. After a node has died, {@linkcode Takeovers} moves its mirrored volumes to this node.
  */
 
 import type { Reclaim } from "../../runtime/disk_level.ts";
@@ -46,17 +48,20 @@ import type { ClusterVolumesOptions } from "./volumes/volume_service.ts";
 export interface LocalStorageOptions {
   fence: Fence;
   blocks: BlockStore;
-  /** The manager opens after the volumes that it mounts. */
+  /** Components that are opened later. The workload manager opens after the volumes that it mounts. */
   later: { readonly manager: Pick<WorkloadManager, "volumeUsers" | "interrupt" | "evict">; reclaim: Reclaim };
 }
 
-/** What is on this node's disk. */
+/** The volumes, mirror copies and backups on this node's disk. */
 export interface LocalStorage extends BackupStorage {
   volumes: NodeVolumes;
   copyFiles: CopyFiles;
 }
 
-/** Finds the volumes, mirror copies and backups on this disk. Workloads can mount volumes only after the join. */
+/**
+ * Finds the volumes, mirror copies and backups on this disk. Workloads can mount volumes only after the node
+ * has joined the cluster.
+ */
 export async function openLocalStorage(
   { config, nodeId, log }: NodeContext,
   { fence, blocks, later }: LocalStorageOptions,
@@ -82,13 +87,16 @@ export async function openLocalStorage(
 
 export interface StorageRecordsOptions {
   member: Member;
-  /** Called before a vote is written to a full disk. */
+  /** Frees disk space. Called before a vote is written to a full disk. */
   makeSpace: () => Promise<void>;
-  /** Gossip opens afterwards, because it announces the id of this node's votes. */
+  /**
+   * Components that are opened later. Gossip opens after the vote store, because it announces this node's
+   * voter id.
+   */
   later: { readonly membership: SerfMember };
 }
 
-/** What the members have recorded about volumes, backups and images. */
+/** The cluster's records about volumes, backups and images. */
 export interface StorageRecords {
   registers: Registers;
   backupRecords: BackupRecords;
@@ -97,7 +105,7 @@ export interface StorageRecords {
   voterId: string;
 }
 
-/** Opens the records of this wing, and this node's votes on volumes. */
+/** Opens the records of the storage subsystem, and this node's votes on volumes. */
 export async function openStorageRecords(
   { nodeId, stack, log }: NodeContext,
   { member: { dir, records, network }, makeSpace, later }: StorageRecordsOptions,
@@ -155,13 +163,22 @@ export interface StorageSubsystem extends LocalStorage, StorageRecords {
   groups: VolumeGroups;
   platforms: ImagePlatforms;
   garbage: ImageGarbage;
-  /** See `Mirrors.failedVolumes`. */
+  /**
+   * Returns the names of this node's mirrored volumes that accept no writes because the disk or the runtime
+   * is failing.
+   */
   failedVolumes(): string[];
-  /** See `Mirrors.outdatedVolumes`. */
+  /**
+   * Returns the names of the volumes that this node cannot mount until it has compared the copies, and that a
+   * mirror could serve at once.
+   */
   outdatedVolumes(): string[];
-  /** Loads the restores that the last agent left unfinished. After the join, call the result: it lets workloads mount volumes. */
+  /**
+   * Loads the restores that the previous agent left unfinished. Call the returned function after joining the
+   * cluster; it lets workloads mount volumes.
+   */
   prepareJoin(): Promise<() => Promise<void>>;
-  /** Deletes the copies of failed moves and unused images periodically, until the agent stops. */
+  /** Periodically deletes unused images and the data left by failed moves, until the agent stops. */
   collectGarbage(options: { everyMs: number; makeSpace: () => Promise<void> }): void;
   /** Unmounts the mirrored volumes after their workloads have stopped. Never throws. */
   shutDown(): Promise<void>;
@@ -174,7 +191,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
   const { core, view, network, records, locks, registryLogins, members: { enrolled } } = cluster;
   const { registers, registers: { records: volumeRecords }, backupRecords, imageRecords } = stored;
   const { apps, schedules } = desired;
-  // Disposed after the backups, which use them, and before the node leaves.
+  // The volumes are disposed after the backups, which use them, and before the node leaves the cluster.
   const volumes = stack.use(disk.volumes);
   volumes.sharers = stack.use(new DirectorySharers({ manager, homes: volumeRecords.homes, log }));
   volumes.readDirectories = stack.add(
@@ -260,7 +277,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     coveredFolders: () => apps.coveredFolders(),
     sources: new NodeSources({ dataDir: config.dataDir }),
   }));
-  // The state of a workload tells whether its volumes were restored.
+  // Republish this node's state when a register changes, because a workload's state says whether its volumes
+  // were restored.
   cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));
   return {
     ...disk,

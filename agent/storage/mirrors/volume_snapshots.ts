@@ -4,14 +4,17 @@ import type { Primary, Snapshot } from "../../../runtime/mirror/contract.ts";
 import { unflushedWarning, type VolumeSnapshots } from "../volumes/mirrored_volumes.ts";
 import { refusal } from "./context.ts";
 
-/** Implements `MirroredVolumes.prepareSnapshots`. `primaryOf` returns the mount of a volume, if this node has one. */
+/**
+ * Prepares snapshots of several volumes. Implements `MirroredVolumes.prepareSnapshots`. `primaryOf` returns a
+ * volume's mount if this node has one.
+ */
 export async function prepareSnapshots(
   names: readonly string[],
   { primaryOf, signals, note }: {
     primaryOf: (name: string) => Pick<Primary, "prepareSnapshot"> | undefined;
-    /** Each of them ends the snapshots. */
+    /** Aborting any of these signals destroys the snapshots. */
     signals: readonly AbortSignal[];
-    /** Publishes an event. */
+    /** Emits a message to `hypercore events`. */
     note: (text: string) => void;
   },
 ): Promise<VolumeSnapshots> {
@@ -25,7 +28,7 @@ export async function prepareSnapshots(
   }
 }
 
-/** Snapshots that stand or fall together. All calls throw the first failure. */
+/** A set of snapshots that is valid only as a whole. Once one fails, all calls throw that first failure. */
 class SnapshotGroup implements VolumeSnapshots {
   readonly unflushed: string[] = [];
   readonly #snapshots = new Map<string, Snapshot>();
@@ -80,7 +83,7 @@ class SnapshotGroup implements VolumeSnapshots {
     });
   }
 
-  /** Breaks the group, and returns the error that was first to do so. */
+  /** Marks the whole group of snapshots as failed, and returns the first error that did so. */
   #fail(name: string, cause: unknown): unknown {
     const code = cause instanceof RuntimeError ? cause.code : "unavailable";
     this.#failed.abort(refusal(name, { action: "read a snapshot of", reason: reasonOf(cause), code }));

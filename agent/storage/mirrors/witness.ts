@@ -15,10 +15,13 @@ import {
   witnessesOf,
 } from "./core/verdict.ts";
 
-/** Timeout of a witness's verdict, milliseconds. */
+/** Timeout for a witness's verdict, in milliseconds. */
 const VERDICT_MS = 8_000;
 
-/** Asks all witnesses of a volume that this node holds. Returns the first verdict other than `unsure`; undefined if none answers. */
+/**
+ * Asks all witnesses of a volume whose primary is this node. Returns the first verdict other than `unsure`,
+ * or undefined if no witness responds.
+ */
 export async function askWitnesses(
   { nodes, signal, log }: MirrorContext,
   register: Register,
@@ -46,18 +49,24 @@ export async function askWitnesses(
   return result;
 }
 
-/** This node as a mirror that takes over; implemented by `Takeovers`. */
+/** Lets this node's mirrors take over from a faulty primary. Implemented by `Takeovers`. */
 interface Successor {
   relieve(verdict: { holder: string; witness: string }): void;
 }
 
-/** Judges for other nodes whether they or their mirrors are at fault: the driver of `core/verdict.ts`. */
+/**
+ * Judges for other nodes whether they or their mirrors are at fault when writes stall. This is the driver of
+ * `core/verdict.ts`.
+ */
 export class Witness {
   readonly #context: MirrorContext;
   readonly #takeovers: Successor;
-  /** Volumes on the same nodes share a judgement. */
+  /** The judgements in progress. Volumes with the same primary and mirror nodes share one. */
   readonly #judgements = new SingleFlight<Verdict, never>();
-  /** Verdicts against holders, with the mirrors that were well and a monotonic expiry, by the same key. */
+  /**
+   * Recent verdicts that blame a primary, by the ids of the nodes involved. Each has the mirrors that were
+   * healthy, and a monotonic expiry time.
+   */
   readonly #kept = new Map<string, { successors: string[]; untilMs: number }>();
 
   constructor(context: MirrorContext, takeovers: Successor) {
@@ -65,7 +74,10 @@ export class Witness {
     this.#takeovers = takeovers;
   }
 
-  /** Judges a volume's holder and its mirrors in sync. Tells the mirrors to take over even if the holder never gets the answer. */
+  /**
+   * Judges whether a volume's primary or its in-sync mirrors are at fault. If it is the primary, tells the
+   * mirrors to take over, even if the primary never receives the verdict.
+   */
   async judge(value: Register): Promise<Verdict> {
     const mirrors = mirrorsInSync(value);
     const nodeIds = mirrors.map(({ nodeId }) => nodeId).sort();
@@ -99,7 +111,10 @@ export class Witness {
     return "holder";
   }
 
-  /** Probes the holder, which is the first of `nodeIds`, and the mirrors. Ends with the holder's probes, because writes are waiting. */
+  /**
+   * Probes the primary, which is the first of `nodeIds`, and the mirrors. Stops as soon as the primary's
+   * probes are done, because writes are waiting.
+   */
   async #measure(nodeIds: string[], series: ProbeSeries): Promise<Evidence> {
     const { nodes, signal } = this.#context;
     const ended = new AbortController();
@@ -114,14 +129,17 @@ export class Witness {
     return { holder, mirrors };
   }
 
-  /** Reports whether this node knows that its own copy can confirm no write. */
+  /** Returns whether this node knows that its own copy cannot acknowledge writes. */
   async #hasFailed(copyId: string): Promise<boolean> {
     const { files } = this.#context;
     return files.isShutDown || !await files.has(copyId) ||
       (await files.get(copyId).mirror.state()).kind === "failed";
   }
 
-  /** A failed call is repeated when the holder asks again. */
+  /**
+   * Tells a mirror's node to take over. A failure is only logged, because the call is repeated when the
+   * primary asks again.
+   */
   async #tell(nodeId: string, holder: string): Promise<void> {
     const { nodeId: selfId, nodes, signal, log } = this.#context;
     if (nodeId === selfId) return this.#takeovers.relieve({ holder, witness: selfId });

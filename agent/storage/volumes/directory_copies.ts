@@ -11,7 +11,7 @@ import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 
-/** Interval at which a copy checks that it leaves the disk's reserve to the workloads, milliseconds. */
+/** How often a running copy checks that it is not using up the disk's reserve, in milliseconds. */
 export const SPACE_CHECK_MS = 500;
 
 export interface DirectoryCopiesOptions {
@@ -19,20 +19,26 @@ export interface DirectoryCopiesOptions {
   volumes: Pick<NodeVolumes, "create" | "requireSpace" | "store" | "copies" | "operations">;
 }
 
-/** A step that follows the first pass. */
+/** A step of a directory copy after the first pass: another incremental pass, or the final one. */
 type Step = "catchUp" | "finish";
 
-/** Copies folders of this node straight into new volumes of it: most while their services run, and the rest after their stop. */
+/**
+ * Copies host directories of this node directly into new local volumes. Most data is copied while the
+ * services run, and the rest after they have stopped.
+ */
 export class DirectoryCopies {
   readonly #options: DirectoryCopiesOptions;
-  /** The further steps of the prepared copies, by the name of the volume. */
+  /** Functions that run the remaining steps of the copies whose first pass is done, by volume name. */
   readonly #prepared = new Map<string, (step: Step, signal: AbortSignal) => Promise<void>>();
 
   constructor(options: DirectoryCopiesOptions) {
     this.#options = options;
   }
 
-  /** See `NodeFolderService.Precopy`. Calls `onPrepared` after the first pass, and ends when `signal` aborts. */
+  /**
+   * Implements `NodeFolderService.Precopy`. Calls `onPrepared` after the first pass, and then keeps the copy
+   * open until `signal` aborts.
+   */
   async run(
     request: PrecopyRequest,
     { onPrepared, signal }: { onPrepared: () => void; signal: AbortSignal },
@@ -44,7 +50,7 @@ export class DirectoryCopies {
     signal.throwIfAborted();
     let steps: Promise<unknown> = Promise.resolve();
     this.#prepared.set(name, async (step, call) => {
-      // Workloads may write to the volume after the last pass.
+      // Allow no further pass after the final one, because workloads may then write to the volume.
       if (step === "finish") this.#prepared.delete(name);
       using scope = new AbortScope([signal, call]);
       await (steps = steps.then(async () => {
@@ -58,18 +64,24 @@ export class DirectoryCopies {
     onPrepared();
     await once(signal, "abort");
     this.#prepared.delete(name);
-    // Their callers get the errors.
+    // Wait for running steps. Their errors go to their own callers.
     await Promise.allSettled([steps]);
   }
 
-  /** Copies the changes into a volume that {@linkcode run} has prepared. Throws `precondition` if that has ended. */
+  /**
+   * Copies the latest changes into a volume that {@linkcode run} has prepared. Throws `precondition` if that
+   * call has ended.
+   */
   async continue(name: string, { step, signal }: { step: Step; signal: AbortSignal }): Promise<void> {
     const take = this.#prepared.get(name);
     if (take === undefined) throw new RuntimeError("precondition", "the copy was interrupted; deploy again");
     await take(step, signal);
   }
 
-  /** Opens the folder onto `stack`, creates its volume, and makes the first pass. */
+  /**
+   * Opens the source directory, creates its volume, and runs the first pass. `stack` takes ownership of the
+   * open directory.
+   */
   async #begin(
     request: PrecopyRequest,
     { stack, signal }: { stack: DisposableStack; signal: AbortSignal },
@@ -86,7 +98,7 @@ export class DirectoryCopies {
     return copy;
   }
 
-  /** Creates an empty volume in the form that its workloads will ask for. */
+  /** Creates an empty volume with the copies and snapshot settings that its workloads will request. */
   async #create(
     { volume: name, sizeBytes, copies, minCopies, snapshots }: PrecopyRequest,
     signal: AbortSignal,

@@ -9,7 +9,10 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { HomeNodeRecords } from "./home_node_records.ts";
 
-/** Interval at which the folders are looked at, and the longest grace period of a workload that has lost one; milliseconds. */
+/**
+ * `POLL_MS` is how often the managed directories are checked. `GRACE_MS` is the longest grace period for
+ * stopping a workload whose directory has gone. Both are in milliseconds.
+ */
 const [POLL_MS, GRACE_MS] = [1_000, 2_000];
 const AWAY = "away";
 
@@ -20,17 +23,24 @@ export interface DirectorySharersOptions {
 }
 
 /**
- * Interrupts the workloads that mount a path at, in or around a covered folder when its files leave or are replaced, because a
- * container keeps the mounts with which it has started. They start again once the path has the live files.
+ * Interrupts workloads whose bind mounts overlap a managed directory, when that directory's files move to
+ * another node or are replaced. This is needed because a container keeps the mounts with which it started.
+ * The workloads restart once the path has the live files again.
  */
 export class DirectorySharers implements Disposable {
   readonly #options: DirectorySharersOptions;
   readonly #polling: Disposable;
-  /** What each covered folder has last shown, by its path: the identity of a directory, or {@linkcode AWAY}. */
+  /**
+   * What each managed directory showed at the last check, by path: the device and inode of a directory, or
+   * {@linkcode AWAY}.
+   */
   #shown = new Map<string, string>();
   readonly #interruptions = new Map<Workload, Promise<void>>();
 
-  /** Must precede the first mount of this agent, because the watchdog may have taken a folder away since the last one. */
+  /**
+   * Must be called before this agent mounts any managed directory, because the watchdog may have unmounted
+   * one since the previous agent ran.
+   */
   constructor(options: DirectorySharersOptions) {
     this.#options = options;
     if (this.#hasPlaces && this.#candidates().length > 0) this.#shown = shownNow();
@@ -43,7 +53,10 @@ export class DirectorySharers implements Disposable {
     this.#polling[Symbol.dispose]();
   }
 
-  /** Resolves once no workload runs with files that its path no longer shows. Also called before a start, which is then spared. */
+  /**
+   * Interrupts the workloads that still use files which their path no longer shows, and resolves once they
+   * have stopped. Also called before a start, so that the new workload is not interrupted.
+   */
   async refresh(): Promise<void> {
     const before = this.#shown;
     const now = this.#shown = shownNow();
@@ -75,7 +88,7 @@ export class DirectorySharers implements Disposable {
     if (path === undefined) return;
     const reason = `the files at ${path} have moved`;
     const graceMs = Math.min(GRACE_MS, spec.stopGraceMs);
-    // A job must not run twice.
+    // Stop a job for good instead of interrupting it, because it must not run twice.
     const ended = spec.job
       ? manager.stop(id, { graceMs })
       : manager.interrupt(id, { reason, graceMs, wakes: true });
@@ -88,12 +101,15 @@ export class DirectorySharers implements Disposable {
   }
 }
 
-/** Returns the sources of the bind mounts among these that can have data. */
+/** Returns the sources of the bind mounts in `mounts` that can contain data, which excludes system paths. */
 export function boundPaths(mounts: readonly ContainerMount[]): string[] {
   return mounts.flatMap((mount) => mount.type === "bind" && !isSystemPath(mount.source) ? mount.source : []);
 }
 
-/** Mount ids are reused at once, but a directory keeps its numbers to itself while a container has it mounted. */
+/**
+ * Returns the device and inode that each managed directory currently shows. Mount ids would not work, because
+ * they are reused at once. An inode number is not reused while a container has the directory mounted.
+ */
 function shownNow(): Map<string, string> {
   return new Map(
     managedMounts().map(({ path }) => {

@@ -16,8 +16,9 @@ export interface HandoverOptions {
 }
 
 /**
- * Both sides of the step by which a move gives volumes to another node. The holder stores that it releases its copy; then the new node
- * begins the next epoch. Anonymous volumes have no register, and follow their workload.
+ * Implements both sides of the step in which a move transfers volumes to another node. The primary first
+ * records that it releases its copy, and then the new node starts the next epoch. Anonymous volumes have no
+ * register, and follow their workload.
  */
 export class Handover implements VolumeHandover {
   readonly #options: HandoverOptions;
@@ -27,8 +28,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Returns the id and epoch of a volume that is about to leave this node; undefined for an anonymous one. Throws `unavailable` if its
-   * voters cannot store a change, so that the move fails before it interrupts the workload.
+   * Returns the id and epoch of a volume that is about to leave this node, or undefined for an anonymous
+   * volume. Throws `unavailable` if the voters cannot store a change, so that the move fails before it
+   * interrupts the workload.
    */
   async describe(name: string, signal: AbortSignal): Promise<(Epoch & { id: string }) | undefined> {
     const { copies } = this.#options;
@@ -39,7 +41,10 @@ export class Handover implements VolumeHandover {
     return { id, generation, epoch };
   }
 
-  /** Stores that this node gives up its copies. It mounts them again only after it has begun the next epoch itself. */
+  /**
+   * Records that this node releases its copies of these volumes. It mounts them again only after it has
+   * itself started the next epoch.
+   */
   async release(names: readonly string[]): Promise<void> {
     const { store, copies } = this.#options;
     await Promise.all(
@@ -49,7 +54,7 @@ export class Handover implements VolumeHandover {
     );
   }
 
-  /** Deletes a released copy after its new holder has confirmed that it has the volume. */
+  /** Deletes a released copy after the new primary has confirmed that it has the volume. */
   async discard(name: string): Promise<void> {
     const { store, copies } = this.#options;
     await copies.lock.run(name, async () => {
@@ -59,8 +64,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Takes the volumes that node `from` has sent and released, all or none. Returns the names of those that this node now holds. Throws
-   * `unavailable` while that is undecided. Idempotent.
+   * Takes the volumes that the node `from` has sent and released, either all or none. Returns the names of
+   * the volumes for which this node is now the primary. Throws `unavailable` while the outcome is unknown.
+   * Idempotent.
    */
   accept(names: readonly string[], from: string): Promise<string[]> {
     const { copies } = this.#options;
@@ -68,9 +74,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Resolves a move whose sender `from` was declared lost. With `isKept`, the received copies become current, all or none; the sender
-   * may have written more since, so this is reported like a restore. Copies that do not become current are kept under other names.
-   * Throws `unavailable` while the outcome is unknown. Idempotent.
+   * Resolves a move whose sender `from` was declared lost. With `isKept`, the received copies become current,
+   * either all or none. The sender may have written more since, so this is reported like a restore. Copies
+   * that do not become current are set aside. Throws `unavailable` while the outcome is unknown. Idempotent.
    */
   async acceptAbandoned(
     names: readonly string[],
@@ -90,7 +96,10 @@ export class Handover implements VolumeHandover {
     for (const name of names) await copies.settle(name);
   }
 
-  /** Returns the volumes among these of which node `from` has sent a complete copy, with the time of its data in milliseconds since 1970. */
+  /**
+   * Returns the given volumes for which the node `from` has sent a complete copy, each with the time of its
+   * data in milliseconds since 1970.
+   */
   async received(names: readonly string[], from: string): Promise<{ id: string; atMs: number }[]> {
     const volumes = await Promise.all(names.map((name) => this.#options.taken.received(name, from)));
     return volumes.flatMap((each) => each?.copy ? { id: each.copy.volumeId, atMs: each.createdAtMs } : []);
@@ -110,7 +119,8 @@ export class Handover implements VolumeHandover {
     const volumes = await Promise.all(names.map((name) => store.get(name)));
     if (names.length === 0 || !volumes.every(isAccepted)) return false;
     for (const { name, copy } of volumes) {
-      // A restarted node may not know the register that it has changed itself.
+      // Read the register from its voters, because after a restart this node may not know of a change that it
+      // made itself.
       if (copy !== undefined && (copies.stateOf({ copy }) ?? "pending") === "pending") {
         await copies.cluster.registers.change(this.#registerOf(name, copy), () => undefined);
       }
@@ -119,8 +129,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Reports whether the outcome of a move is known without asking its sender `from`, because the sender no longer holds one of the
-   * volumes. {@linkcode accept} then changes no register.
+   * Returns whether the outcome of a move is known without asking its sender `from`, because the sender is no
+   * longer the primary of one of the volumes. {@linkcode accept} then changes no register.
    */
   async areDecided(names: readonly string[], from: string): Promise<boolean> {
     const { store, taken, copies } = this.#options;
@@ -134,7 +144,10 @@ export class Handover implements VolumeHandover {
     });
   }
 
-  /** `step` returns the update for a copy with the data of `atMs`. */
+  /**
+   * Accepts the copies received from the node `from`. `step` returns the register update for a copy whose
+   * data is from `atMs`.
+   */
   #accept(
     names: readonly string[],
     { from, step }: { from: string; step: (copy: VolumeCopy, atMs: number) => Update },
@@ -144,14 +157,16 @@ export class Handover implements VolumeHandover {
       const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
         volume !== undefined
       );
-      // If some are missing, an earlier call has already changed the registers and accepted them.
+      // If some received copies are missing, an earlier call has already changed the registers and accepted
+      // those copies.
       if (received.length === names.length) {
         const changes = received.flatMap(({ name, copy, createdAtMs }) =>
           copy === undefined ? [] : { known: this.#registerOf(name, copy), update: step(copy, createdAtMs) }
         );
         if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
       }
-      // If another step came first, the copies are outdated and will be set aside: they may have the newest data.
+      // Keep the copies even if another update won. They are then outdated, but are set aside because they
+      // may have the newest data.
       for (const { name } of received) await taken.accept(name, from);
       for (const name of names) copies.settleSoon(name);
       const volumes = await Promise.all(names.map((name) => store.get(name)));

@@ -25,29 +25,35 @@ import type { Records } from "../../cluster/records/records.ts";
 const PREFIX = "home/";
 const ASSIGNED_PREFIX = "app-home/";
 const FAILBACK_PREFIX = "failback/";
-/** The record `moved-away/APP/GROUP` names the home from which an operator has moved that group. */
+/**
+ * Key prefix of the records `moved-away/APP/GROUP`, each of which names the home node from which an operator
+ * has moved that group.
+ */
 const MOVED_PREFIX = "moved-away/";
 
-/** The node on which an application runs while that is well. */
+/** An application's home node: the node on which the application runs as long as that node is healthy. */
 export interface Home extends Pick<HomeNode, "node" | "nodeId" | "askedAtMs" | "replicas"> {
   application: string;
-  /** Whether the node is no member any more. */
+  /** Whether the node is no longer a member of the cluster. */
   isLost: boolean;
-  /** Those that root has covered there. */
+  /** The application's managed directories on the home node. */
   folders: HomeFolder[];
   groups: HomeGroup[];
 }
 
-/** A node's record of the folders of an application that root has covered on it. */
+/** A node's record of the managed directories that an application has on that node. */
 export type ManagingNode = HomeRecord & Pick<Home, "application" | "nodeId" | "isLost">;
 
-/** A group, and where it returns to. */
+/** A group of replicas and volumes, and the home node to which it fails back. */
 export interface GroupOfHome {
   home: Home;
   group: HomeGroup;
 }
 
-/** What root has agreed to on this node. A new `askedAtMs` makes it the home, unless root has asked later on another node. */
+/**
+ * The managed directories that root has set up on this node. A new `askedAtMs` makes this node the home node,
+ * unless root has made a later request on another node.
+ */
 export interface HomeNodeClaim {
   node: string;
   askedAtMs: number;
@@ -59,7 +65,10 @@ export interface HomeNodeRecordsOptions {
   records: Pick<Records, "get" | "list" | "read" | "put" | "remove">;
 }
 
-/** The homes of applications. Each node writes only its own records of folders and groups, so a former home that returns overwrites nothing. */
+/**
+ * Accesses the records about the applications' home nodes. Each node writes only its own records of
+ * directories and groups, so a former home node that comes back overwrites nothing.
+ */
 export class HomeNodeRecords {
   readonly #options: HomeNodeRecordsOptions;
   readonly #decoded = new WeakMap<StoredRecord, unknown>();
@@ -69,12 +78,12 @@ export class HomeNodeRecords {
     this.#options = options;
   }
 
-  /** Returns the home of an application, also a lost one; undefined if it has none. */
+  /** Returns the home node of an application, even if that node is lost. Returns undefined if it has none. */
   nodeOf(application: string): Home | undefined {
     return this.#homeOf(application, this.of(application));
   }
 
-  /** Returns the homes of all applications, also lost ones. */
+  /** Returns the home nodes of all applications, including lost nodes. */
   nodes(): Home[] {
     const managing = new Map(this.all().map((each) => [each.application, each]));
     const assigned = this.#options.records.list(ASSIGNED_PREFIX)
@@ -83,17 +92,20 @@ export class HomeNodeRecords {
       .flatMap((application) => this.#homeOf(application, managing.get(application)) ?? []);
   }
 
-  /** Returns the ids of the nodes that are the home of some application, without lost ones. */
+  /** Returns the ids of the nodes that are the home node of some application, excluding lost nodes. */
   nodeIds(): Set<string> {
     return new Set(this.nodes().filter(({ isLost }) => !isLost).map(({ nodeId }) => nodeId));
   }
 
-  /** Returns what {@linkcode assign} has stored. */
+  /** Returns the home node that {@linkcode assign} has stored for an application. */
   assigned(application: string): HomeNode | undefined {
     return this.#decode(this.#options.records.get(ASSIGNED_PREFIX + application), HomeNodeSchema);
   }
 
-  /** Stores or removes the home that a change of an application has chosen. The caller holds the application's lock. */
+  /**
+   * Stores the home node that a change of an application has chosen, or removes it if `home` is undefined.
+   * The caller must hold the application's lock.
+   */
   async assign(application: string, home: HomeNode | undefined): Promise<void> {
     const { records } = this.#options;
     const before = this.assigned(application);
@@ -102,13 +114,18 @@ export class HomeNodeRecords {
     await (home === undefined ? records.remove(key) : records.put(key, toBinary(HomeNodeSchema, home)));
   }
 
-  /** Returns the node with the covered folders of an application, also a lost one; undefined if it has none. */
+  /**
+   * Returns the node that has an application's managed directories, even if that node is lost. Returns
+   * undefined if there are none.
+   */
   of(application: string): ManagingNode | undefined {
     const [best] = this.#ranked(`${application}@`);
     return best?.folders.length > 0 ? best : undefined;
   }
 
-  /** Like {@linkcode of}, for all applications. */
+  /**
+   * Returns the node with the managed directories of every application that has any, including lost nodes.
+   */
   all(): ManagingNode[] {
     return Array.from(
       Map.groupBy(this.#ranked(), ({ application }) => application).values(),
@@ -117,21 +134,29 @@ export class HomeNodeRecords {
       .filter(({ folders }) => folders.length > 0);
   }
 
-  /** Returns the members that still have failing mounts of an application whose home they no longer are. */
+  /**
+   * Returns the former home nodes that still have an application's managed directories, with mounts on which
+   * every access fails.
+   */
   former(): ManagingNode[] {
     return this.#ranked().filter(({ application, nodeId, folders, isLost }) =>
       !isLost && folders.length > 0 && this.of(application)?.nodeId !== nodeId
     );
   }
 
-  /** Returns the member on which a folder of one of these volumes is covered; undefined if there is none. */
+  /**
+   * Returns the member that has a managed directory for one of these volumes, or undefined if there is none.
+   */
   ofVolumes(names: readonly string[]): ManagingNode | undefined {
     return this.all().find((home) =>
       !home.isLost && home.folders.some(({ volume }) => names.includes(volume))
     );
   }
 
-  /** Returns the group with one of these volumes; undefined if there is none, or if its home is lost. */
+  /**
+   * Returns the failback group that contains one of these volumes. Returns undefined if there is none, or if
+   * its home node is lost.
+   */
   groupWith(names: readonly string[]): GroupOfHome | undefined {
     const hasOne = ({ volumes }: HomeGroup) => volumes.some((name) => names.includes(name));
     for (const record of this.#options.records.list(FAILBACK_PREFIX)) {
@@ -142,25 +167,26 @@ export class HomeNodeRecords {
     }
   }
 
-  /** Returns the applications for which this node has a record. */
+  /** Returns the applications for which this node has published a record of managed directories. */
   published(): string[] {
     return this.#ranked().filter(({ nodeId }) => nodeId === this.#options.nodeId).map((own) =>
       own.application
     );
   }
 
-  /** Publishes the folders that are covered on this node. Writes only if something has changed. */
+  /** Publishes an application's managed directories on this node. Writes only if something has changed. */
   publish(application: string, claim: HomeNodeClaim): Promise<void> {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
       if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank };
-      // A clock that was far ahead must not keep its node the home for good.
+      // Outrank records with future times, so that a node whose clock was far ahead does not stay the home
+      // node forever.
       const future = others.map(({ rank }) => rank + 1).filter((rank) => rank > Date.now());
       return { ...asked, rank: Math.max(claim.askedAtMs, ...future) };
     });
   }
 
-  /** Publishes that this node has no covered folder of an application. Can be repeated. */
+  /** Publishes that this node has no managed directories of an application. Idempotent. */
   withdraw(application: string): Promise<void> {
     return this.#change(application, (own, others) => {
       if (own === undefined || !others.some(({ rank, folders }) => rank < own.rank && folders.length > 0)) {
@@ -177,7 +203,7 @@ export class HomeNodeRecords {
     }
   }
 
-  /** Stores the state of an application's return to this node. */
+  /** Stores the state of an application's failback to this node. */
   async setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
     const { nodeId, records } = this.#options;
     const key = `${FAILBACK_PREFIX}${application}@${nodeId}`;
@@ -187,7 +213,10 @@ export class HomeNodeRecords {
     await records.put(key, toBinary(FailbackRecordSchema, value));
   }
 
-  /** Removes what this node has stored for the applications that have no home any more, with the marks of explicit moves. */
+  /**
+   * Deletes this node's failback records, and the marks of explicit moves, for applications that no longer
+   * have a home node.
+   */
   async forgetGroups(homes: readonly Home[]): Promise<void> {
     const { nodeId, records } = this.#options;
     const housed = new Set(homes.map(({ application }) => application));
@@ -199,12 +228,12 @@ export class HomeNodeRecords {
     }
   }
 
-  /** Reports whether an operator has moved a group away from its home since root last asked for that home. */
+  /** Returns whether an operator has moved a group off its home node since root last chose that home node. */
   isMovedAway(moved: GroupOfHome): boolean {
     return this.#options.records.get(markKey(moved))?.value?.toHex() === markOf(moved.home).toHex();
   }
 
-  /** Sets {@linkcode isMovedAway}. */
+  /** Sets or clears the mark that an operator has moved a group off its home node. */
   async setMovedAway(moved: GroupOfHome, isMoved: boolean): Promise<void> {
     const { records } = this.#options;
     await (isMoved ? records.put(markKey(moved), markOf(moved.home)) : records.remove(markKey(moved)));
@@ -225,7 +254,11 @@ export class HomeNodeRecords {
     };
   }
 
-  /** A new home learns from the former one which volumes belong to a covered folder. The application may no longer tell. */
+  /**
+   * Returns the failback groups of an application's home node. A new home node inherits the groups with
+   * managed directories from the former one, because the application's services may no longer say which
+   * volumes belong together.
+   */
   #groupsOf(application: string, { nodeId, askedAtMs }: Pick<Home, "nodeId" | "askedAtMs">): HomeGroup[] {
     const { records } = this.#options;
     const prefix = `${FAILBACK_PREFIX}${application}@`;
@@ -262,7 +295,7 @@ export class HomeNodeRecords {
     await records.put(key, toBinary(HomeRecordSchema, value));
   }
 
-  /** Returns the records whose names begin with `prefix`, the highest rank first. */
+  /** Returns the records of managed directories whose names begin with `prefix`, highest rank first. */
   #ranked(prefix = ""): ManagingNode[] {
     const { records } = this.#options;
     return records.list(PREFIX + prefix).flatMap((record) => {

@@ -12,13 +12,19 @@ import type { Register, Span, Update, Voter } from "./register.ts";
 /** The fields of a register that name a node and its copy. */
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
-/** The fields of a register that record restores: the time of the restored data, and which backups are of a discarded timeline. */
+/**
+ * The fields of a register that record restores: the time of the restored data, and which backups belong to a
+ * discarded timeline.
+ */
 export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs" | "keptSpans">;
 
-/** The fields of a volume that was never restored. */
+/** The restore history of a volume that was never restored. */
 export const NO_REWIND: Rewind = { restoredAtMs: 0, replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
 
-/** Maximum number of a register's `keptSpans`. The backups of an older one count as replaced. */
+/**
+ * Maximum number of `keptSpans` in a register. The backups in older spans then count as belonging to a
+ * discarded timeline.
+ */
 export const MAX_KEPT_SPANS = 8;
 
 /** An epoch of a volume. */
@@ -28,9 +34,10 @@ export type Epoch = Pick<Register, "generation" | "epoch">;
  * State of a copy on a node's disk:
  *
  * - `current`: the node may mount it
- * - `foreign`: it is the newest, but its holder has another node id, because the disk was moved or the identity was replaced
+ * - `foreign`: it is the newest copy, but the register names a different node id, because the disk was moved
+ *   or the node's identity was replaced
  * - `pending`: it was made for an epoch that is not known to have begun
- * - `outdated`: another copy counts, or the volume was removed
+ * - `outdated`: another copy is current, or the volume was removed
  */
 export type CopyState = "current" | "foreign" | "pending" | "outdated";
 
@@ -53,8 +60,9 @@ export function firstValue(
 }
 
 /**
- * Returns the restore history after a volume is rolled back to its data of `atMs`. `untilMs` is at least the time of its newest
- * backup. A backup counts as replaced unless the history proves that it is an ancestor of the restored data.
+ * Returns the restore history after a volume is rolled back to its data from `atMs`. `untilMs` must be at
+ * least the time of the volume's newest backup. A backup counts as discarded unless the history proves that
+ * it is an ancestor of the restored data.
  */
 export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilMs: number }): Rewind {
   const { replacedAfterMs, replacedUntilMs, keptSpans } = before;
@@ -62,7 +70,8 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
     return { ...next, replacedAfterMs: atMs, keptSpans: [] };
   }
-  // An operator restores a backup of a discarded timeline. Its only known ancestors are the backups from before the first restore.
+  // An operator is restoring a backup from a discarded timeline. Its only known ancestors are the backups
+  // from before the first restore.
   if (isReplaced(before, atMs)) {
     return { ...next, replacedAfterMs, keptSpans: [{ afterMs: atMs - 1, untilMs: atMs }] };
   }
@@ -72,7 +81,10 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   return { ...next, replacedAfterMs, keptSpans: kept.slice(-MAX_KEPT_SPANS) };
 }
 
-/** Reports whether the backup of `atMs` is of a timeline that a restore has discarded. `node lost` uses one only if it has no other. */
+/**
+ * Returns whether the backup from `atMs` belongs to a timeline that a restore has discarded. `node lost` uses
+ * such a backup only if there is no other.
+ */
 export function isReplaced(
   { replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
   atMs: number,
@@ -89,7 +101,10 @@ export function historyTimes(
   return [restoredAtMs, replacedAfterMs, replacedUntilMs, ...kept];
 }
 
-/** Returns a restore history in which the keys of `corrected` are replaced by its values. That must keep the order of all times. */
+/**
+ * Returns a restore history with each time that is a key of `corrected` replaced by its value. The
+ * corrections must preserve the order of all times.
+ */
 export function redateHistory(history: Rewind, corrected: ReadonlyMap<number, number>): Rewind {
   const redate = (atMs: number) => corrected.get(atMs) ?? atMs;
   return {
@@ -108,7 +123,10 @@ export function nextCopy(current: Epoch & Pick<Register, "id">, id: string): Vol
   return { id, volumeId: current.id, generation: current.generation, epoch: current.epoch + 1 };
 }
 
-/** Completes a move. The holder `from` must have durably marked its copy as released, and the next holder must have all its data. */
+/**
+ * Completes a move. The old primary `from` must have durably marked its copy as released, and the new primary
+ * must have all the data.
+ */
 export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Holding }): Update {
   return (current) =>
     precedes(current, copy) && current.holder === from
@@ -116,7 +134,10 @@ export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Hol
       : undefined;
 }
 
-/** Aborts a move or a restore: the holder can use its copy again, and a {@linkcode handOver} or `acceptOffer` will be refused. */
+/**
+ * Aborts a move or a restore. The primary can use its copy again, and a later {@linkcode handOver} or
+ * `acceptOffer` is rejected.
+ */
 export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">): Update {
   return (current) =>
     current.holder === holder && current.copyId === copyId
@@ -124,7 +145,10 @@ export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">)
       : undefined;
 }
 
-/** Takes a volume from the holder of the epoch `after` without its consent. The new holder must wait until the old lease has expired. */
+/**
+ * Takes a volume from the primary of the epoch `after`, without that node's consent. The new primary must
+ * wait until the old lease has expired.
+ */
 export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
   return (current) => {
     if (current.generation !== after.generation || current.epoch !== after.epoch) return undefined;
@@ -141,7 +165,10 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
   };
 }
 
-/** Returns the mirror state after a takeover. The mirrors are kept only if the holder's copy is the same, and just its node id has changed. */
+/**
+ * Returns the mirror state after a takeover. The mirrors are kept only if the primary's copy is the same and
+ * just its node id has changed.
+ */
 function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pick<Register, "mirroring"> {
   if (mirroring === undefined) return {};
   if (to.copyId !== copyId) {
@@ -154,17 +181,19 @@ function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pi
 }
 
 /**
- * Invalidates the holder's copy for `node lost`. The volume has no current copy until a backup or the copy of an interrupted move
- * takes over. The `holder` field stays set, so that no empty volume can take the name meanwhile.
+ * Invalidates the primary's copy, for `node lost`. The volume has no current copy until a backup, or the copy
+ * from an interrupted move, takes over. The `holder` field stays set, so that no empty volume can take the
+ * name meanwhile.
  */
 export function abandon(current: Register): Register | undefined {
   return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);
 }
 
-/** Notes that the holder of an epoch has waited for the lease of its predecessor. */
+/** Records that the primary of an epoch has waited out the lease of its predecessor. */
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
-    // Mounts and repairs of a mirrored volume begin epochs too, but only a takeover has another lease to wait for.
+    // Accept later epochs of the same primary. Mounts and repairs of a mirrored volume start new epochs too,
+    // but only a takeover brings a new lease to wait for.
     const isContinued = hasImage(current) && current.holder === holder &&
       current.mirroring!.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&
@@ -174,7 +203,10 @@ export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "h
   };
 }
 
-/** Removes a volume. `by` is the id of the proposing node; if that is not the holder, the holder may still have its copy and lease. */
+/**
+ * Removes a volume. `by` is the id of the proposing node. If that is not the primary, the primary may still
+ * have its copy and its lease.
+ */
 export function remove(after: Epoch, by: string): Update {
   return (current) => {
     const next = takeOver(after, { holder: "", holderName: "", copyId: "", restoredAtMs: 0 })(current);

@@ -1,32 +1,46 @@
 /**
- * Leases of mirrored volumes, which end the workloads of a holder that may have been replaced.
+ * Leases of mirrored volumes. An expired lease stops the workloads of a primary that may have been replaced.
  *
- * The holder renews a lease by a quorum read of the register. If the read still names it, any takeover commits after the read began.
- * The holder may therefore serve for `leaseMs` from that time, and a new holder without a copy in sync (`node lost`) waits longer
- * than that after its takeover. The voters need no timers, and clocks only need to run at about the same rate.
+ * The primary renews a lease with a quorum read of the register. If the read still names this primary, any
+ * takeover must commit after the read began. The primary may therefore serve for `leaseMs` from that time. A
+ * new primary without an in-sync copy (`node lost`) waits longer than that after its takeover. The voters
+ * need no timers, and clocks only need to run at about the same rate.
  *
- * A lease is also renewed by a heartbeat: a write that all copies in the data path have answered. Only such a
- * copy can take over, and it closes its export before it mounts. So none had mounted when the write was sent.
+ * A heartbeat also renews the lease. It is a write that all copies in the data path have acknowledged. Only
+ * such a copy can take over, and it closes its export before it mounts. So none had mounted when the write
+ * was sent.
  *
  * @module
  */
 import { isMirrored } from "./mirroring.ts";
 import { majorityOf, type Register, type Vote } from "./register.ts";
 
-/** Factor by which a new holder waits longer than the lease of the old one, for the delay of its fence and the drift of clocks. */
+/**
+ * Factor by which a new primary waits longer than the old primary's lease, to allow for clock drift and the
+ * time that fencing takes.
+ */
 const MARGIN = 1.2;
 
-/** Reports whether the voters of a register have a majority without its holder. Otherwise it cannot fail over, and needs no lease. */
+/**
+ * Returns whether a register's voters form a majority without the primary. Otherwise the volume cannot fail
+ * over, and needs no lease.
+ */
 export function canFailOver({ voters }: Pick<Register, "voters">): boolean {
   return voters.length >= 3;
 }
 
-/** Returns how long a new holder waits before it mounts a volume, from when it learns of its epoch, milliseconds. */
+/**
+ * Returns how long a new primary must wait before it mounts a volume, in milliseconds from when it learns of
+ * its epoch.
+ */
 export function waitMsOf({ priorLeaseMs }: Pick<Register, "priorLeaseMs">): number {
   return priorLeaseMs * MARGIN;
 }
 
-/** Returns the end of a lease that `value` has confirmed, if the holder asked at `askedMs` and wants `leaseMs`. */
+/**
+ * Returns when a lease ends that the register `value` has confirmed, if the primary asked at `askedMs` for a
+ * duration of `leaseMs`.
+ */
 export function leaseEndMs(
   value: Register,
   { askedMs, leaseMs }: { askedMs: number; leaseMs: number },
@@ -35,24 +49,28 @@ export function leaseEndMs(
 }
 
 /**
- * Reports whether the heartbeats of a node's copy renew its lease, by the latest value that it knows. They do not during a
- * conversion from or to a plain directory, when no mirror answers them.
+ * Returns whether heartbeat writes renew the lease of a node's copy, according to the latest known register
+ * value. They do not during a conversion from or to a plain directory, because no mirror acknowledges them
+ * then.
  */
 export function isRenewedByWrites(value: Register, own: Pick<Register, "holder" | "copyId">): boolean {
   return isMirrored(value) && value.holder === own.holder && value.copyId === own.copyId;
 }
 
-/** The latest renewals of one volume's lease, by its holder's clock in milliseconds. */
+/** The latest renewals of one volume's lease. Times are in milliseconds on the primary's clock. */
 export interface Renewals {
-  /** Result of {@linkcode leaseEndMs} for the latest answer of a majority. */
+  /** When the lease that a majority last confirmed ends. See {@linkcode leaseEndMs}. */
   majorityEndMs: number;
-  /** When the latest answered heartbeat of the present mount was sent. Absent without one, and unless {@linkcode isRenewedByWrites}. */
+  /**
+   * When the latest acknowledged heartbeat of the current mount was sent. Absent if there is none, or if
+   * heartbeats do not renew this lease.
+   */
   heartbeatSentMs?: number;
 }
 
 /**
- * Returns when a workload must have ended, given the renewals of all its leased volumes; infinity without any. The watchdog
- * (`runtime/container/fence.ts`) computes the same.
+ * Returns the time by which a workload must have stopped, given the renewals of all its leased volumes.
+ * Returns Infinity if it has none. The watchdog (`runtime/container/fence.ts`) computes the same time.
  */
 export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): number {
   return Math.min(
@@ -62,7 +80,10 @@ export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): nu
   );
 }
 
-/** Returns a voter's answer to a renewal: a version string ("stamp") for each leased register of `holder` that has no pending change. */
+/**
+ * Returns a voter's response to a lease renewal: a version string ("stamp") for each leased register of
+ * `primary` that has no pending change.
+ */
 export function confirmedStamps(votes: readonly Vote[], primary: string): string[] {
   return votes.filter(({ chosen, accepted }) =>
     chosen.holder === primary && chosen.leaseMs > 0 && accepted === undefined && chosen.joint === undefined
@@ -70,7 +91,10 @@ export function confirmedStamps(votes: readonly Vote[], primary: string): string
     .map(({ chosen }) => stampOf(chosen));
 }
 
-/** Reports whether a majority of a value's voters has confirmed it. `answers` has their stamps, by the id of the voter. */
+/**
+ * Returns whether a majority of a register value's voters has confirmed it. `answers` has each voter's
+ * stamps, by voter id.
+ */
 export function isConfirmed(value: Register, answers: ReadonlyMap<string, ReadonlySet<string>>): boolean {
   const stamp = stampOf(value);
   return value.voters.filter(({ id }) => answers.get(id)?.has(stamp)).length >= majorityOf(value);

@@ -1,5 +1,6 @@
 /**
- * What a register says about the mirrors of its volume. The steps that change it are in agent/storage/mirrors/core.
+ * Queries on what a register says about its volume's mirrors. The updates that change this state are in
+ * agent/storage/mirrors/core.
  *
  * @module
  */
@@ -7,10 +8,10 @@ import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { NodeReach } from "./node_reach.ts";
 import { hasLiveMajority, type MirrorCopy, type Mirroring, type Register } from "./register.ts";
 
-/** Name of the disk image in a volume that preserves an outdated or diverged mirror. */
+/** File name of the disk image inside a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
 
-/** The `limitBytes` of a volume that was given no size. */
+/** The value of `limitBytes` for a volume without a configured size. */
 export const NO_LIMIT = Number.MAX_SAFE_INTEGER;
 
 /** The mirror state of a plain directory. */
@@ -27,12 +28,12 @@ export const PLAIN: Mirroring = {
   isDamaged: false,
 };
 
-/** Returns the copies of a volume; none for a plain directory. */
+/** Returns the copies of a volume, or an empty list if it is a plain directory. */
 export function copiesOf(register: Register | undefined): MirrorCopy[] {
   return register?.mirroring?.copies ?? [];
 }
 
-/** Returns the mirrors of the image that a restore is preparing. */
+/** Returns the mirrors of the disk image that a restore is preparing. */
 export function stagedOf(register: Register): MirrorCopy[] {
   return register.mirroring?.staged ?? [];
 }
@@ -49,48 +50,63 @@ export function wantsImage(
   return wanted > 1 || snapshots;
 }
 
-/** Reports whether a volume is a disk image only for its snapshots. It has a second copy only while it moves, and never fails over to that. */
+/**
+ * Returns whether a volume is a disk image without mirrors, which it is only to support snapshots. It has a
+ * second copy only during a move, and never fails over to that copy.
+ */
 export function isSingleImage(register: Register | undefined): boolean {
   return hasImage(register) && register!.mirroring!.wanted === 1 && wantsImage(register!.mirroring);
 }
 
-/** Reports whether such an image has no second copy at all. Like a plain directory, it is then used without a majority. */
+/**
+ * Returns whether a volume is a disk image without mirrors that has no second copy at all. Like a plain
+ * directory, it can then be used without a majority.
+ */
 export function isSoleCopy(register: Register): boolean {
   return isSingleImage(register) && copiesOf(register).length === 1;
 }
 
-/** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
+/** Returns whether a volume is mirrored, even if it has only one copy at the moment. */
 export function isMirrored(register: Register | undefined): boolean {
   return hasImage(register) && !isSingleImage(register);
 }
 
-/** Reports whether a volume was given no size, and grows while the disks of its copies have room. */
+/**
+ * Returns whether a volume has no configured size, and so grows as long as the disks of its copies have
+ * space.
+ */
 export function growsByItself({ mirroring }: Pick<Register, "mirroring">): boolean {
   return mirroring?.limitBytes === NO_LIMIT;
 }
 
-/** Returns the present size of a volume for its users, bytes. */
+/** Returns the current capacity of a volume as its users see it, in bytes. */
 export function capacityOf({ sizeBytes, limitBytes }: Pick<Mirroring, "sizeBytes" | "limitBytes">): number {
   return Math.min(sizeBytes, limitBytes || sizeBytes);
 }
 
-/** Returns the copies in sync besides the holder's. */
+/** Returns the in-sync copies other than the primary's. */
 export function mirrorsInSync(register: Register): MirrorCopy[] {
   return copiesOf(register).filter(({ id, isInSync }) => isInSync && id !== register.copyId);
 }
 
-/** Returns the number of copies that must have a write before it is confirmed: at least 1, and at most the volume's number of copies. */
+/**
+ * Returns the number of copies that must have a write before it is acknowledged: at least 1, and at most the
+ * volume's number of copies.
+ */
 export function minCopiesOf(register: Pick<Register, "mirroring"> | undefined): number {
   const { wanted, minCopies } = register?.mirroring ?? PLAIN;
   return Math.min(wanted, minCopies || 1);
 }
 
-/** Reports whether enough copies are listed as in sync to confirm writes. */
+/** Returns whether enough copies are listed as in sync to acknowledge writes. */
 export function hasMinCopies(register: Register): boolean {
   return mirrorsInSync(register).length + 1 >= minCopiesOf(register);
 }
 
-/** Returns why a volume with only `count` usable copies takes no writes, and the way out. */
+/**
+ * Returns the message that explains why a volume with only `count` usable copies accepts no writes, and how
+ * to fix that.
+ */
 export function shortage(register: Register, count: number): string {
   return `it has only ${count} of the ${minCopiesOf(register)} copies that min_copies requires; ` +
     `bring a node back, add one, or run "hypercore volume set ${register.name} --min-copies ${count}"`;
@@ -104,12 +120,15 @@ export function loweredWarning(register: Register, count: number): string {
     `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
 }
 
-/** Reports whether a node has every confirmed write of a mirrored volume. */
+/** Returns whether a node has every acknowledged write of a mirrored volume. */
 export function isInSyncOn(register: Register, nodeId: string): boolean {
   return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);
 }
 
-/** State of a copy for operators. An `unconfirmed` one was in sync, and this node cannot tell whether it still is. */
+/**
+ * The state of a copy as shown to operators. An `unconfirmed` copy was in sync, but this node cannot tell
+ * whether it still is.
+ */
 export type MirrorState = "in sync" | "catching up" | "missing" | "unconfirmed";
 
 /** Returns the state of a copy, as far as this node can know it. */
@@ -120,7 +139,8 @@ export function mirrorState(
   const isLive = (id: string) => reach(id) !== "away";
   if (!isLive(nodeId)) return "missing";
   if (!isInSync) return "catching up";
-  // Otherwise the nodes out of reach may have continued with another copy.
+  // Trust the register only if a majority, or every in-sync copy, is reachable. Otherwise the unreachable
+  // nodes may have continued with another copy.
   const isCurrent = hasLiveMajority(register, isLive) ||
     copiesOf(register).every((copy) => !copy.isInSync || isLive(copy.nodeId));
   return isCurrent && reach(nodeId) === "well" ? "in sync" : "unconfirmed";
@@ -140,7 +160,10 @@ export function mirrorProblem(register: Register, reach: NodeReach): string | un
   return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
 }
 
-/** Reports whether a volume that has never had a mirror in sync is being converted, or copied to a live node. */
+/**
+ * Returns whether a volume is getting its first mirror: it has never had one in sync, and is being converted
+ * or copied to a live node.
+ */
 export function isInFirstSync(register: Register, reach: NodeReach): boolean {
   if (!register.mirroring?.awaitsFirstMirror || minCopiesOf(register) > 1) return false;
   if (reach(register.holder) !== "well") return false;
@@ -149,7 +172,10 @@ export function isInFirstSync(register: Register, reach: NodeReach): boolean {
     copies.some((copy) => mirrorState(copy, { register, reach }) === "catching up");
 }
 
-/** Returns an alert if a volume that should be mirrored has at most one copy reachable and in sync, or too few to take writes. */
+/**
+ * Returns an alert if a volume that should be mirrored has at most one reachable in-sync copy, or too few to
+ * accept writes.
+ */
 export function copyAlarm(
   register: Register,
   reach: NodeReach,
@@ -166,8 +192,9 @@ export function copyAlarm(
 }
 
 /**
- * Returns a warning if a workload asks for `copies` of its volumes and will not get them. That happens when `volume set` has changed the number
- * since the same request was applied: the volume's node cannot tell a repeated request from a restart, which must not undo that command.
+ * Returns a warning if a workload requests a number of copies that its volumes will not get. That happens if
+ * `volume set` has changed the number since the same request was applied. The volume's node cannot
+ * distinguish a repeated request from a restart, which must not undo `volume set`.
  */
 export function overriddenCopies(
   volumes: readonly Register[],
@@ -193,7 +220,7 @@ function overriddenMinimum(volumes: readonly Register[], minCopies: number): str
       `to change that, run "hypercore volume set ${lowered.name} --min-copies ${minCopies}"`;
 }
 
-/** Warning about a volume whose file system cannot be repaired unattended. */
+/** The warning for a volume whose file system cannot be repaired automatically. */
 export const DAMAGE_WARNING =
   "its file system is damaged, and mounted read-only; docs/guides/mirrors.md explains the repair";
 
@@ -213,7 +240,10 @@ export function mirrorWarnings(register: Register): string[] {
   ];
 }
 
-/** Returns an alert if the volume `name` preserves a diverged mirror of another volume. The alert lasts until it is removed. */
+/**
+ * Returns an alert if the volume `name` preserves a diverged mirror of another volume. The alert lasts until
+ * the volume `name` is removed.
+ */
 export function divergence(name: string): { text: string; remedy: string } | undefined {
   const origin = divergedFrom(name);
   return origin === undefined ? undefined : {

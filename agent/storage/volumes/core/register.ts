@@ -1,10 +1,11 @@
 /**
- * The register of a volume: a small replicated value that says which node (the holder) may mount the volume. Up to five nodes (the
- * voters, Paxos's acceptors) store it, and any node can change it by compare-and-set with a majority of them.
+ * The register of a volume: a small replicated value that says which node (the primary, stored as `holder`)
+ * may mount the volume. Up to five nodes store it (the voters, which Paxos calls acceptors). Any node can
+ * change it by compare-and-set with a majority of them.
  *
- * Each value names the voters that choose its successor by single-decree Paxos (Lamport, "Paxos Made Simple", 2001). As in CASPaxos
- * (Rystsov, 2018) there is no leader and no log: each value is the whole state. The first value needs no vote, because only its
- * creator knows the new id.
+ * Each value names the voters that choose its successor by single-decree Paxos (Lamport, "Paxos Made Simple",
+ * 2001). As in CASPaxos (Rystsov, 2018), there is no leader and no log: each value is the whole state. The
+ * first value needs no vote, because only its creator knows the new id.
  *
  * @module
  */
@@ -12,25 +13,28 @@ import { compareTexts } from "../../../../runtime/lib/text.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
 /**
- * Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. The operation then gets
- * `unavailable`.
+ * Maximum number of Paxos rounds in one operation, after which it fails with `unavailable`. Rounds fail while
+ * other nodes change the same register.
  */
 export const MAX_ROUNDS = 16;
 
 /** A Paxos acceptor, identified by its durable store of votes. */
 export interface Voter {
-  /** Random id of the store. A node that has lost its store returns with another id, and thus as another voter. */
+  /**
+   * Random id of the vote store. A node that has lost its store comes back with a different id, and thus as a
+   * different voter.
+   */
   id: string;
-  /** Node at which the store is reached. */
+  /** Id of the node on which the vote store is reached. */
   nodeId: string;
 }
 
 /** A value of a volume's register. */
 export interface Register {
-  /** Id of the volume. A name that is removed and used again gets another id. */
+  /** Id of the volume. If a volume is removed and its name is reused, the new volume gets a different id. */
   id: string;
   name: string;
-  /** Time of the volume's creation, milliseconds since 1970. */
+  /** Time of the volume's creation, in milliseconds since 1970. */
   createdAtMs: number;
   /** Number of forced reconfigurations, which replace lost voters without a majority. A later generation outranks all earlier values. */
   generation: number;
@@ -38,101 +42,163 @@ export interface Register {
   founder: string;
   /** Increases by one with each change of the register. */
   version: number;
-  /** Voters that choose the next value. */
+  /** The voters that choose the register's next value. */
   voters: Voter[];
-  /** Increases whenever another node or copy may get the volume. */
+  /** A fencing token that increases whenever the volume may pass to another node or copy. */
   epoch: number;
-  /** Id of the only node that may mount the volume; empty if the volume was removed. */
+  /** Id of the primary, the only node that may mount the volume. Empty if the volume was removed. */
   holder: string;
-  /** Name that the holder had when it got the volume, for messages. */
+  /** The name that the primary had when it got the volume, for messages. */
   holderName: string;
-  /** Id of the holder's copy. All other copies are outdated. Empty if the volume was removed or abandoned. */
+  /**
+   * Id of the primary's copy. All other copies are outdated, apart from its mirrors. Empty if the volume was
+   * removed or abandoned.
+   */
   copyId: string;
-  /** Time of the data to which the volume was rolled back, milliseconds since 1970. Zero if it was not, or an operator has acknowledged it. */
+  /**
+   * Time of the data to which the volume was rolled back, in milliseconds since 1970. Zero if it was not
+   * rolled back, or if an operator has acknowledged the restore.
+   */
   restoredAtMs: number;
   /**
-   * Backups in the interval (`replacedAfterMs`, `replacedUntilMs`] are of timelines that restores have discarded, except those in
-   * `keptSpans`. Milliseconds since 1970; both zero if there was no restore.
+   * Backups in the interval (`replacedAfterMs`, `replacedUntilMs`] belong to timelines that restores have
+   * discarded, except those in `keptSpans`. Both are in milliseconds since 1970, and zero if there was no
+   * restore.
    */
   replacedAfterMs: number;
   replacedUntilMs: number;
-  /** Parts of that interval whose backups are ancestors of the current data, oldest first. */
+  /**
+   * The parts of the interval (`replacedAfterMs`, `replacedUntilMs`] whose backups are ancestors of the
+   * current data, oldest first.
+   */
   keptSpans: Span[];
-  /** Whether the volume was ever taken from a node without its consent. Such a node can return at any time. */
+  /**
+   * Whether the volume was ever taken from a node without that node's consent. Such a node can come back with
+   * its old copy at any time.
+   */
   hasOldCopies: boolean;
-  /** Duration of the holder's leases, milliseconds. Zero if it needs none; the volume then never fails over. */
+  /**
+   * Duration of the primary's leases, in milliseconds. Zero if the primary needs no lease, in which case the
+   * volume never fails over.
+   */
   leaseMs: number;
-  /** Duration of a former holder's lease that may still run, milliseconds. The holder clears it after it has waited that long. */
+  /**
+   * Duration of a former primary's lease that may still be valid, in milliseconds. The new primary clears it
+   * after waiting that long.
+   */
   priorLeaseMs: number;
-  /** Id of the latest joint step that has taken effect; empty if there was none. */
+  /** Id of the latest transaction that has committed. Empty if there was none. */
   stepId: string;
-  /** Step in progress that also changes other volumes; see `transactions.ts`. */
+  /** The transaction in progress, which also changes other volumes. See `transactions.ts`. */
   joint?: Transaction;
-  /** Absent for a volume that was never set to have copies. */
+  /** The volume's mirror settings and copies. Absent if it was never configured to have copies. */
   mirroring?: Mirroring;
-  /** Time at which `node lost` removed it for lack of a copy or backup, milliseconds since 1970. It only affects reports, so 0.4.0 may drop it. */
+  /**
+   * When `node lost` removed the volume for lack of a copy or backup, in milliseconds since 1970. This only
+   * affects reports, so version 0.4.0 may drop it.
+   */
   discardedAtMs?: number;
 }
 
-/** The settings and copies of a volume that is mirrored, or was, or is about to be. */
+/** The settings and copies of a volume that is, was, or is about to be mirrored. */
 export interface Mirroring {
-  /** Number of copies that it should have; 1 without mirrors. */
+  /** Number of copies that the volume should have. 1 means no mirrors. */
   wanted: number;
-  /** Whether it should be a disk image even without mirrors, so that it has snapshots. */
+  /** Whether the volume should be a disk image even without mirrors, so that it supports snapshots. */
   snapshots?: boolean;
-  /** Number of copies that a workload last requested; zero for none. A deploy overrides `volume set` only if it requests a different number. */
+  /**
+   * Number of copies that a workload last requested, or 0 if none did. A deploy overrides `volume set` only
+   * if it requests a different number.
+   */
   requested: number;
-  /** Number of copies that must have a write before it is confirmed; zero or absent if it was never set. Read it with `minCopiesOf`. */
+  /**
+   * Number of copies that must have a write before it is acknowledged. Zero or absent if it was never set.
+   * Read it with `minCopiesOf`.
+   */
   minCopies?: number;
-  /** Like `requested`, for `minCopies`. */
+  /**
+   * The `minCopies` that a workload last requested. A deploy overrides `volume set` only if it requests a
+   * different number.
+   */
   requestedMin?: number;
-  /** Size that its file system should have. */
+  /** The size that the volume's file system should have, in bytes. */
   sizeBytes: number;
-  /** Size that it was given, or `NO_LIMIT`. Less than `sizeBytes` if it had grown before. Zero or absent for a plain directory. */
+  /**
+   * The configured size in bytes, or `NO_LIMIT`. It is less than `sizeBytes` if the volume had already grown
+   * beyond it. Zero or absent for a plain directory.
+   */
   limitBytes?: number;
-  /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
+  /**
+   * All copies of the volume. The primary's copy has the register's `copyId`. Empty while the data is a plain
+   * directory.
+   */
   copies: MirrorCopy[];
-  /** Mirrors of the image that a restore is preparing. They count for nothing until that replaces the `copies`. */
+  /**
+   * Mirrors of the disk image that a restore is preparing. They have no effect until that image replaces
+   * `copies`.
+   */
   staged?: MirrorCopy[];
-  /** Whether it is unmounted, and the copies in sync are equal. Otherwise they can differ in writes that were never confirmed. */
+  /**
+   * Whether the volume is unmounted and its in-sync copies are identical. Otherwise they can differ in writes
+   * that were never acknowledged.
+   */
   isClean: boolean;
-  /** Copies that were made before this epoch may have confirmed writes that the volume lacks. */
+  /** Copies that were made before this epoch may have acknowledged writes that the volume lacks. */
   sinceEpoch: number;
-  /** Time of the latest comparison, milliseconds since 1970, and the number of differing blocks that it could not repair. */
+  /**
+   * Time of the latest comparison of the copies, in milliseconds since 1970. `differingBlocks` counts the
+   * differences that it could not repair.
+   */
   comparedAtMs: number;
   differingBlocks: number;
-  /** Whether its file system has little space or few inodes left. */
+  /** Whether the volume's file system is low on space or inodes. */
   isNearlyFull: boolean;
-  /** Whether the holder has mounted the file system read-only, because it cannot be repaired unattended. */
+  /**
+   * Whether the primary has mounted the file system read-only, because it cannot be repaired automatically.
+   */
   isDamaged: boolean;
-  /** Ids of the copies, also of removed ones, that may differ from the holder's by damage; see agent/storage/mirrors/core/disputes.ts. */
+  /**
+   * Ids of the copies, including removed ones, that may differ from the primary's copy because of damage. See
+   * agent/storage/mirrors/core/disputes.ts.
+   */
   disputed?: string[];
-  /** Whether the holder's file system has had an error, so that its next mount prefers the data of a mirror. */
+  /**
+   * Whether the primary's file system has had an error, so that the next mount prefers the data of a mirror.
+   */
   hasError?: boolean;
-  /** Number of such errors since a routine comparison has found the copies equal. */
+  /** Number of file system errors since a routine comparison last found the copies equal. */
   errorCount?: number;
-  /** Set from the time when mirrors are turned on until one of them is in sync. It only affects reports, so 0.4.0 may drop it. */
+  /**
+   * True from when mirrors are turned on until the first one is in sync. This only affects reports, so
+   * version 0.4.0 may drop it.
+   */
   awaitsFirstMirror?: boolean;
-  /** Absent before the first mount. */
+  /** The history of the volume's mounts. Absent before the first mount. */
   lineage?: Lineage;
-  /** Set on the first volume of a group from when it is passed on until its workloads run. */
+  /**
+   * The nodes that could not start the group's workloads. Set on the first volume of a group, from when it is
+   * passed to another node until the workloads run.
+   */
   failedStart?: FailedStart;
 }
 
-/** The nodes that have held a volume, and could not start one of its workloads. */
+/** The nodes that were the primary of a volume and could not start one of its workloads. */
 export interface FailedStart {
-  /** Key of the revision that serves, or the id of a workload of `spawn`. With another one, all nodes may try again. */
+  /**
+   * Key of the serving revision, or the id of a standalone workload. If this changes, all nodes may try
+   * again.
+   */
   revision: string;
   nodeIds: string[];
 }
 
-/** The mounts that have led to the present data of a mirrored volume. */
+/** The mounts that have led to the current data of a mirrored volume. */
 export interface Lineage {
-  /** Nothing is known about the mounts of earlier epochs. */
+  /** The first epoch that the lineage covers. Nothing is known about the mounts of earlier epochs. */
   sinceEpoch: number;
-  /** Id of the latest mount; empty after its clean end. */
+  /** Id of the latest mount. Empty after a clean unmount. */
   mountId: string;
-  /** For each past mount, the last stamp that is part of the current data; the oldest first. */
+  /** For each past mount, the last stamp that is part of the current data, oldest first. */
   ends: Stamp[];
 }
 
@@ -142,36 +208,36 @@ export interface MirrorCopy {
   nodeId: string;
   /** Name that the node had when it got the copy, for messages. */
   nodeName: string;
-  /** Whether it has every confirmed write, so that it may take over. */
+  /** Whether the copy has every acknowledged write, so that it may take over. */
   isInSync: boolean;
 }
 
-/** The time interval (`afterMs`, `untilMs`], milliseconds since 1970. */
+/** The time interval (`afterMs`, `untilMs`], in milliseconds since 1970. */
 export interface Span {
   afterMs: number;
   untilMs: number;
 }
 
-/** A register's part in a step that changes several volumes. */
+/** A register's part in a transaction that changes several volumes. */
 export interface Transaction {
-  /** Random id of the step. */
+  /** Random id of the transaction. */
   id: string;
-  /** Ids of all volumes. The register of the first one decides. */
+  /** Ids of all volumes in the transaction. The first volume's register records whether it has committed. */
   volumes: string[];
-  /** Whether the step takes effect. Only set in the register that decides. */
+  /** Whether the transaction has committed. Set only in the first volume's register. */
   isDecided: boolean;
-  /** Value of this register afterwards. */
+  /** The value that this register gets if the transaction commits. */
   next?: Register;
 }
 
-/** Number of a proposal. No two proposals have the same. */
+/** The number of a Paxos proposal. No two proposals have the same ballot. */
 export interface Ballot {
   round: number;
   /** Random id of the proposer's operation. */
   proposer: string;
 }
 
-/** What a voter stores about a register. It is also the answer to every request. */
+/** What a voter stores about a register. It is also the voter's response to every request. */
 export interface Vote {
   /** Latest value that the voter knows to be chosen. The other fields concern its successor. */
   chosen: Register;
@@ -181,13 +247,19 @@ export interface Vote {
 
 /** A request to a voter: with `ballot` to promise, with `ballot` and `value` to accept, with neither to report its vote. */
 export interface VoteRequest {
-  /** A chosen value. A voter that is behind catches up with it, so a new voter needs no other preparation. */
+  /**
+   * A value that is known to be chosen. A voter that is behind adopts it, so a new voter needs no other
+   * preparation.
+   */
   base: Register;
   ballot?: Ballot;
   value?: Register;
 }
 
-/** Returns a voter's vote after a request; the same object if nothing changes. It must be on disk before it is sent. */
+/**
+ * Returns a voter's vote after a request, or the same object if nothing changes. The vote must be on disk
+ * before it is sent.
+ */
 export function nextVote(stored: Vote | undefined, { base, ballot, value }: VoteRequest): Vote {
   const vote = stored === undefined || compareValues(base, stored.chosen) > 0 ? { chosen: base } : stored;
   if (ballot === undefined || compareValues(base, vote.chosen) < 0) return vote;
@@ -196,11 +268,12 @@ export function nextVote(stored: Vote | undefined, { base, ballot, value }: Vote
 }
 
 /**
- * Merges the votes of other voters into this voter's own. It replays their requests as if those had arrived late, which Paxos allows
- * at any time. A voter thus regains lost state that any of the others has, and breaks no promise.
+ * Merges the votes of other voters into this voter's own vote. It replays their requests as if those had
+ * arrived late, which Paxos allows at any time. The voter thus regains any lost state that another voter has,
+ * without breaking a promise.
  */
 export function recoveredVote(own: Vote, others: readonly Vote[]): Vote {
-  // Promises come last, because they would refuse values that were accepted before them.
+  // Replay the promises last, because they would reject values that were accepted before them.
   const requests: VoteRequest[] = [
     ...others.map(({ chosen, accepted }) => ({ base: chosen, ...accepted })),
     ...others.map(({ chosen, promised }) => ({ base: chosen, ballot: promised })),
@@ -218,14 +291,15 @@ function compareBallots(a: Ballot, b: Ballot): number {
   return a.round - b.round || compareTexts(a.proposer, b.proposer);
 }
 
-/** Returns the smallest number of a value's voters that is more than half of them. */
+/** Returns the number of votes that forms a majority of a register's voters. */
 export function majorityOf({ voters }: Pick<Register, "voters">): number {
   return Math.floor(voters.length / 2) + 1;
 }
 
 /**
- * Forces a reconfiguration to a single voter, without a vote. The result outranks whatever the former voters choose, so this is only
- * safe after an operator has declared them lost. A locked value stays locked.
+ * Forces a reconfiguration to a single voter, without a vote. The result outranks whatever the former voters
+ * choose, so this is safe only after an operator has declared them lost. A value that a transaction has
+ * locked stays locked.
  */
 export function nextGeneration(
   value: Register,
@@ -244,7 +318,10 @@ export function nextGeneration(
 /** Asks the driver to send a request to all voters of `request.base`, and to continue with their answers, one per voter. */
 export interface Poll {
   request: VoteRequest;
-  /** Number of rounds that were lost to other proposers. The driver waits for a random time that grows with it. */
+  /**
+   * Number of rounds that were lost to other proposers. The driver first waits for a random time that grows
+   * with this number.
+   */
   conflicts: number;
   /** Reports whether the driver can continue without the remaining answers. */
   isEnough(votes: readonly Vote[]): boolean;
@@ -255,8 +332,8 @@ export interface Outcome {
   /** Latest value that is known to be chosen. */
   value: Register;
   /**
-   * Whether `value` was the current one at some moment of the operation. If not, no majority has answered, and a value that the
-   * operation has proposed may still be chosen later.
+   * Whether `value` was current at some moment during the operation. If not, no majority has responded, and a
+   * value that the operation proposed may still be chosen later.
    */
   isCurrent: boolean;
 }
@@ -265,8 +342,8 @@ export interface Outcome {
 export type Operation = Generator<Poll, Outcome, readonly Vote[]>;
 
 /**
- * Returns the successor of the current value, or undefined to leave it. It can be called again with its own result, if the answers to
- * a proposal were lost.
+ * Returns the successor of the register's current value, or undefined to leave it unchanged. It can be called
+ * again with its own result if the responses to a proposal were lost.
  */
 export type Update = (current: Register) => Register | undefined;
 
@@ -297,7 +374,8 @@ export function* changeRegister(
     const isOurs = (other: Ballot | undefined) => other !== undefined && compareBallots(other, ballot) === 0;
     let result = yield* poll({ base, ballot }, { agrees: ({ promised }) => isOurs(promised), conflicts });
     if (result.newer === undefined && result.agreed.length >= majorityOf(base)) {
-      // A value that any of these voters has accepted may be chosen already.
+      // Paxos requires proposing the latest value that any of these voters has accepted, because it may
+      // already be chosen.
       const [earlier] = result.agreed.flatMap(({ accepted }) => accepted ?? [])
         .sort((a, b) => compareBallots(b.ballot, a.ballot));
       const next = earlier?.value ?? update(base);

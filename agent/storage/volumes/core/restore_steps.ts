@@ -1,5 +1,5 @@
 /**
- * The steps of a register that make restored data current.
+ * The register updates that make restored data the current data of a volume.
  *
  * @module
  */
@@ -13,29 +13,35 @@ export const SINGLE_IMAGE: Mirroring = { ...PLAIN, snapshots: true, limitBytes: 
 
 /** An unmounted disk image that is not yet a copy of a volume. */
 export interface DiskImage {
-  /** Room for its file system. */
+  /** Size of the image's file system, in bytes. */
   sizeBytes: number;
   stamp?: Stamp;
-  /** Copies on other nodes that are equal to it. */
+  /** Copies on other nodes that are identical to this image. */
   mirrors: MirrorCopy[];
 }
 
-/** A holder's consent to a restore in place. Any later epoch voids it, as does each mount, move and failover. */
+/**
+ * A primary's consent to an in-place restore. Any later epoch voids it, so every mount, move and failover
+ * does.
+ */
 export interface Offer {
-  /** The value after the holder has stopped the workloads, and unmounted the volume. */
+  /** The register's value after the primary has stopped the workloads and unmounted the volume. */
   register: Register;
-  /** Id of the holder's restored copy. */
+  /** Id of the primary's restored copy. */
   copyId: string;
-  /** Time of the backup, and a time that no backup of the replaced data exceeds; milliseconds since 1970. */
+  /**
+   * `atMs` is the time of the restored backup. `untilMs` is an upper bound on the times of the replaced
+   * data's backups. Both are in milliseconds since 1970.
+   */
   atMs: number;
   untilMs: number;
-  /** Absent for a plain directory. */
+  /** The restored disk image. Absent for a plain directory. */
   image?: DiskImage;
 }
 
 /**
- * Replaces all copies of a volume by the restored ones, so that no former mirror can take over. Refused if the offer is void, or has fewer
- * than `minCopies`.
+ * Replaces all copies of a volume with the restored ones, so that no former mirror can take over. Rejected if
+ * the offer is void, or has fewer than `minCopies` copies.
  */
 export function acceptOffer({ register: known, copyId, image, ...times }: Offer): Update {
   return (current) => {
@@ -48,11 +54,14 @@ export function acceptOffer({ register: known, copyId, image, ...times }: Offer)
   };
 }
 
-/** Returns a value whose holder's copy is this image. Its history begins there, as after a clean unmount, so the first mount compares nothing. */
+/**
+ * Returns a register value in which this image is the primary's copy. The mount history starts there, as
+ * after a clean unmount, so the first mount needs no comparison.
+ */
 export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskImage): Register {
   const own = { id: value.copyId, nodeId: value.holder, nodeName: value.holderName };
   const before = value.mirroring ?? SINGLE_IMAGE;
-  // An image from another volume has the epochs of that one in its stamp.
+  // An image from another volume has that volume's epochs in its stamp, so continue with a higher epoch.
   const epoch = Math.max(value.epoch, (stamp?.epoch ?? 0) + 1);
   const mirroring = {
     ...before,
@@ -70,6 +79,7 @@ export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskIm
     errorCount: 0,
   };
   if (mirrors.length > 0) delete mirroring.awaitsFirstMirror;
-  // The record must outlast the volume, so that a mirror that is away learns of the removal.
+  // Set `hasOldCopies` so that the record outlives the volume. A mirror that is down then still learns of the
+  // volume's removal.
   return { ...value, epoch, mirroring, hasOldCopies: true };
 }

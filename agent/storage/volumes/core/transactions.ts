@@ -1,8 +1,10 @@
 /**
- * Steps that change the registers of several volumes atomically, by two-phase commit. As in Percolator (Peng and Dabek, 2010), the
- * coordinator keeps no state: one compare-and-set on the first register decides, and any node that meets an interrupted step ends it.
+ * Transactions that change the registers of several volumes atomically, by two-phase commit. As in Percolator
+ * (Peng and Dabek, 2010), the coordinator keeps no state. One compare-and-set on the first register commits,
+ * and any node that encounters an interrupted transaction finishes it.
  *
- * A value with a `joint` step is locked. It confirms no lease, and nothing else changes it before the step has ended.
+ * A value whose `joint` field is set is locked. It confirms no lease, and nothing else changes it until the
+ * transaction has finished.
  *
  * @module
  */
@@ -15,15 +17,18 @@ export interface Change {
 }
 
 /**
- * Asks the driver for changes of different registers, which it makes concurrently, and continues with their values afterwards. The driver
- * abandons it without a majority.
+ * A procedure that yields changes to different registers. The driver applies them concurrently, and passes
+ * back the resulting values. Without a majority, the driver abandons the procedure.
  */
 export type Changes<T> = Generator<Change[], T, Register[]>;
 
-/** Result of a joint step: it has taken effect, an update has refused it, or another node has undone it, and it can be tried again. */
+/**
+ * Result of a transaction. `done`: it has committed. `refused`: an update has rejected it. `undone`: another
+ * node has aborted it, and it can be retried.
+ */
 export type TransactionOutcome = "done" | "refused" | "undone";
 
-/** Changes one register, after any joint step on it has ended. Returns the value afterwards. */
+/** Changes one register, after finishing any transaction that has locked it. Returns the resulting value. */
 export function* changeAlone({ id, update }: Change): Changes<Register> {
   for (;;) {
     const [value] = yield [{
@@ -35,13 +40,17 @@ export function* changeAlone({ id, update }: Change): Changes<Register> {
   }
 }
 
-/** Applies all updates or none. `stepId` must be unique. The first change should be the same for all nodes that compete. */
+/**
+ * Applies all updates or none. `stepId` must be unique. Competing nodes should all list the same register
+ * first.
+ */
 export function* changeInTransaction(
   changes: readonly Change[],
   stepId: string,
 ): Changes<TransactionOutcome> {
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
-  // Competitors meet at the first register, and whoever finds another one locked can undo the step there.
+  // Lock the first register before the others. Competing transactions meet there, and a node that finds
+  // another register locked can abort the transaction there.
   const first = yield* lockAll(changes.slice(0, 1), step);
   if (typeof first === "string") return first;
   const others = yield* lockAll(changes.slice(1), step);
@@ -58,13 +67,16 @@ export function* changeInTransaction(
   return joint?.id === stepId ? "done" : "undone";
 }
 
-/** Locks registers for a step, and returns their values. If one cannot be locked, ends the step and returns its outcome. */
+/**
+ * Locks registers for a transaction, and returns their values. If one cannot be locked, aborts the
+ * transaction and returns its outcome.
+ */
 function* lockAll(
   changes: readonly Change[],
   step: Pick<Transaction, "id" | "volumes">,
 ): Changes<Register[] | TransactionOutcome> {
-  // Lock at most one version. If a retry after a lost response locked it again, the node that had aborted the step would still
-  // unlock the other registers.
+  // Lock at most one version. If a retry after a lost response locked the register again, the node that had
+  // aborted the transaction would still unlock the other registers.
   const versions = new Map<string, number>();
   const locks = changes.map(({ id, update }): Change => ({
     id,
@@ -92,8 +104,9 @@ function* lockAll(
 }
 
 /**
- * Returns the value of a locked register after its joint step, if one of the `known` registers of that step proves that it has
- * committed. Used when most voters are lost, so that the deciding register cannot be read.
+ * Returns the value that a locked register gets from its transaction, if one of the `known` registers proves
+ * that the transaction has committed. Used when most voters are lost, so that the deciding register cannot be
+ * read.
  */
 export function decidedValue({ joint }: Register, known: readonly Register[]): Register | undefined {
   if (joint === undefined) return undefined;
@@ -102,13 +115,19 @@ export function decidedValue({ joint }: Register, known: readonly Register[]): R
   return { ...joint.next!, priorLeaseMs: Math.max(...decided.map(({ priorLeaseMs }) => priorLeaseMs)) };
 }
 
-/** Returns a register's value after the step `stepId`; undefined unless `value` proves that the step has committed. */
+/**
+ * Returns a register's value after the transaction `stepId`, or undefined unless `value` proves that the
+ * transaction has committed.
+ */
 function decisionIn(value: Register, stepId: string): Register | undefined {
   if (value.joint?.id === stepId) return value.joint.isDecided ? value.joint.next : undefined;
   return value.stepId === stepId ? value : undefined;
 }
 
-/** Completes a step if it is decided, and undoes it otherwise. The first register is completed last, because it has the decision. */
+/**
+ * Completes a transaction if it has committed, and aborts it otherwise. The first register is completed last,
+ * because it records the decision.
+ */
 function* endStep(
   { id: stepId, volumes: [first, ...others] }: Pick<Transaction, "id" | "volumes">,
 ): Changes<void> {
@@ -120,7 +139,8 @@ function* endStep(
     yield others.map((id) => ({ id, update: undo }));
     return;
   }
-  // The new holder waits for the longest lease on each volume, because until then a part of the group can run on the old one.
+  // Every volume gets the longest prior lease of the group, because until that lease ends, part of the group
+  // can still run on the old primary.
   const { priorLeaseMs } = decision;
   const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
   yield others.map((id) => ({ id, update: complete }));

@@ -1,6 +1,9 @@
 import type { Voter } from "./register.ts";
 
-/** Numbers of voters that a register can have, the largest first. An even number would tolerate no more failures. */
+/**
+ * The possible numbers of voters of a register, largest first. They are odd, because an even number would
+ * tolerate no more failures.
+ */
 const SIZES = [5, 3, 1];
 
 /** Maximum number of voters of a register. Other members do not vote. */
@@ -11,14 +14,14 @@ export const MAX_VOTERS = SIZES[0];
  *
  * - `live`: its node is reachable
  * - `away`: its node has been unreachable for a short time
- * - `absent`: for a long time, so that any live node is better
- * - `gone`: it cannot return, because its node was revoked or has lost its store of votes
+ * - `absent`: its node has been unreachable for so long that any live node is better
+ * - `gone`: it cannot come back, because its node was revoked or has lost its vote store
  */
 export type VoterState = "live" | "away" | "absent" | "gone";
 
-/** What the holder of a volume knows about possible voters. */
+/** What the primary of a volume knows about possible voters. */
 export interface Electorate {
-  /** Live voters in the order of preference, the holder's own first. */
+  /** The live voters in order of preference, starting with the primary's own. */
   live: readonly Voter[];
   stateOf(voter: Voter): VoterState;
 }
@@ -38,7 +41,7 @@ export function nextVoters(current: readonly Voter[], electorate: Electorate): V
     !voters.some(({ id, nodeId }) => id === voter.id && nodeId === voter.nodeId);
   const [added] = wanted.filter(lacking(current));
   const surplus = current.filter(lacking(wanted));
-  // A store that has moved to another node must not vote twice.
+  // If a vote store has moved to another node, replace its entry in one change, so that it cannot vote twice.
   const moved = surplus.find(({ id }) => id === added?.id);
   if (moved === undefined && current.length < wanted.length) return [...current, added];
   const removed = moved ?? surplus.find((voter) => electorate.stateOf(voter) !== "live") ?? surplus.at(0);
