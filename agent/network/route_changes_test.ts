@@ -50,7 +50,7 @@ class Pipeline {
   constructor(readonly known: Knowledge) {
     this.plan = new RoutePlan({ selfId: "self", ...known });
     this.#routes = new ClusterRoutes({
-      core: { routePlan: this.plan, isStopped: () => false, loneProxy: () => ({ isUp: false }) },
+      core: { routePlan: this.plan, isStopped: () => false, agentlessProxy: () => ({ isUp: false }) },
       membership: { members: () => (this.reads++, known.members) },
       apps: { rulesOf: (application) => (this.reads++, known.rules.get(application) ?? NO_RULES) },
     });

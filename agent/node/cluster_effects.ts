@@ -15,7 +15,7 @@ import type { SerfMember } from "../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../cluster/state/state_fetcher.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
-import { type Lock, type LockConflict, type Locks, patiently } from "../cluster/state/locks.ts";
+import { type Lock, type LockConflict, type Locks, waitForLock } from "../cluster/state/locks.ts";
 import type { Placer } from "../scheduling/placement/placer.ts";
 import type { RecordSync } from "../cluster/records/record_sync.ts";
 import { type Audit, GOSSIP } from "../rpc/audit_entry.ts";
@@ -212,7 +212,7 @@ export class ClusterEffects {
     try {
       // The first workload of a group takes over all its volumes, and the others follow it together.
       if (key !== id) {
-        turn = await patiently(() => locks.take(`takeover/${key}`, "its volumes are failing over"), signal);
+        turn = await waitForLock(() => locks.take(`takeover/${key}`, "its volumes are failing over"), signal);
         if (this.#hasFailedOver(key, effect)) {
           await turn.release();
           turn = undefined;

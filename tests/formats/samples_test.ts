@@ -10,7 +10,7 @@ import { kindOf, QUOTAS } from "../../agent/cluster/records/core/quotas.ts";
 import type { RecordStore } from "../../agent/cluster/records/records.ts";
 import { derivedKeys } from "../../agent/cluster/records/sealing.ts";
 import { checkSignature } from "../../agent/cluster/records/signing.ts";
-import { MemoryMeasures, memoryStore } from "../../agent/cluster/records/testing.ts";
+import { MemoryRecordDisk, memoryStore } from "../../agent/cluster/records/testing.ts";
 import { checkDataFormat, readDataFormat } from "../../agent/node/data_format.ts";
 import { recoverRecords } from "../../agent/operations/offsite/saved_records.ts";
 import {
@@ -162,8 +162,8 @@ async function openRecords(release: string): Promise<RecordStore> {
   return records;
 }
 
-function diskWith(journal: string): MemoryMeasures {
-  return Object.assign(new MemoryMeasures(), {
+function diskWith(journal: string): MemoryRecordDisk {
+  return Object.assign(new MemoryRecordDisk(), {
     content: journalFrom(journal),
     error: new Error("it is a sample"),
   });

@@ -11,7 +11,7 @@ import { globSync } from "node:fs";
 import { ClusterSecrets, SECRETS_FILE } from "../../agent/cluster/members/cluster_secrets.ts";
 import { journalBytes, readJournal } from "../../agent/cluster/records/core/journal.ts";
 import { derivedKeys } from "../../agent/cluster/records/sealing.ts";
-import { MemoryMeasures, memoryStore } from "../../agent/cluster/records/testing.ts";
+import { MemoryRecordDisk, memoryStore } from "../../agent/cluster/records/testing.ts";
 import { decodeEntry } from "../../agent/cluster/records/wire.ts";
 import { FORMAT_FILE, markDataFormat } from "../../agent/node/data_format.ts";
 import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
@@ -85,7 +85,7 @@ async function deployPages(): Promise<void> {
 
 /** Keeps the last entry of each key. */
 async function writeRecords({ dataDir, identity }: TestNode): Promise<void> {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   disk.content = await Deno.readFile(`${dataDir}/cluster/records`);
   const secrets = await ClusterSecrets.open(dataDir);
   const keys = derivedKeys(() => secrets.all);

@@ -5,7 +5,7 @@ import { recordService, RecordSync } from "../../agent/cluster/records/record_sy
 import { type LostRecord, type RecordTable } from "../../agent/cluster/records/core/table.ts";
 import { RecordStore } from "../../agent/cluster/records/records.ts";
 import { derivedKeys } from "../../agent/cluster/records/sealing.ts";
-import { MemoryMeasures } from "../../agent/cluster/records/testing.ts";
+import { MemoryRecordDisk } from "../../agent/cluster/records/testing.ts";
 import { type Random } from "../../gossip/random.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
@@ -20,7 +20,7 @@ const START_MS = Date.UTC(2030, 0, 1);
 /** A member with the store and synchronization of an agent, and a simulated disk and clock. */
 export interface RecordMember {
   readonly name: string;
-  readonly disk: MemoryMeasures;
+  readonly disk: MemoryRecordDisk;
   store: RecordStore;
   sync: RecordSync;
   isUp: boolean;
@@ -53,7 +53,7 @@ export class RecordCluster {
     this.#authors.set(name, recordAuthor(memoryIdentity()));
     const member = fake<RecordMember>({
       name,
-      disk: new MemoryMeasures(),
+      disk: new MemoryRecordDisk(),
       isUp: true,
       side: 0,
       skewMs: 0,

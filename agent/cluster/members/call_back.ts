@@ -63,7 +63,7 @@ export async function callBack(
   const closed = await Promise.all(PURPOSES.map(async (purpose) => {
     const port = ports.find((each) => each.purpose === purpose)?.port;
     if (port === undefined) return [];
-    const datagram = PORTS[purpose].protocol === "UDP" ? markOf(transcript) : undefined;
+    const datagram = PORTS[purpose].protocol === "UDP" ? probePayload(transcript) : undefined;
     return await prober.probe({ host, port, datagram }, { signal }) === "open" ? [] : [purpose];
   }));
   return closed.flat();
@@ -90,7 +90,7 @@ export class CallBackPorts implements Disposable {
    */
   constructor(addresses: JoinerAddresses, transcript: Uint8Array) {
     const { bind, announced } = this.#addresses = addresses;
-    this.#mark = markOf(transcript);
+    this.#mark = probePayload(transcript);
     try {
       for (const purpose of [Purpose.GOSSIP_TCP, Purpose.GOSSIP_UDP] as const) {
         this.#listen(purpose, bind.port);
@@ -193,6 +193,6 @@ export class CallBackPorts implements Disposable {
  * Returns the payload of a UDP probe, derived from the join request's connection. Only the joining node
  * echoes this payload, so another machine with the same private address cannot pass the test.
  */
-function markOf(transcript: Uint8Array): Uint8Array<ArrayBuffer> {
+function probePayload(transcript: Uint8Array): Uint8Array<ArrayBuffer> {
   return new Uint8Array(createHash("sha256").update("hypercore call-back 1").update(transcript).digest());
 }

@@ -9,7 +9,7 @@ import type { KeysId } from "./cluster_keyring.ts";
 import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts";
 
 /** Maximum number of concurrent requests to members. Further requests wait. */
-export const MAX_CONCURRENT_QUESTIONS = 32;
+export const MAX_CONCURRENT_REQUESTS = 32;
 
 export interface CatchUpOptions {
   node: { id: string; name: string; instanceId?: string };
@@ -53,7 +53,7 @@ export interface CaughtUp {
  */
 export async function catchUp(addresses: readonly HostPort[], options: CatchUpOptions): Promise<CaughtUp> {
   const { isMember, isDenied, merge, log } = options;
-  const places = new Semaphore(MAX_CONCURRENT_QUESTIONS);
+  const places = new Semaphore(MAX_CONCURRENT_REQUESTS);
   const denying: string[] = [];
   const reportingClone: string[] = [];
   const withoutKeys: HostPort[] = [];

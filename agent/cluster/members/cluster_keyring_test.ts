@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { derivedKeys } from "../records/sealing.ts";
-import { MemoryMeasures, memoryStore } from "../records/testing.ts";
+import { MemoryRecordDisk, memoryStore } from "../records/testing.ts";
 import { ClusterKeyring } from "./cluster_keyring.ts";
 import { ClusterSecrets, newSecret } from "./cluster_secrets.ts";
 
@@ -9,7 +9,7 @@ Deno.test("an interrupted change of the keys leaves all secret records readable"
   await using _ = { [Symbol.asyncDispose]: () => Deno.remove(dataDir, { recursive: true }) };
   const secrets = await ClusterSecrets.open(dataDir);
   await secrets.replace({ version: 1n, secrets: [newSecret()] });
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const records = await memoryStore({ disk, keys: derivedKeys(() => secrets.all) });
   await records.put("secret/x", Uint8Array.of(1), { isSecret: true });
   const gossip = { keys: () => [], replace() {} };

@@ -41,7 +41,7 @@ const ENROLLERS_FILE = "enrollers.json";
  * Delay between the revocation of a node and the removal of the records that it signed, in milliseconds. In
  * the meantime, another member signs the records again and replicates them to this node.
  */
-const TAKEN_OVER_MS = 30_000;
+const DROP_REVOKED_AFTER_MS = 30_000;
 /**
  * Duration of the lock on one use of a join token, in milliseconds. Until other members have received the record of the use, the
  * lock prevents them from granting the same use again.
@@ -397,7 +397,7 @@ export class Members implements AsyncDisposable {
 
   /**
    * Drops the records that a revoked node has signed. Records about members are dropped immediately, all others after
-   * {@linkcode TAKEN_OVER_MS}. By then, another member should have signed and replicated them again.
+   * {@linkcode DROP_REVOKED_AFTER_MS}. By then, another member should have signed and replicated them again.
    */
   #drop(nodeId: string): ReturnType<typeof setTimeout> {
     this.#dropOf(nodeId, isMemberKey);
@@ -406,7 +406,10 @@ export class Members implements AsyncDisposable {
 
   #dropLater(revoked: readonly string[]): ReturnType<typeof setTimeout> {
     const parts = { records: this.#options.records, enrollers: this.#enrollers };
-    return setTimeout(() => formerWriters(revoked, parts).forEach((id) => this.#dropOf(id)), TAKEN_OVER_MS);
+    return setTimeout(
+      () => formerWriters(revoked, parts).forEach((id) => this.#dropOf(id)),
+      DROP_REVOKED_AFTER_MS,
+    );
   }
 
   #dropOf(nodeId: string, isAffected?: (key: string) => boolean): void {

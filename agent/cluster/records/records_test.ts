@@ -9,7 +9,7 @@ import type { SignedRecord } from "./core/record.ts";
 import { RecordFile } from "./record_file.ts";
 import { NO_VERSION } from "./records.ts";
 import { derivedKeys } from "./sealing.ts";
-import { MemoryMeasures, memoryStore } from "./testing.ts";
+import { MemoryRecordDisk, memoryStore } from "./testing.ts";
 import { toWire } from "./wire.ts";
 
 const WRITER = new URL("./test_writer.ts", import.meta.url).pathname;
@@ -42,7 +42,7 @@ Deno.test("of concurrent writes that replace the same version one succeeds", asy
 });
 
 Deno.test("a write that the disk refuses changes nothing, the next one succeeds", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const store = await memoryStore({ disk });
   await store.put("app/x", bytes("1"));
   const { digest } = store.table;
@@ -55,7 +55,7 @@ Deno.test("a write that the disk refuses changes nothing, the next one succeeds"
 });
 
 Deno.test("concurrent writes share a disk access, and the file is rarely rewritten", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const store = await memoryStore({ disk });
   for (let round = 0; round < 5; round++) {
     await Promise.all(Array.from({ length: 500 }, (_, i) => store.put(`app/${i}`, new Uint8Array(8_000))));
@@ -105,7 +105,7 @@ Deno.test("a record that its writer did not sign is refused", async () => {
 });
 
 Deno.test("a rotation leaves nothing on disk that the old key opens", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const secrets = [new Uint8Array(32).fill(1)];
   const store = await memoryStore({ disk, keys: derivedKeys(() => secrets) });
   const before = await store.put("secret/x", bytes("1"), { isSecret: true }) as SignedRecord;
@@ -189,7 +189,7 @@ Deno.test("a write at any moment after another one is not forgotten", async () =
 });
 
 Deno.test("the file is rewritten even if the agent restarts before each doubling", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   for (let start = 0; start < 12; start++) {
     await using store = await memoryStore({ disk });
     await store.put("app/x", new Uint8Array(400_000));

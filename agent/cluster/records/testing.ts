@@ -7,7 +7,7 @@ import { RecordStore, type RecordStoreOptions } from "./records.ts";
 import { derivedKeys } from "./sealing.ts";
 
 /** In-memory fake of the record file. Tests can change its content to simulate a disk that returns old or damaged data. */
-export class MemoryMeasures implements RecordDisk {
+export class MemoryRecordDisk implements RecordDisk {
   content: Uint8Array | undefined;
   damaged: Uint8Array | undefined;
   /** Makes the next writes fail with this error. */
@@ -50,7 +50,7 @@ export class MemoryMeasures implements RecordDisk {
 /** Opens an in-memory store with a new node identity and an all-zero sealing key. */
 export function memoryStore(parts: Partial<RecordStoreOptions> = {}): Promise<RecordStore> {
   return RecordStore.open({
-    disk: new MemoryMeasures(),
+    disk: new MemoryRecordDisk(),
     author: recordAuthor(memoryIdentity()),
     verify: verifyRecord,
     keys: derivedKeys(() => []),

@@ -9,7 +9,7 @@ import { memoryIdentity } from "../../trust/beacon/testing.ts";
 import { recordMessage, recordService, RecordSync } from "./record_sync.ts";
 import { NO_VERSION } from "./records.ts";
 import { takeOver } from "./take_over.ts";
-import { MemoryMeasures, memoryStore } from "./testing.ts";
+import { MemoryRecordDisk, memoryStore } from "./testing.ts";
 import { toWire } from "./wire.ts";
 
 const VALUE = Uint8Array.of(1);
@@ -18,7 +18,11 @@ type Node = Awaited<ReturnType<typeof node>>;
 
 async function node({ isEnforced = true } = {}) {
   const identity = memoryIdentity();
-  const parts = { author: recordAuthor(identity), disk: new MemoryMeasures(), isEnforced: () => isEnforced };
+  const parts = {
+    author: recordAuthor(identity),
+    disk: new MemoryRecordDisk(),
+    isEnforced: () => isEnforced,
+  };
   const records = await memoryStore(parts);
   const wire = (key: string) => create(RecordSchema, toWire(records.table.get(key)!));
   return {

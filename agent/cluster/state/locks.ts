@@ -162,7 +162,7 @@ export async function takeWithin(
 }
 
 /** Repeats `take` until its lock is granted. */
-export async function patiently(
+export async function waitForLock(
   take: () => Promise<Lock | LockConflict>,
   signal: AbortSignal,
 ): Promise<Lock> {

@@ -16,7 +16,7 @@ import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { AlertRecords } from "./alert_records.ts";
-import { LOOK_MS, Notifier, type NotifierOptions } from "./notifier.ts";
+import { CHECK_INTERVAL_MS, Notifier, type NotifierOptions } from "./notifier.ts";
 import type { FindingList } from "../loss/list/finding_list.ts";
 import { payloadOf, post } from "./webhook.ts";
 
@@ -65,7 +65,7 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
     })],
     recordKinds: { "webhook/settings": () => ({ remedy: "hypercore webhook set, with a new URL" }) },
     start() {
-      stack.use(everyTick(LOOK_MS, () => void notifier.look()));
+      stack.use(everyTick(CHECK_INTERVAL_MS, () => void notifier.look()));
     },
     [Symbol.asyncDispose]: () => stack.disposeAsync(),
   };

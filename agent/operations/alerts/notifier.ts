@@ -7,7 +7,7 @@ import type { Assessment } from "../loss/list/finding_list.ts";
 import { type Origin, payloadOf, post } from "./webhook.ts";
 
 /** How often the node that sends alerts checks the cluster for problems, in milliseconds. */
-export const LOOK_MS = 5_000;
+export const CHECK_INTERVAL_MS = 5_000;
 /** Upper bound of the exponential backoff after failed deliveries, in milliseconds. */
 const LONGEST_BACKOFF_MS = 300_000;
 
@@ -67,7 +67,7 @@ export class Notifier {
       await post(url, { payload: payloadOf(alerts, origin()), signal });
     } catch (error) {
       const failures = (backoff?.failures ?? 0) + 1;
-      const delayMs = backoffMs(failures, { firstMs: LOOK_MS, maxMs: LONGEST_BACKOFF_MS });
+      const delayMs = backoffMs(failures, { firstMs: CHECK_INTERVAL_MS, maxMs: LONGEST_BACKOFF_MS });
       this.#backoff = { url, failures, untilMs: nowMs + delayMs };
       if (!signal.aborted) await records.setProblem(reasonOf(error));
       throw error;

@@ -26,7 +26,7 @@ const CONFIRM_MS = 30_000;
 const OLD_ROLLOUT_MS = 60_000;
 
 export interface ObserverOptions {
-  core: Pick<ClusterCore, "loneProxy" | "reads" | "replicas" | "unattendedWriteMs">;
+  core: Pick<ClusterCore, "agentlessProxy" | "reads" | "replicas" | "unattendedWriteMs">;
   apps: Pick<AppStore, "idsOf" | "record" | "revision" | "rollout">;
   /** Start time of this agent, in milliseconds since the Unix epoch. */
   startedMs: number;
@@ -218,7 +218,7 @@ export class Observer {
     const writtenMs = mirrored ? core.unattendedWriteMs(id) : undefined;
     if (sourceRequest === undefined || !usesHttp(sourceRequest)) return { workedMs: writtenMs };
     if (status === "sleeping") return {};
-    const { isUp: isProxied, answeredMs } = core.loneProxy(nodeId);
+    const { isUp: isProxied, answeredMs } = core.agentlessProxy(nodeId);
     return { isProxied, workedMs: answeredMs && Math.min(answeredMs, writtenMs ?? Infinity) };
   }
 

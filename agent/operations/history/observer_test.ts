@@ -12,7 +12,7 @@ Deno.test("without its agent, HTTP works only as long as both proxy and volume d
       instances: () => [{ nodeId: "1", nodeName: "n1", isLive: false, workload }],
       presence: () => ({ life: "failed" as const, lastAliveMs: 1 }),
     };
-    const core = { reads, loneProxy: () => ({ isUp: false, answeredMs }), unattendedWriteMs: () => 5 };
+    const core = { reads, agentlessProxy: () => ({ isUp: false, answeredMs }), unattendedWriteMs: () => 5 };
     const observer = new Observer(fake<ObserverOptions>({ core, apps: { record: () => undefined } }));
     return observer.observe("w1", 9).services[0].replicas[0].instance?.absence?.workedMs;
   };
@@ -35,7 +35,7 @@ function watched(options: Partial<ObserverOptions> = {}) {
     presence: () => view,
   };
   const defaults = {
-    core: { reads, loneProxy: () => ({ isUp: false }) },
+    core: { reads, agentlessProxy: () => ({ isUp: false }) },
     apps: { record: () => undefined },
     wasProxyAdopted: false,
   };

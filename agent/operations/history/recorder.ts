@@ -35,7 +35,7 @@ export interface RecorderOptions {
   startedMs: number;
   /** Returns the time in milliseconds since the Unix epoch; see `HistoryClock`. */
   nowMs: () => number;
-  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "loneProxy" | "unattendedWriteMs">;
+  core: Pick<ClusterCore, "reads" | "replicas" | "nodes" | "list" | "agentlessProxy" | "unattendedWriteMs">;
   apps: Pick<AppStore, "names" | "idsOf" | "record" | "revision" | "rollout">;
   store: HistoryStore;
   /** Whether standalone workloads fail over. */

@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { setsLockKey } from "../moves/set_moves.ts";
-import { type Locks, patiently } from "../../cluster/state/locks.ts";
+import { type Locks, waitForLock } from "../../cluster/state/locks.ts";
 import { preferredHome } from "../../spec/home/home_paths.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
 import { replicaName } from "../../spec/replica_name.ts";
@@ -194,7 +194,7 @@ export class Restarts {
   async #takeTurn(step: ReplicaStep, run: Run): Promise<string | undefined> {
     const { locks } = this.#options;
     const { application, signal } = run;
-    const lock = await patiently(
+    const lock = await waitForLock(
       () => locks.take(setsLockKey(application), "a replica is being restarted"),
       signal,
     );

@@ -2,7 +2,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { nodeSuffix } from "../../../runtime/volumes/names.ts";
-import { type Lock, patiently } from "../../cluster/state/locks.ts";
+import { type Lock, waitForLock } from "../../cluster/state/locks.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -313,7 +313,7 @@ export class Mover {
     // A workload that was stopped in the meantime needs no move.
     const left = () => group.filter(({ id }) => !this.#cluster.isStopped(id));
     try {
-      const lock = await patiently(
+      const lock = await waitForLock(
         () => this.#cluster.lock(group[0].groupKey, movingTo(undefined)),
         options.signal,
       );

@@ -2,7 +2,7 @@ import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isServing } from "../../cluster/state/core/instances.ts";
-import { type Lock, type Locks, patiently } from "../../cluster/state/locks.ts";
+import { type Lock, type Locks, waitForLock } from "../../cluster/state/locks.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { MEMBER_WAIT_MS, type SetReplica } from "../../storage/volumes/stateful_sets.ts";
 
@@ -45,7 +45,7 @@ export class SetMoves {
   async lock({ replica }: Moving, signal: AbortSignal): Promise<Lock | undefined> {
     const { locks, otherMembers } = this.#options;
     if (replica === undefined || otherMembers(replica).length === 0) return undefined;
-    return await patiently(
+    return await waitForLock(
       () => locks.take(setsLockKey(replica.application), "another replica is being moved"),
       signal,
     );

@@ -7,7 +7,7 @@ import { silentLog } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
-import { MemoryMeasures, memoryStore } from "../../cluster/records/testing.ts";
+import { MemoryRecordDisk, memoryStore } from "../../cluster/records/testing.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers } from "./registers.ts";
 import type { VolumeCluster } from "./volume_copies.ts";
@@ -64,7 +64,7 @@ export async function volumeScene() {
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   const shared = stack.use(await memoryStore());
   const nodes = new Map<string, VolumeNode>();
-  const disks = new Map<string, MemoryMeasures>();
+  const disks = new Map<string, MemoryRecordDisk>();
   const away = new Set<string>();
   /** Nodes about which gossip is wrong: it lists them as alive exactly while they are away. */
   const misjudged = new Set<string>();
@@ -112,7 +112,7 @@ export async function volumeScene() {
     { disk = nodeId, ...options }: Partial<NodeVolumesOptions> & { disk?: string } = {},
   ) => {
     await stop(nodeId);
-    if (!disks.has(disk)) disks.set(disk, new MemoryMeasures());
+    if (!disks.has(disk)) disks.set(disk, new MemoryRecordDisk());
     const common = { nodeId, nowMs: Date.now, log: silentLog };
     const votes = await VoteStore.open({ ...common, disk: disks.get(disk)! });
     const records = new VolumeRecords({ nodeId, records: shared, votes });

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { MemoryMeasures } from "../../cluster/records/testing.ts";
+import { MemoryRecordDisk } from "../../cluster/records/testing.ts";
 import { firstValue } from "./core/epochs.ts";
 import { VoteStore } from "./vote_store.ts";
 
 const HOLDING = { holder: "n1", holderName: "n1", copyId: "c" };
 const base = firstValue({ id: "a", name: "pg", createdAtMs: 1, ...HOLDING }, [{ id: "v", nodeId: "n1" }]);
 const ballot = (round: number) => ({ round, proposer: "p" });
-const open = (disk: MemoryMeasures) => VoteStore.open({ disk, nowMs: () => 1, log: silentLog });
+const open = (disk: MemoryRecordDisk) => VoteStore.open({ disk, nowMs: () => 1, log: silentLog });
 
 Deno.test("a voter keeps its id and its promises after compactions and torn writes", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const first = await open(disk);
   for (let round = 1; round <= 1_100; round++) await first.vote({ base, ballot: ballot(round) });
   assert(disk.content!.length < disk.written.appended / 4);
@@ -21,7 +21,7 @@ Deno.test("a voter keeps its id and its promises after compactions and torn writ
 });
 
 Deno.test("a voter whose file is damaged is a new voter", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const first = await open(disk);
   for (const round of [1, 2, 3]) await first.vote({ base, ballot: ballot(round) });
   disk.content![disk.content!.length >> 1] ^= 1;
@@ -31,7 +31,7 @@ Deno.test("a voter whose file is damaged is a new voter", async () => {
 });
 
 Deno.test("a voter reports no vote that is not on its disk", async () => {
-  const disk = new MemoryMeasures();
+  const disk = new MemoryRecordDisk();
   const store = await open(disk);
   disk.error = new Error("No space left on device");
   await assert.rejects(store.vote({ base, ballot: ballot(1), value: base }), /No space left/);

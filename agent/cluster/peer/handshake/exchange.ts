@@ -130,7 +130,7 @@ async function exchange(
     if (step.kind === "failed") {
       isOver = true;
       if (step.send === undefined) socket.destroy();
-      else lastWords(socket, step.send);
+      else sendRefusalAndClose(socket, step.send);
       return over.reject(new HandshakeError(step.refusal, step.by));
     }
     if (step.kind === "done" && admit !== undefined) {
@@ -197,7 +197,7 @@ async function exchange(
  * Sends a refusal and closes the connection. Waits up to {@linkcode LINGER_MS} for the peer to close it first, because an immediate
  * close could discard the refusal.
  */
-function lastWords(socket: TLSSocket, bytes: Uint8Array): void {
+function sendRefusalAndClose(socket: TLSSocket, bytes: Uint8Array): void {
   const timer = setTimeout(() => socket.destroy(), LINGER_MS);
   socket.once("close", () => clearTimeout(timer));
   let bytesRead = 0;

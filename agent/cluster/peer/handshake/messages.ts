@@ -178,12 +178,12 @@ export class HandshakeError extends Error {
 
   /** @param by side that refused the handshake: this node (`us`) or the other one (`peer`) */
   constructor(readonly refusal: HandshakeRefusal, readonly by: "us" | "peer") {
-    super(by === "peer" ? `it rejected the connection: ${fromAfar(refusal)}` : REFUSALS[refusal].text);
+    super(by === "peer" ? `it rejected the connection: ${peerRefusalText(refusal)}` : REFUSALS[refusal].text);
   }
 }
 
 /** Returns the error message that this node shows if the peer refused the handshake. */
-function fromAfar(refusal: HandshakeRefusal): string {
+function peerRefusalText(refusal: HandshakeRefusal): string {
   switch (refusal) {
     case "malformed":
       return "it could not read what this node sent";

@@ -23,7 +23,7 @@ import { DuplicateWatch } from "./instances.ts";
 import { Failover } from "./failover/failover.ts";
 import { FailureDetector } from "./liveness/failure_detector.ts";
 import { Heartbeats } from "./liveness/heartbeats.ts";
-import { LoneProxies } from "./liveness/lone_proxies.ts";
+import { AgentlessProxies } from "./liveness/agentless_proxies.ts";
 import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";
 import { type NetworkMember, NetworkPlan } from "./routing/network_plan.ts";
@@ -61,7 +61,7 @@ export class ClusterCore {
   readonly #stopped: TombstoneWatch;
   readonly #duplicates: DuplicateWatch;
   readonly #names: NameWatch;
-  readonly #proxies: LoneProxies;
+  readonly #proxies: AgentlessProxies;
   readonly #failover: Failover;
   readonly #serving = new Serving();
   readonly #unavailability: TemporaryUnavailability;
@@ -101,7 +101,7 @@ export class ClusterCore {
       tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
       heard: (view, channel) => this.#detector.heard(view, channel),
     });
-    const proxies = this.#proxies = new LoneProxies(context, options.lastProxyOf);
+    const proxies = this.#proxies = new AgentlessProxies(context, options.lastProxyOf);
     this.#detector = new FailureDetector(context, {
       ask: (nodeIds) => this.#heartbeats.ask(nodeIds),
       isUnresponsive: (nodeId) => this.#sync.isUnresponsive(nodeId),
@@ -442,7 +442,7 @@ export class ClusterCore {
    * Returns the status of an unreachable node's proxy, which can outlive the agent: whether it is serving,
    * its address, and when it last responded, in milliseconds since the Unix epoch.
    */
-  loneProxy(nodeId: string): { isUp: boolean; answeredMs?: number; address?: ProxyProbe["address"] } {
+  agentlessProxy(nodeId: string): { isUp: boolean; answeredMs?: number; address?: ProxyProbe["address"] } {
     const steadyMs = this.#proxies.answeredMs(nodeId);
     return {
       address: this.#proxies.addressOf(nodeId),

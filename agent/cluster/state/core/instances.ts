@@ -209,7 +209,7 @@ export class InstanceIndex {
    * Returns a message that explains why the instance on node `nodeId` must stop in favor of the
    * highest-ranked live instance.
    */
-  whyFirst(id: string, nodeId: string): string {
+  explainRanking(id: string, nodeId: string): string {
     const live = this.live(id);
     const [first] = live;
     const other = live.find((instance) => instance.nodeId === nodeId)!;
@@ -340,7 +340,7 @@ export class DuplicateWatch {
         continue;
       }
       lost.endedMs = nowMs;
-      due.push({ id, winner: lost.winner, reason: this.#instances.whyFirst(id, this.#selfId) });
+      due.push({ id, winner: lost.winner, reason: this.#instances.explainRanking(id, this.#selfId) });
     }
     return due;
   }

@@ -268,7 +268,7 @@ export const STEADY_AGENT_MS = 30_000;
 /** Number of short-lived starts after which an agent counts as crash-looping. */
 export const CRASH_LOOP_STARTS = 3;
 /** Polling interval while a rescheduling waits for a quorum or a dependency, in milliseconds. */
-export const QUORUM_LOOK_MS = 500;
+export const QUORUM_POLL_MS = 500;
 /**
  * Delay between regaining a majority of the members and rescheduling workloads, in milliseconds. The delay
  * gives the remaining members time to reconnect.

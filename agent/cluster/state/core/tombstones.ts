@@ -4,7 +4,7 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import { MAX_MISSED_TOMBSTONES, MAX_TOMBSTONES, TOMBSTONE_MS } from "./limits.ts";
 
 /** A tombstone, and whether this node publishes it. */
-export interface Buried {
+export interface TombstoneEntry {
   tombstone: Tombstone;
   isOwn: boolean;
   /**
@@ -24,7 +24,7 @@ const EXPIRE_EVERY_MS = 60_000;
  * because ids are not reused.
  */
 export class Tombstones {
-  readonly #buried = new Map<string, Buried>();
+  readonly #buried = new Map<string, TombstoneEntry>();
   /** Ids of the workloads that have an instance on a failed node, in the order of the failures. */
   readonly #away = new Set<string>();
   #expiredMs = -Infinity;
@@ -37,7 +37,7 @@ export class Tombstones {
     return this.#buried.has(id);
   }
 
-  get(id: string): Buried | undefined {
+  get(id: string): TombstoneEntry | undefined {
     return this.#buried.get(id);
   }
 

@@ -22,7 +22,7 @@ import type { SerfMember } from "../serf_member.ts";
 import { protectionsVersion, type StoredRules, withStoredRoutes } from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
-  core: Pick<ClusterCore, "isStopped" | "loneProxy" | "routePlan">;
+  core: Pick<ClusterCore, "isStopped" | "agentlessProxy" | "routePlan">;
   membership: Pick<SerfMember, "members">;
   apps: StoredRules;
 }
@@ -194,7 +194,7 @@ export class ClusterRoutes {
   #upstream(nodeId: string, hostPort: number): Upstream | undefined {
     const member = this.#options.membership.members().get(nodeId);
     if (member === undefined) {
-      const { address } = this.#options.core.loneProxy(nodeId);
+      const { address } = this.#options.core.agentlessProxy(nodeId);
       return address && { kind: "peer", node: nodeId, hostname: address.host, port: address.port };
     }
     const hostname = member.address.host;

@@ -9,7 +9,7 @@ import {
   MAX_RESCHEDULERS,
   MAX_RESCHEDULES,
   MAX_STANDBY_MS,
-  QUORUM_LOOK_MS,
+  QUORUM_POLL_MS,
   RESCHEDULE_APPEAR_MS,
   RESCHEDULE_RETRY_MAX_MS,
   RESCHEDULE_RETRY_MS,
@@ -321,7 +321,7 @@ export class Rescheduler {
 function postpone(each: Case, nowMs: number): void {
   each.allowedMs = undefined;
   each.isRefused = true;
-  each.notBeforeMs = nowMs + QUORUM_LOOK_MS;
+  each.notBeforeMs = nowMs + QUORUM_POLL_MS;
 }
 
 /**
@@ -423,7 +423,7 @@ export class Evacuations {
       if (waits && instances.live(id).length === 0) each.askedMs = nowMs;
       if (this.#isObsolete(each)) this.#pending.delete(id);
       else if (waits) each.dueMs = nowMs + RESCHEDULE_RETRY_MS;
-      else if (this.#awaitsDependency(each)) each.dueMs = nowMs + QUORUM_LOOK_MS;
+      else if (this.#awaitsDependency(each)) each.dueMs = nowMs + QUORUM_POLL_MS;
       else this.#context.emit(each.effect);
     }
   }

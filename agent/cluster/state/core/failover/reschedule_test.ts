@@ -4,7 +4,7 @@ import {
   DEATH_SETTLE_MS,
   MAX_RESCHEDULES,
   MAX_STANDBY_MS,
-  QUORUM_LOOK_MS,
+  QUORUM_POLL_MS,
   RESCHEDULE_APPEAR_MS,
   RESCHEDULE_RETRY_MAX_MS,
   RESCHEDULE_TIMEOUT_MS,
@@ -122,7 +122,7 @@ Deno.test("takeover delays start once a majority was heard", () => {
   let isAllowed = false;
   const { rescheduler } = scene(order("w")[1], ["w"], { isAllowed: () => isAllowed });
   let nowMs = DEATH_SETTLE_MS;
-  for (; nowMs < 3 * TAKEOVER_MS; nowMs += QUORUM_LOOK_MS) assert.deepEqual(rescheduler.due(nowMs), []);
+  for (; nowMs < 3 * TAKEOVER_MS; nowMs += QUORUM_POLL_MS) assert.deepEqual(rescheduler.due(nowMs), []);
   isAllowed = true;
   assert.deepEqual(rescheduler.due(nowMs), []);
   assert.deepEqual(rescheduler.due(nowMs + TAKEOVER_MS - 1), []);

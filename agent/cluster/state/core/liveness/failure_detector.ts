@@ -20,7 +20,7 @@ import { isRefused } from "../tags.ts";
 /** How late a heartbeat may be before its sender is asked for another one, in milliseconds. */
 const ASK_LATE_MS = 100;
 /** How often to check whether the state request to an unresponsive node has failed, in milliseconds. */
-const LOOK_MS = 1_000;
+const POLL_MS = 1_000;
 /**
  * How long an agent may be silent before its watchers gossip a doubt about it even though its machine
  * responds, in milliseconds.
@@ -338,7 +338,7 @@ export class FailureDetector {
     this.#report(watch);
     const staleMs = Math.max(watch.sinceMs + MISSED_HEARTBEATS * HEARTBEAT_MS, this.#aftermathEndMs());
     const hasFailed = this.#options.isUnresponsive(watch.view.id) || nowMs > staleMs + FETCH_TIMEOUT_MS;
-    watch.lookMs = Math.max(nowMs + LOOK_MS, staleMs);
+    watch.lookMs = Math.max(nowMs + POLL_MS, staleMs);
     if (hasFailed && nowMs >= staleMs) this.#markStale(watch.view, nowMs + STALE_AGENT_MS);
   }
 

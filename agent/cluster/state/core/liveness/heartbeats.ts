@@ -6,7 +6,7 @@ import {
   HEARTBEAT_MS,
   MAX_COMPARED_NODES,
   MAX_ROLL_CALL_FETCHES,
-  QUORUM_LOOK_MS,
+  QUORUM_POLL_MS,
   ROLL_CALL_BATCH,
 } from "../limits.ts";
 import { type NodeView, versionOf } from "../state_table.ts";
@@ -134,7 +134,7 @@ export class Heartbeats {
    */
   #callRoll(sinceMs: number): void {
     const { nowMs, size, ring: { others } } = this.#context;
-    if (nowMs - this.#roll.atMs < QUORUM_LOOK_MS) return;
+    if (nowMs - this.#roll.atMs < QUORUM_POLL_MS) return;
     const isRepeated = nowMs - this.#roll.atMs < HEARTBEAT_MS;
     const isMissing = ({ life, heardMs }: NodeView) => life === "live" && heardMs <= sinceMs;
     const asked: string[] = [];

@@ -8,7 +8,7 @@ import type { NodeView } from "../state_table.ts";
 import { hopPortOf } from "../tags.ts";
 
 /** The proxy of a node whose agent is down. Times are monotonic, in milliseconds. */
-interface LoneProxy {
+interface AgentlessProxy {
   nodeId: string;
   address: ProxyProbe["address"];
   /** Number of consecutive failed probes. */
@@ -30,10 +30,10 @@ interface LoneProxy {
  * proxy keeps running when its agent is down, so it is presumed to be serving until a probe of its port is
  * refused or times out.
  */
-export class LoneProxies {
+export class AgentlessProxies {
   readonly #context: CoreContext;
   /** The proxies of unreachable nodes, by node id. */
-  readonly #proxies = new Map<string, LoneProxy>();
+  readonly #proxies = new Map<string, AgentlessProxy>();
   /**
    * Instances without volumes that are known only from relayed states (see {@linkcode learned}), by node id
    * and then by workload id.
@@ -105,7 +105,7 @@ export class LoneProxies {
     else this.#presume(nodeId, address);
   }
 
-  #presume(nodeId: string, address: LoneProxy["address"]): void {
+  #presume(nodeId: string, address: AgentlessProxy["address"]): void {
     if (this.#proxies.has(nodeId)) return;
     this.#proxies.set(nodeId, {
       nodeId,
@@ -193,7 +193,7 @@ export class LoneProxies {
     else this.#context.touch(view);
   }
 
-  #probe(proxy: LoneProxy): void {
+  #probe(proxy: AgentlessProxy): void {
     const { nodeId, address } = proxy;
     proxy.dueMs = Infinity;
     proxy.probe = { nodeId, address, atMs: this.#context.nowMs };
