@@ -1,8 +1,8 @@
 /**
  * Converts Compose files to the `Application` that `deploy` sends; the agents know nothing about Compose.
  * model/ finds, interpolates and merges the files into a tree of values with source positions (value.ts), and
- * service/ converts each service. reaches.ts collects everything that the files access outside the project,
- * so that the user can be asked for consent.
+ * service/ converts each service. external_access.ts collects everything that the files access outside the
+ * project, so that the user can be asked for consent.
  */
 
 import { create } from "@bufbuild/protobuf";

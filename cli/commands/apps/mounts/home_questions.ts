@@ -6,7 +6,7 @@ import { confirmDespiteYes } from "../deployment/question.ts";
 
 /**
  * Asks for confirmation before a deployment reverts an image that `hypercore update` has changed. Throws like
- * {@linkcode insist}.
+ * {@linkcode confirmDespiteYes}.
  */
 export async function confirmReverts(deployment: Deployment): Promise<void> {
   const { project: { application }, known, services, isAtHome } = deployment;
@@ -26,7 +26,7 @@ export async function confirmReverts(deployment: Deployment): Promise<void> {
 
 /**
  * Asks for confirmation before `run` starts the Compose file's older image on data that a newer image, set by
- * `hypercore update`, has already used. Throws like {@linkcode insist}.
+ * `hypercore update`, has already used. Throws like {@linkcode confirmDespiteYes}.
  */
 export async function confirmOlderJob(service: string, job: Mounting): Promise<void> {
   const stale = staleImages(job).find((each) => each.service === service);

@@ -117,7 +117,7 @@ export function requireMounted(
 
 /**
  * Asks for confirmation, even with `--yes`, if one of the application's paths used to be on a file system
- * that is no longer mounted. Throws like {@linkcode insist}.
+ * that is no longer mounted. Throws like {@linkcode confirmDespiteYes}.
  */
 export async function confirmUnmountedDisks(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { known, options, action, io } = mounting;
