@@ -39,7 +39,7 @@ export interface ProbeReport {
 }
 
 /** What a check already knows about the nodes before the probes start. */
-export interface Groundwork {
+export interface ProbePreconditions {
   hasAnswered(id: string): boolean;
   /** Reports whether the tunnel works from one node to another. */
   hasTunnel(from: string, to: string): boolean;
@@ -59,7 +59,7 @@ export class Survey {
    */
   async probe(
     ids: readonly string[],
-    { groundwork, signal }: { groundwork: Promise<Groundwork>; signal: AbortSignal },
+    { groundwork, signal }: { groundwork: Promise<ProbePreconditions>; signal: AbortSignal },
   ): Promise<Map<string, ProbeReport>> {
     await using stack = new AsyncDisposableStack();
     const reports = new Map<string, ProbeReport>();
@@ -115,7 +115,7 @@ export class Survey {
     id: string,
     { stack, groundwork, signal }: {
       stack: AsyncDisposableStack;
-      groundwork: Promise<Groundwork>;
+      groundwork: Promise<ProbePreconditions>;
       signal: AbortSignal;
     },
   ): Promise<ProbeTargets> {

@@ -51,7 +51,7 @@ import { isNearlyUsedUp, type LimitUse } from "../../spec/limits.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { canBeReplaced } from "../../spec/home/replaced_mounts.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
-import type { Groundwork, Survey } from "../connectivity/survey.ts";
+import type { ProbePreconditions, Survey } from "../connectivity/survey.ts";
 import { type AllAnswers, allAnswers } from "./core/answers.ts";
 import { withCauses } from "./core/causes.ts";
 import { degradedFindings, downFindings, withDown } from "./core/down_findings.ts";
@@ -135,7 +135,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
 }
 
 /** A set of findings, and the cluster state from which they were derived. */
-export interface Look {
+export interface CheckResult {
   snapshot: Snapshot;
   applications: readonly AppState[];
   findings: Finding[];
@@ -187,7 +187,7 @@ export class ClusterCheck {
   }
 
   /** Returns the findings that need no calls to other nodes. Any forecasts among them are unreliable. */
-  look(): Look {
+  look(): CheckResult {
     const { snapshot, applications, down } = this.#state();
     const findings = [
       ...withDown(strandedFindings(snapshot), down),
@@ -200,7 +200,7 @@ export class ClusterCheck {
    * Like {@linkcode look}, but also returns reliable forecasts for applications and workloads, as far as they
    * need no probes.
    */
-  async risks(signal: AbortSignal): Promise<Look> {
+  async risks(signal: AbortSignal): Promise<CheckResult> {
     const { snapshots, config } = this.#options;
     const { snapshot, applications, down } = this.#state();
     snapshot.unprobed = { needsNoMajority: config.quorum === "any" };
@@ -528,7 +528,7 @@ export class ClusterCheck {
       signal,
     });
     const probeOf = (id: string) => snapshot.nodes.get(id)?.probe;
-    const groundwork = probing.then((): Groundwork => ({
+    const groundwork = probing.then((): ProbePreconditions => ({
       hasAnswered: (id) => probeOf(id) !== undefined,
       hasTunnel: (from, to) =>
         probeOf(from)?.tunnelPaths.find(({ nodeId }) => nodeId === to)?.status === "up",

@@ -23,7 +23,7 @@ import { isGone, type LossPlan } from "./core/loss_plan.ts";
 import { downNodes } from "./core/outage.ts";
 import { rebootState } from "./core/reboot_state.ts";
 import type { FindingList } from "./list/finding_list.ts";
-import type { Interest } from "./list/own_findings.ts";
+import type { ReportFilter } from "./list/own_findings.ts";
 import type { Snapshots } from "./snapshots.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { NodeLoss } from "./node_loss.ts";
@@ -46,7 +46,7 @@ export function lossService(
       return responseOf(report);
     },
     async listFindings({ application }, context) {
-      const interest = interestOf(application, { scope: scopeOf(context), core });
+      const interest = reportFilterOf(application, { scope: scopeOf(context), core });
       return responseOf(await list.present(interest, context.signal));
     },
     listForecasts: async (_request, { signal }) => responseOf({ findings: await list.forecasts(signal) }),
@@ -93,10 +93,10 @@ function responseOf({ findings, ...answers }: Partial<Report> & Pick<Report, "fi
 }
 
 /** Returns the part of the cluster that a request is about; undefined for the whole cluster. */
-function interestOf(
+function reportFilterOf(
   application: string,
   { scope, core }: { scope?: Scope; core: Pick<ClusterCore, "list"> },
-): Interest | undefined {
+): ReportFilter | undefined {
   if (application !== "") {
     const isPermitted = scope?.covers(application) ?? true;
     return {

@@ -3,7 +3,7 @@ import { runCli } from "../../../cli/testing/run_cli.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
-import { isHopeless, mayWrite, newOwnership, resticFailure } from "./target_repository.ts";
+import { mayWrite, newOwnership, resticFailure, shouldStopRetrying } from "./target_repository.ts";
 import {
   backupsIn,
   clusterTags,
@@ -84,14 +84,14 @@ Deno.test("restic is ended at once if the target is full, and after some retries
   const retry = (file: string, reason: string) =>
     `Save(<data/${file}>) returned error, retrying after 1.2s: ${reason}\n`;
   const full = retry("a", "write /mnt/data/a: no space left on device");
-  assert(isHopeless(full));
+  assert(shouldStopRetrying(full));
   assert.match(
     resticFailure(full, S3).message,
     /: it is full \(write \/mnt\/data\/a: no space left on device\)$/,
   );
   const reset = (file: string, times: number) => retry(file, "connection reset").repeat(times);
-  assert(!isHopeless(reset("a", MAX_TARGET_RETRIES) + reset("b", MAX_TARGET_RETRIES)));
-  assert(isHopeless(reset("a", MAX_TARGET_RETRIES + 1)));
+  assert(!shouldStopRetrying(reset("a", MAX_TARGET_RETRIES) + reset("b", MAX_TARGET_RETRIES)));
+  assert(shouldStopRetrying(reset("a", MAX_TARGET_RETRIES + 1)));
   assert.match(resticFailure(reset("a", 2), S3).message, /": connection reset$/);
 });
 

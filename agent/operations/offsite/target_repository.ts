@@ -348,7 +348,7 @@ export class TargetRepository implements AsyncDisposable {
         signal: scope.signal,
         onStderr(text) {
           stderr = (stderr + text).slice(-STDERR_LENGTH);
-          if (isHopeless(stderr)) hopeless.abort();
+          if (shouldStopRetrying(stderr)) hopeless.abort();
         },
         ...run,
       });
@@ -533,7 +533,7 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
 }
 
 /** Returns whether the error output of a running restic process shows that further retries cannot succeed. */
-export function isHopeless(stderr: string): boolean {
+export function shouldStopRetrying(stderr: string): boolean {
   if (LOST_FILE.test(stderr)) return true;
   const retries = new Map<string, number>();
   for (const line of stderr.split("\n")) {

@@ -11,9 +11,9 @@ import { versionName } from "../../storage/images/image_records.ts";
 import { actionForFile } from "../../storage/mirrors/core/steps.ts";
 import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
 import { someOf } from "../loss/core/snapshot.ts";
-import { belongingsOf, kindOf, nameOf } from "./belongings.ts";
+import { kindOf, listNodeContents, nameOf } from "./node_contents.ts";
 import { type Call, POLL_MS, refusal, type RemovalContext } from "./context.ts";
-import { type Belongings, planRemoval, remainingNodes, type RemovalPlan } from "./core/removal_plan.ts";
+import { type NodeContents, planRemoval, remainingNodes, type RemovalPlan } from "./core/removal_plan.ts";
 
 /** Time without progress after which a removal stops waiting, in milliseconds. */
 const STALL_MS = 300_000;
@@ -50,8 +50,8 @@ export class NodeRemoval {
   }
 
   /** Returns what {@linkcode run} would do. Throws if a member does not respond. */
-  async plan(): Promise<RemovalPlan & { own: Belongings }> {
-    const own = await belongingsOf(this.#context, this.#call.signal);
+  async plan(): Promise<RemovalPlan & { own: NodeContents }> {
+    const own = await listNodeContents(this.#context, this.#call.signal);
     return { ...planRemoval(this.#context.snapshots.take(), own), own };
   }
 
@@ -187,7 +187,7 @@ export class NodeRemoval {
    * Makes another node download an image. Chooses the node that the other nodes ask first for this image, and
    * returns that node's name.
    */
-  async #keepElsewhere(image: Belongings["images"][number]): Promise<string> {
+  async #keepElsewhere(image: NodeContents["images"][number]): Promise<string> {
     const { nodeId, snapshots, cluster: { network } } = this.#context;
     const snapshot = snapshots.take();
     const architecture = snapshot.nodes.get(nodeId)!.tags[TAG.arch];

@@ -8,7 +8,7 @@ import { isNamedAfter, setAsideFrom } from "../../../../runtime/volumes/names.ts
 import { backupAnswer, type BackupState } from "./backup_answer.ts";
 import { dataAnswer, type DataState } from "./data_answer.ts";
 import { ownerOf } from "./findings.ts";
-import type { Answer, Knowledge } from "./knowledge.ts";
+import type { Answer, AnswerInput } from "./answer_input.ts";
 import type { Owner } from "./outage.ts";
 import { runningAnswer, type RunningState } from "./running_answer.ts";
 import type { Snapshot } from "./snapshot.ts";
@@ -37,7 +37,7 @@ export interface AllAnswers {
  * Returns the summary (is everything running, was data lost, how old is the last backup) for everything in
  * `knowledge`.
  */
-export function answersOf(knowledge: Knowledge): Answers {
+export function answersOf(knowledge: AnswerInput): Answers {
   const { atMs, ...backup } = backupAnswer(knowledge.snapshot);
   return {
     running: runningAnswer(knowledge),
@@ -51,7 +51,7 @@ export function answersOf(knowledge: Knowledge): Answers {
  * Returns the summary for the whole cluster, and for each application. With `includes`, the summaries
  * consider and name only the applications and workloads that it accepts.
  */
-export function allAnswers(knowledge: Knowledge, includes?: (owner: Owner) => boolean): AllAnswers {
+export function allAnswers(knowledge: AnswerInput, includes?: (owner: Owner) => boolean): AllAnswers {
   const { snapshot } = knowledge;
   const narrow = narrower(knowledge);
   const applications = knowledge.applications
@@ -70,10 +70,10 @@ export function allAnswers(knowledge: Knowledge, includes?: (owner: Owner) => bo
  * Returns a function that restricts `knowledge` to the given applications and workloads, their volumes, and
  * the data set aside from those volumes.
  */
-function narrower({ snapshot, outage, findings = [] }: Knowledge) {
+function narrower({ snapshot, outage, findings = [] }: AnswerInput) {
   const missing = findings.filter(({ topic }) => topic === "missing");
   const byOrigin = Map.groupBy(snapshot.volumes, ({ register: { name } }) => setAsideFrom(name) ?? name);
-  return (applications: readonly AppState[], workloads: Snapshot["workloads"]): Knowledge => {
+  return (applications: readonly AppState[], workloads: Snapshot["workloads"]): AnswerInput => {
     const used = workloads.flatMap(({ volumes }) => volumes);
     // Also take volume names from the services, because a stopped service has no workload in the snapshot
     // while its node is down.

@@ -1,6 +1,6 @@
 import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
-import type { Answer } from "./knowledge.ts";
+import type { Answer } from "./answer_input.ts";
 import { lateBackups, ownerOf } from "./findings.ts";
 import { type Snapshot, someOf, type VolumeInfo, type WorkloadInfo } from "./snapshot.ts";
 

@@ -2,7 +2,7 @@ import { ageText } from "../../../../runtime/lib/wording/amounts.ts";
 import { divergedFrom, isNameWithTime } from "../../../../runtime/volumes/names.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
-import type { Answer, Knowledge } from "./knowledge.ts";
+import type { Answer, AnswerInput } from "./answer_input.ts";
 import { LOSS_REPORTED_MS } from "./backup_damage.ts";
 import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type VolumeInfo } from "./snapshot.ts";
 
@@ -28,7 +28,7 @@ interface Doubt {
 }
 
 /** Answers "Was data lost?". The state is `intact` only if a live node has every synced write of every volume. */
-export function dataAnswer({ snapshot, findings = [] }: Knowledge): Answer<DataState> {
+export function dataAnswer({ snapshot, findings = [] }: AnswerInput): Answer<DataState> {
   const missing = new Set(findings.filter(({ topic }) => topic === "missing").map(({ subject }) => subject));
   const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
   // Ignore unused volumes with data that a restore has replaced, because no service depends on them.

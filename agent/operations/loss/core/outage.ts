@@ -26,7 +26,7 @@ export interface Outage {
    * cut off.
    */
   lacksMajority: boolean;
-  workloads: Outlook[];
+  workloads: OutageEffect[];
   /**
    * The volume copies on the unreachable nodes. `isHeld` marks a primary copy. `owner` is absent if nothing
    * uses the volume.
@@ -45,7 +45,7 @@ export interface DownNode {
 export type Owner = ReturnType<typeof ownerOf>;
 
 /** What happens next to a workload that is affected by the unreachable node `nodeId`. */
-export interface Outlook extends Next {
+export interface OutageEffect extends Next {
   /** The workload's application, if any. If set, `name` is the name of the service. */
   application?: string;
   name: string;
@@ -79,7 +79,7 @@ export function outageOf(snapshot: Snapshot): Outage {
   const owners = new Map(
     snapshot.workloads.flatMap((each) => each.volumes.map((volume) => [volume, ownerOf(each)])),
   );
-  const outlooks = new Map(outlooksOf(snapshot, down).map((each) => [each.workload.state.id, each]));
+  const outlooks = new Map(outageEffects(snapshot, down).map((each) => [each.workload.state.id, each]));
   return {
     nodes: downNodes(snapshot),
     lacksMajority: !isMajority(snapshot.headcount),
@@ -100,7 +100,7 @@ export function strandedWorkloads({ workloads, nodes }: Snapshot): WorkloadInfo[
   return workloads.filter((each) => isDown(nodes.get(homeOf(each) ?? "")));
 }
 
-function outlooksOf(snapshot: Snapshot, down: readonly NodeInfo[]) {
+function outageEffects(snapshot: Snapshot, down: readonly NodeInfo[]) {
   const stranded = new Set(strandedWorkloads(snapshot));
   // Fill in replicas that no node reports. After all agents have restarted, only the records say where a
   // replica was, and whether it is mirrored.

@@ -3,7 +3,7 @@ import { countOf } from "../../../../runtime/lib/wording/amounts.ts";
 import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { failsToWake } from "../../../cluster/state/core/workload_change.ts";
-import type { Answer, Knowledge } from "./knowledge.ts";
+import type { Answer, AnswerInput } from "./answer_input.ts";
 import { missingVoters } from "./findings.ts";
 import { someOf, type WorkloadInfo } from "./snapshot.ts";
 
@@ -31,7 +31,7 @@ interface Service {
 }
 
 /** Answers "Is everything running?". A service runs if at least one of its replicas is known to serve. */
-export function runningAnswer(knowledge: Knowledge): Answer<RunningState> {
+export function runningAnswer(knowledge: AnswerInput): Answer<RunningState> {
   const { snapshot, applications } = knowledge;
   const services = [
     ...applications.flatMap((each) => servicesOf(each, knowledge)),
@@ -59,7 +59,7 @@ export function runningAnswer(knowledge: Knowledge): Answer<RunningState> {
   return { state: others[0].state, text: services.length === 1 ? `${details}.` : `${count}. ${details}.` };
 }
 
-function servicesOf(application: AppState, knowledge: Knowledge): Service[] {
+function servicesOf(application: AppState, knowledge: AnswerInput): Service[] {
   const { status, troubles } = application;
   if (status === "removing") return [];
   const isUpdating = status === "rolling out" && troubles.length === 0;
@@ -79,7 +79,7 @@ function servicesOf(application: AppState, knowledge: Knowledge): Service[] {
   });
 }
 
-function activityOf(workload: WorkloadInfo, knowledge: Knowledge): Activity {
+function activityOf(workload: WorkloadInfo, knowledge: AnswerInput): Activity {
   const { snapshot } = knowledge;
   const { state, nodeId = "" } = workload;
   if (state.status === "stopped") return "stopped";
@@ -97,7 +97,7 @@ function activityOf(workload: WorkloadInfo, knowledge: Knowledge): Activity {
  * For a workload that is not serving, returns its status if an unreachable node is the cause. Returns
  * undefined if the workload is simply down.
  */
-function activityInOutage(workload: WorkloadInfo, { snapshot, outage }: Knowledge): Activity | undefined {
+function activityInOutage(workload: WorkloadInfo, { snapshot, outage }: AnswerInput): Activity | undefined {
   const { name, nodeId = "", request: { replica } } = workload;
   const life = snapshot.nodes.get(nodeId)?.life;
   // The workload may still be running: containers outlive a stopped agent, and without a majority, the local

@@ -26,7 +26,7 @@ interface Ingress {
  * A service or a standalone workload, together with the cluster state that is needed to check its published
  * ports.
  */
-interface Scene {
+interface ServiceContext {
   name: string;
   /** The nodes on which the service runs. */
   hosts: readonly NodeInfo[];
@@ -85,9 +85,9 @@ export function visitorFindings(cluster: Cluster): Finding[] {
   });
 }
 
-function lossesAt(port: HostPorts, scene: Scene): Loss[] {
+function lossesAt(port: HostPorts, scene: ServiceContext): Loss[] {
   const { name, hosts, live } = scene;
-  const ways = waysTo(port, scene);
+  const ways = ingressesOf(port, scene);
   const hostNames = someOf(hosts.map((node) => node.name));
   const losses = ways.filter(({ node }) => !hosts.includes(node)).map(({ address, node }): Loss => ({
     status: "warning",
@@ -127,7 +127,7 @@ function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Clu
  * Returns advice on how to get a service onto the node at which its clients arrive. Never advises a move away
  * from the home node, because that would disable failback and leave a managed directory without its files.
  */
-function placementAdvice({ name, hosts, workload, cluster }: Scene, target: NodeInfo): string {
+function placementAdvice({ name, hosts, workload, cluster }: ServiceContext, target: NodeInfo): string {
   const home = homeOf(workload, cluster);
   const moveTo = (node: NodeInfo) => `run "hypercore move ${name} --to ${node.name}"`;
   if (home === undefined || home.node === target) return moveTo(target);
@@ -143,7 +143,7 @@ function placementAdvice({ name, hosts, workload, cluster }: Scene, target: Node
  * Returns a finding if the nodes that run a service must relay its IPv6 clients over IPv4, which hides their
  * addresses.
  */
-function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
+function ipv6Losses(port: HostPorts, { name, hosts, ways }: ServiceContext): Loss[] {
   const numbers = hostPortsText({ ...port, hostAddress: undefined });
   const relaying = hosts.filter(({ probe }) => probe?.ipv4OnlyPorts.includes(numbers));
   const text =
@@ -158,7 +158,7 @@ function ipv6Losses(port: HostPorts, { name, hosts, ways }: Scene): Loss[] {
 }
 
 /** Returns a warning if a port is published on an address that no other node would take over. */
-function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: Scene): Loss[] {
+function machineLosses({ hostAddress }: HostPorts, { name, live, ways }: ServiceContext): Loss[] {
   if (hostAddress === undefined || live.length === 1) return [];
   const node = soleOwner(hostAddress, live);
   if (node === undefined || ways.some(({ address }) => address === hostAddress)) return [];
@@ -180,7 +180,7 @@ function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undef
 }
 
 /** Returns the ingresses at which the clients of a port are known to arrive. */
-function waysTo({ hostAddress }: HostPorts, { live, ways }: Scene): readonly Ingress[] {
+function ingressesOf({ hostAddress }: HostPorts, { live, ways }: ServiceContext): readonly Ingress[] {
   if (hostAddress === undefined) return ways;
   const node = ways.find(({ address }) => address === hostAddress)?.node ?? soleOwner(hostAddress, live);
   return node === undefined ? [] : [{ address: hostAddress, node }];

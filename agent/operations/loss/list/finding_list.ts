@@ -2,7 +2,7 @@ import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { AbortScope } from "../../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
-import type { ClusterCheck, Look, Report } from "../cluster_check.ts";
+import type { CheckResult, ClusterCheck, Report } from "../cluster_check.ts";
 import { allAnswers, type Answers, answersOf } from "../core/answers.ts";
 import { withCauses } from "../core/causes.ts";
 import { type Finding, type Identity, identityOf, isWrongNow } from "../core/finding.ts";
@@ -10,7 +10,7 @@ import { compareFindings, ownerOf } from "../core/findings.ts";
 import type { Snapshot } from "../core/snapshot.ts";
 import type { Snapshots } from "../snapshots.ts";
 import { withOutage } from "./outage_findings.ts";
-import { type Interest, ownFindings } from "./own_findings.ts";
+import { ownFindings, type ReportFilter } from "./own_findings.ts";
 import type { ProbedFindings } from "./probed_findings.ts";
 
 /**
@@ -76,7 +76,7 @@ export class FindingList implements AsyncDisposable {
    * Returns the current problems and, during an outage, what happens next. With `interest`, the report is
    * limited to that part of the cluster.
    */
-  async present(interest: Interest | undefined, signal: AbortSignal): Promise<Report> {
+  async present(interest: ReportFilter | undefined, signal: AbortSignal): Promise<Report> {
     if (interest === undefined) this.#probeIfDue();
     const { findings, snapshot, applications } = this.#look();
     const [outage] = await Promise.all([
@@ -110,7 +110,7 @@ export class FindingList implements AsyncDisposable {
    */
   async #addBackups(
     snapshot: Snapshot,
-    { interest, signal }: { interest: Interest | undefined; signal: AbortSignal },
+    { interest, signal }: { interest: ReportFilter | undefined; signal: AbortSignal },
   ): Promise<void> {
     const workloads = snapshot.workloads.filter((each) => interest?.covers(ownerOf(each)) ?? true);
     const volumes = new Set(workloads.flatMap(({ volumes }) => volumes));
@@ -119,7 +119,7 @@ export class FindingList implements AsyncDisposable {
       .catch(() => signal.throwIfAborted());
   }
 
-  #look(): Look {
+  #look(): CheckResult {
     const { check, probed } = this.#options;
     const look = check.look();
     // Do not report an application that is being updated, because an update may briefly interrupt a service.
@@ -147,7 +147,7 @@ export class FindingList implements AsyncDisposable {
  * Returns whether a finding may be missing only because an update, a more severe finding or an unreachable
  * node hides it.
  */
-function isHidden({ topic, subject }: Identity, { snapshot, applications, findings }: Look): boolean {
+function isHidden({ topic, subject }: Identity, { snapshot, applications, findings }: CheckResult): boolean {
   if (!["application", "replicas", "rollout"].includes(topic)) return isAway(subject, snapshot);
   return applications.some((each) => each.name === subject && isUpdating(each)) ||
     topic === "replicas" && findings.some((each) => each.topic === "application" && each.subject === subject);

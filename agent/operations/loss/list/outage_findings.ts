@@ -7,7 +7,7 @@
 import { withoutVolumes } from "../../../../runtime/lib/wording/repeats.ts";
 import { adviseNodeLost } from "../../../spec/advice.ts";
 import type { Finding } from "../core/finding.ts";
-import type { DownNode, Outage, Outlook } from "../core/outage.ts";
+import type { DownNode, Outage, OutageEffect } from "../core/outage.ts";
 import { someOf } from "../core/snapshot.ts";
 
 /**
@@ -50,7 +50,7 @@ function ofNode(finding: Finding, { node, outage }: { node: DownNode; outage: Ou
   const data = held.length === 0
     ? ""
     : `; it was the primary node of the volumes ${someOf(held.map(({ volume }) => volume))}`;
-  const remedyOf = (worst?: Outlook) =>
+  const remedyOf = (worst?: OutageEffect) =>
     `${adviceOf(node, { ...outage, worst })}. If ${node.name} is gone for good, ${adviseNodeLost(node.name)}`;
   return {
     ...finding,
@@ -63,7 +63,7 @@ function ofNode(finding: Finding, { node, outage }: { node: DownNode; outage: Ou
 
 function adviceOf(
   { name, isStopped }: DownNode,
-  { lacksMajority, worst }: { lacksMajority: boolean; worst?: Outlook },
+  { lacksMajority, worst }: { lacksMajority: boolean; worst?: OutageEffect },
 ): string {
   if (isStopped) {
     return `start the agent on ${name}. Containers may still be running there, but nothing restarts or moves them`;
@@ -83,7 +83,7 @@ function adviceOf(
  * Adds what happens next to the finding about an application or workload. Keeps the finding's original text
  * unless the outage fully explains it.
  */
-function ofOwner(finding: Finding, outlooks: readonly Outlook[]): Finding {
+function ofOwner(finding: Finding, outlooks: readonly OutageEffect[]): Finding {
   const alike = Map.groupBy(servicesOf(outlooks), ({ text }) => withoutVolumes(text));
   const next = Array.from(
     alike,
@@ -103,7 +103,7 @@ function ofOwner(finding: Finding, outlooks: readonly Outlook[]): Finding {
  * Returns one entry per service, taken from its worst-affected replica. The worst-affected services come
  * first.
  */
-function servicesOf(outlooks: readonly Outlook[]): Outlook[] {
+function servicesOf(outlooks: readonly OutageEffect[]): OutageEffect[] {
   const ordered = OUTCOMES.flatMap(([outcome]) => outlooks.filter((each) => each.outcome === outcome));
   const byService = Map.groupBy(ordered, ({ application, name }) => `${application}/${name}`);
   return Array.from(byService.values(), ([worst]) => worst);

@@ -3,7 +3,7 @@ import type { Outage, Owner } from "../core/outage.ts";
 import { withOutage } from "./outage_findings.ts";
 
 /** The part of a cluster that a client may see, or has asked about. */
-export interface Interest {
+export interface ReportFilter {
   covers(owner: Owner): boolean;
   /** Whether to include unreachable nodes that affect none of the selected workloads. */
   hasAllNodes: boolean;
@@ -19,7 +19,7 @@ const OF_APPLICATIONS = ["application", "replicas", "rollout"];
  */
 export function ownFindings(
   findings: readonly Finding[],
-  { outage, interest }: { outage: Outage; interest: Interest },
+  { outage, interest }: { outage: Outage; interest: ReportFilter },
 ): Finding[] {
   const workloads = outage.workloads.filter(({ application, name }) =>
     interest.covers({

@@ -9,7 +9,7 @@ export const PROBE_EVERY_MS = 3_600_000;
  */
 export const FIRST_PROBE_MS = 60_000;
 /** Topics of findings that packet loss or a busy node can cause briefly. */
-const FLEETING = ["port", "tunnel", "network", "firewall", "clock", "missing"];
+const TRANSIENT_TOPICS = ["port", "tunnel", "network", "firewall", "clock", "missing"];
 
 /**
  * Caches the findings that only probes can reveal, until the next round of probes. Times are in milliseconds
@@ -85,7 +85,7 @@ export class ProbedFindings {
    */
   isUnconfirmed(finding: Identity): boolean {
     const key = identityOf(finding);
-    return FLEETING.includes(finding.topic) && !this.#earlier.has(key) &&
+    return TRANSIENT_TOPICS.includes(finding.topic) && !this.#earlier.has(key) &&
       this.#findings.some((each) => identityOf(each) === key);
   }
 

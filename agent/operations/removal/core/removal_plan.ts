@@ -39,7 +39,7 @@ export interface User extends Pick<WorkloadInfo, "name" | "request" | "judge"> {
 }
 
 /** The workloads and data on a node that is to be removed. */
-export interface Belongings {
+export interface NodeContents {
   nodeId: string;
   users: readonly User[];
   /** The workloads that are not moved, each with the reason. */
@@ -76,7 +76,7 @@ const ENDINGS = {
 };
 
 /** Plans the removal of a live node. */
-export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
+export function planRemoval(snapshot: Snapshot, own: NodeContents): RemovalPlan {
   const self = snapshot.nodes.get(own.nodeId)!;
   const others = remainingNodes(snapshot, own.nodeId);
   const plan: RemovalPlan = { changes: [], obstacles: memberBlockers(snapshot, self), transfers: [] };
@@ -114,9 +114,9 @@ export function ifUnreachable(name: string): string {
   return `bring it back, or if it is gone for good, ${adviseNodeLost(name)}`;
 }
 
-interface Scene {
+interface PlanContext {
   snapshot: Snapshot;
-  own: Belongings;
+  own: NodeContents;
   self: NodeInfo;
   others: readonly NodeInfo[];
 }
@@ -146,7 +146,7 @@ function memberBlockers(snapshot: Snapshot, self: NodeInfo): string[] {
  * Finds a new node for each group of workloads and volumes. For active workloads this is only a forecast,
  * because each move chooses its own target.
  */
-function placeUsers(plan: RemovalPlan, scene: Scene): void {
+function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
   const { snapshot, own, self, others } = scene;
   const free = new Map(others.map((node) => [node, { ...node.free }]));
   const owners = snapshot.volumes.map(({ register }) => ({
@@ -215,7 +215,10 @@ function placeUsers(plan: RemovalPlan, scene: Scene): void {
  * Returns the groups of workloads and volumes that must move to one node together, largest first. Volumes
  * without a known user form one group, because an unknown user may need them together.
  */
-function groupsOn({ users, volumes }: Belongings, self: NodeInfo): { members: User[]; volumes: string[] }[] {
+function groupsOn(
+  { users, volumes }: NodeContents,
+  self: NodeInfo,
+): { members: User[]; volumes: string[] }[] {
   const unused = volumes.map(({ name }) => name).filter((name) =>
     !users.some((user) => user.volumes.includes(name))
   );
@@ -251,7 +254,7 @@ function tieOf(
   }
 }
 
-function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, others }: Scene): void {
+function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, others }: PlanContext): void {
   for (const { name } of own.volumes.filter(({ isMissing }) => isMissing)) {
     obstacles.push(
       `the data of volume ${name} is missing; "hypercore volume remove --lost ${name}" discards that data`,

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { Scene } from "../../loss/core/testing.ts";
-import { type Belongings, planRemoval, type User } from "./removal_plan.ts";
+import { type NodeContents, planRemoval, type User } from "./removal_plan.ts";
 
-function plan(scene: Scene, own: Partial<Belongings> = {}) {
+function plan(scene: Scene, own: Partial<NodeContents> = {}) {
   const nothing = { users: [], staying: [], volumes: [], backups: [], images: [], copyRefusals: new Map() };
   return planRemoval(scene, { nodeId: "n1", ...nothing, ...own });
 }

@@ -11,7 +11,7 @@ import { isOfGroup } from "../../spec/service_groups.ts";
 import { versionName } from "../../storage/images/image_records.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
-import type { Belongings, User } from "./core/removal_plan.ts";
+import type { NodeContents, User } from "./core/removal_plan.ts";
 import { isStoppedInPlace, observe } from "../../scheduling/apps/core/problems.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
@@ -19,7 +19,7 @@ import { imagesOf } from "../../spec/mounted_images.ts";
  * Returns the workloads and data on this node, after syncing records and states with the live members. Throws
  * if a member does not respond.
  */
-export async function belongingsOf(context: RemovalContext, signal: AbortSignal): Promise<Belongings> {
+export async function listNodeContents(context: RemovalContext, signal: AbortSignal): Promise<NodeContents> {
   const { nodeId, manager, storage: { backupRecords, registers }, scheduling: { desired, placement } } =
     context;
   const copyRefusals = await exchangeRecords(context, signal);
@@ -75,7 +75,7 @@ export function nameOf({ id, spec }: Workload): string {
 /** Returns "active" for a workload that can be moved. Otherwise, returns the reason why it is not moved. */
 export function kindOf(
   { phase, record: { outcome, request } }: Workload,
-): Belongings["staying"][number]["kind"] | "active" {
+): NodeContents["staying"][number]["kind"] | "active" {
   if (outcome !== undefined) return "ended";
   if (request.job !== undefined) return "job";
   if (request.replica?.isGlobal) return "global";
@@ -138,7 +138,7 @@ function dormant(
  */
 async function loadedImages(
   { images, storage: { imageRecords }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
-): Promise<Belongings["images"]> {
+): Promise<NodeContents["images"]> {
   const templates = [...apps.names].flatMap((name) => apps.revisions(name)).flatMap(({ value }) =>
     value.services
   )

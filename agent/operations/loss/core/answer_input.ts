@@ -7,7 +7,7 @@ import type { Snapshot } from "./snapshot.ts";
  * The input for the summary of a check. `Snapshots.addBackups` and the probes of a check make the summary
  * more exact, but are not required.
  */
-export interface Knowledge {
+export interface AnswerInput {
   snapshot: Snapshot;
   applications: readonly AppState[];
   /**
