@@ -193,16 +193,19 @@ export class OwnState {
    */
   update(local: LocalState, time: { steadyMs: number; wallMs: number }): StateUpdate[] {
     this.#queueDepth = local.beacon?.queueDepth ?? 0;
-    const isLoud = time.steadyMs - this.#quietSinceMs >= this.#quietIntervalMs;
+    const isQuietChangeDue = time.steadyMs - this.#quietSinceMs >= this.#quietIntervalMs;
     this.#isQuietPending = false;
     const steps: Step[] = [];
-    const header = this.#changedHeader(local, isLoud);
+    const header = this.#changedHeader(local, isQuietChangeDue);
     if (header || this.#version === 0n) steps.push({ kind: "header" });
     const seen = new Set<string>();
-    const proven = isLoud ? this.#dueProofs(local.workloads) : undefined;
+    const proven = isQuietChangeDue ? this.#dueProofs(local.workloads) : undefined;
     for (const given of local.workloads) {
       seen.add(given.id);
-      const own = this.#changed(given, { isLoud: proven?.has(given) === true, wallMs: time.wallMs });
+      const own = this.#changed(given, {
+        isQuietChangeDue: proven?.has(given) === true,
+        wallMs: time.wallMs,
+      });
       if (own !== undefined) steps.push({ kind: "put", id: given.id, own });
     }
     for (const id of this.#workloads.keys()) if (!seen.has(id)) steps.push({ kind: "remove", id });
@@ -212,8 +215,8 @@ export class OwnState {
       this.#dynamic(this.#newHeader(local)),
     );
     if (steps.length === 0 && !isDynamic) return [];
-    if (isLoud) this.#quietSinceMs = time.steadyMs;
-    const { beacon, observations } = isLoud || header ? local : this.#header;
+    if (isQuietChangeDue) this.#quietSinceMs = time.steadyMs;
+    const { beacon, observations } = isQuietChangeDue || header ? local : this.#header;
     this.#header = this.#newHeader({ ...local, beacon, observations });
     return this.#commit(steps, time.wallMs);
   }
@@ -406,12 +409,12 @@ export class OwnState {
   }
 
   /** Returns the published form of a workload if it has changed; otherwise undefined. */
-  #changed(given: WorkloadState, options: { isLoud: boolean; wallMs: number }): Own | undefined {
+  #changed(given: WorkloadState, options: { isQuietChangeDue: boolean; wallMs: number }): Own | undefined {
     const old = this.#workloads.get(given.id);
     if (old?.given === given) return undefined;
     // Skip a workload whose new proof is already deferred. Otherwise, every change of any workload would
     // re-encode and rehash all such workloads.
-    if (old?.deferred === given && !options.isLoud) {
+    if (old?.deferred === given && !options.isQuietChangeDue) {
       this.#isQuietPending = true;
       return undefined;
     }
@@ -424,7 +427,7 @@ export class OwnState {
         old.given = given;
         return undefined;
       }
-      if (!options.isLoud) {
+      if (!options.isQuietChangeDue) {
         old.deferred = given;
         this.#isQuietPending = true;
         return undefined;
@@ -441,15 +444,15 @@ export class OwnState {
 
   /**
    * Returns whether a change of the header must be published now. If only beacon data and observations have
-   * changed, the change is deferred until one interval after they were last published. `isLoud` means that
+   * changed, the change is deferred until one interval after they were last published. `isQuietChangeDue` means that
    * this interval has passed.
    */
-  #changedHeader(local: LocalState, isLoud: boolean): boolean {
+  #changedHeader(local: LocalState, isQuietChangeDue: boolean): boolean {
     const next = this.#newHeader(local);
     const isBeaconSame = equals(NodeStateResponseSchema, this.#quiet(this.#header), this.#quiet(next));
     const isRestSame = equals(NodeStateResponseSchema, this.#static(this.#header), this.#static(next));
-    if (isRestSame && !isBeaconSame && !isLoud) this.#isQuietPending = true;
-    return !isRestSame || (!isBeaconSame && isLoud);
+    if (isRestSame && !isBeaconSame && !isQuietChangeDue) this.#isQuietPending = true;
+    return !isRestSame || (!isBeaconSame && isQuietChangeDue);
   }
 
   /** Returns the parts of a header that change frequently and may be published later. */
