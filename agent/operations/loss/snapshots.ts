@@ -220,8 +220,8 @@ export class Snapshots {
   }
 
   /**
-   * Returns the spawn requests of the replicas that should be running, by workload id. Omits replicas whose
-   * fate an ongoing rollout decides.
+   * Returns the spawn requests of the replicas that should be running, by workload id. Omits replicas that a
+   * rollout has stopped or may still replace.
    */
   #replicas(): Map<string, VmSpawnRequest> {
     const { apps, core } = this.#options;

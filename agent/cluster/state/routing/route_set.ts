@@ -13,7 +13,7 @@ export interface OwnRoutes extends Partial<Pick<PortTable, "publishers" | "workl
  */
 export interface RouteUpdate extends Partial<Omit<PortTable, "httpPorts">> {
   changes: RouteChanges;
-  /** See `ListenOptions`. */
+  /** Whether the proxy serves only requests that other nodes forward, and has no listeners for clients. */
   isInternal?: boolean;
 }
 
