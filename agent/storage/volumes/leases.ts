@@ -11,49 +11,60 @@ import { majorityOf, type Register, type Voter } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
 /**
- * Duration of a lease, milliseconds. An agent that was killed must be back before it ends, unless heartbeats renew it.
- * Otherwise the workloads of the volume stop.
+ * Duration of a volume's lease, in milliseconds. An agent that was killed must be back before the lease ends,
+ * unless heartbeat writes renew it. Otherwise the volume's workloads are stopped.
  */
 export const LEASE_MS = 25_000;
 /**
- * Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. It
- * is needed only if a mirror fails meanwhile. Workloads are killed when it ends, unless heartbeats renew it.
+ * Duration of the longer lease that an agent takes before it stops, so that a restart or upgrade stops no
+ * workload, in milliseconds. It matters only if a mirror fails meanwhile, because heartbeat writes otherwise
+ * renew the lease. Workloads are killed when it ends.
  */
 const RESTART_LEASE_MS = 120_000;
-/** Number of attempts to get that lease. Each voter must write it to its disk, which can be slow for a moment. */
+/**
+ * Number of attempts to get the longer lease for a restart. Each voter must write it to its disk, which can
+ * be briefly slow.
+ */
 const EXTEND_ATTEMPTS = 3;
-/** Interval of renewals, and the time before the end of a lease at which the agent stops its workloads, as fractions of the lease. */
+/**
+ * `RENEW_SHARE` is the interval between renewals. `STOP_SHARE` is how long before a lease ends the agent
+ * stops its workloads. Both are fractions of the lease's duration.
+ */
 const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
-/** Interval at which deadlines are checked and failed renewals are repeated, milliseconds. */
+/** How often deadlines are checked and failed renewals are retried, in milliseconds. */
 const TICK_MS = 500;
 
 export interface LeasesOptions {
   nodeId: string;
   store: VolumeStore;
   fence: Fence;
-  /** Duration of a lease, milliseconds. */
+  /** Duration of a lease, in milliseconds. */
   leaseMs: number;
   users: () => VolumeUser[];
-  /** Stops the process of a workload within `graceMs`. It starts again once its volumes allow that. */
+  /** Stops a workload's process within `graceMs`. The workload restarts once its volumes are usable again. */
   interrupt: (id: string, options: { reason: string; graceMs: number }) => Promise<void>;
   log: Log;
 }
 
-/** The lease state of a volume in use that is leased, or should be. */
+/** The lease state of a volume in use that has a lease, or should have one. */
 interface Lease {
   name: string;
   copy: VolumeCopy;
   /** Whether the register may say that the volume is leased. */
   isLeased: boolean;
-  /** End of the lease that a majority has granted, by the fence's clock; absent until this agent has renewed it. */
+  /**
+   * End of the lease that a majority has granted, on the fence's clock. Absent until this agent has renewed
+   * the lease.
+   */
   endMs?: number;
-  /** Whether workloads of the previous agent may run with it. */
+  /** Whether workloads started by the previous agent may be running under this lease. */
   isAdopted?: boolean;
 }
 
 /**
- * Renews the leases of mirrored volumes (see `core/lease.ts`), and stops their workloads before a lease expires. The fence,
- * a watchdog outside the agent, kills them if the agent does not. One call to a voter renews all leases of this node.
+ * Renews the leases of mirrored volumes (see `core/lease.ts`), and stops their workloads before a lease
+ * expires. If the agent fails to do so, the fence (a watchdog outside the agent) kills them. One call to a
+ * voter renews all leases of this node.
  */
 export class Leases implements AsyncDisposable {
   readonly #options: LeasesOptions;
@@ -62,12 +73,12 @@ export class Leases implements AsyncDisposable {
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #joined = Promise.withResolvers<void>();
-  /** Ids of the voters whose last answer to a renewal was missing. */
+  /** Ids of the voters that did not respond to the last renewal. */
   readonly #silent = new Set<string>();
   readonly #interrupted = new Set<string>();
   /** Deadlines that the previous agent has set, by workload id. */
   #inherited: ReadonlyMap<string, number> = new Map();
-  /** Absent until this agent has set the fence. */
+  /** The deadlines that this agent last gave to the fence. Absent until it has set any. */
   #deadlines: Deadlines | undefined;
   #running: Promise<unknown> | undefined;
 
@@ -76,7 +87,10 @@ export class Leases implements AsyncDisposable {
     this.#copies = copies;
   }
 
-  /** Takes over the leases of running workloads. Until then, their deadlines stay as the previous agent has set them. */
+  /**
+   * Takes over the leases of running workloads. Until this is called, their deadlines stay as the previous
+   * agent set them.
+   */
   async join(): Promise<void> {
     const { store, fence } = this.#options;
     this.#inherited = await fence.read();
@@ -87,14 +101,15 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Resolves once a workload may start with a volume: it needs no lease, or the lease is valid and the fence enforces it. Without
-   * a majority, that is so for a mirrored volume that is still mounted, and whose heartbeats are answered. Throws `unavailable`.
+   * Resolves once a workload may start with a volume: the volume needs no lease, or its lease is valid and
+   * enforced by the fence. Without a majority, a mirrored volume qualifies if it is still mounted and its
+   * heartbeats are acknowledged. Otherwise throws `unavailable`.
    */
   async require(volume: StoredVolume): Promise<void> {
     const { fence, leaseMs } = this.#options;
     await this.#joined.promise;
     const lease = this.#track(volume);
-    // The workload may have had a deadline for another copy.
+    // Update the fence even without a lease, because the workload may still have a deadline for another copy.
     if (lease === undefined) return await this.#setFence();
     const lasts = (endMs: number) => endMs - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
     const isValid = () => !lease.isLeased || lasts(lease.endMs ?? 0);
@@ -104,7 +119,7 @@ export class Leases implements AsyncDisposable {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
-    // The fence must know of a lease that only heartbeats have renewed.
+    // The fence must also get a deadline for a lease that only heartbeats have renewed.
     if (lease.isLeased && !lease.isAdopted) lease.endMs ??= 0;
     await this.#setFence();
   }
@@ -149,7 +164,10 @@ export class Leases implements AsyncDisposable {
     }
   }
 
-  /** Returns the lease state of a volume, and creates it if necessary; undefined if the volume needs no lease. */
+  /**
+   * Returns the lease state of a volume, creating it if necessary. Returns undefined if the volume needs no
+   * lease.
+   */
   #track({ name, copy, isLeased: isMarked = false }: StoredVolume): Lease | undefined {
     const known = this.#leases.get(name);
     if (copy === undefined) return undefined;
@@ -170,7 +188,7 @@ export class Leases implements AsyncDisposable {
         const isUsed = usedBy(users());
         for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
         await this.#trackNewlyMirrored();
-        // The first renewal may wait for voters.
+        // Set the fence before the first renewal, which may have to wait for voters.
         if (this.#deadlines === undefined) await this.#setFence();
         const all = [...this.#leases.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
@@ -181,18 +199,19 @@ export class Leases implements AsyncDisposable {
       } catch (error) {
         log.error("cannot renew the leases on volumes", { reason: reasonOf(error) });
       }
-      await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // closing
+      await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // the sleep is aborted when the agent stops
     }
     await this.#lock.idle();
   }
 
-  /** Begins the leases of disk images that have got mirrors while their workloads run. */
+  /** Starts leases for disk images that have gained mirrors while their workloads are running. */
   async #trackNewlyMirrored(): Promise<void> {
     const { users, store } = this.#options;
     for (const name of users().flatMap((each) => each.mayFailOver && each.isRunning ? each.volumes : [])) {
       if (this.#leases.has(name) || !this.#copies.isMirrored(name)) continue;
       const volume = await store.get(name);
-      // One that is leased has come with a move, whose start tracks it.
+      // Skip a volume that already has a lease. It has arrived with a move, and the workload's start tracks
+      // it.
       if (volume?.copy && !volume.isLeased && this.#valueOf({ copy: volume.copy })?.leaseMs === 0) {
         this.#track(volume);
       }
@@ -226,14 +245,17 @@ export class Leases implements AsyncDisposable {
   /** Returns the ids of the workloads that the fence kills within this time, unless their leases are renewed. */
   async #expiring(withinMs: number): Promise<Set<string>> {
     const ids = new Set<string>();
-    // The clock is read first, so that a stall of the agent makes no renewal look older than it is.
+    // Read the clock first, so that a stall of the agent does not make a renewal look older than it is.
     const soonMs = this.#options.fence.nowMs() + withinMs;
     const due = (id: string) => this.#deadlines?.get(id)?.filter(({ atMs }) => atMs <= soonMs) ?? [];
     for (const id of this.#deadlines?.keys() ?? []) if (await this.#endMs(due(id)) <= soonMs) ids.add(id);
     return ids;
   }
 
-  /** Returns the time at which the first of these deadlines passes, with the heartbeats so far. Never throws. */
+  /**
+   * Returns when the earliest of these deadlines passes, taking the heartbeats so far into account. Never
+   * throws.
+   */
   async #endMs(deadlines: readonly Deadline[]): Promise<number> {
     const { fence, leaseMs, log } = this.#options;
     const renewals = deadlines.map(async ({ atMs, heartbeat }) => ({
@@ -255,7 +277,10 @@ export class Leases implements AsyncDisposable {
       : { atMs };
   }
 
-  /** Renews leases with as few calls as possible: first it asks a bare majority of the voters. Reports whether all are renewed. */
+  /**
+   * Renews leases with as few calls as possible, by first asking only a bare majority of the voters. Returns
+   * whether all leases were renewed.
+   */
   async #renewAll(leases: readonly Lease[]): Promise<boolean> {
     const { fence, leaseMs } = this.#options;
     const { registers } = this.#copies.cluster;
@@ -283,7 +308,7 @@ export class Leases implements AsyncDisposable {
       // Update the renewed deadlines now, because the next round may wait for slow voters of other volumes.
       if (open.length > 0) await this.#setFence();
     }
-    // The voters answer, but know another value. A read settles that.
+    // These voters respond, but know a different register value. A full read resolves that.
     const disputed = open.filter(({ value }) =>
       value.voters.filter(({ id }) => answers.has(id)).length >= majorityOf(value)
     );
@@ -302,7 +327,10 @@ export class Leases implements AsyncDisposable {
     if (this.#holds(lease, value)) lease.endMs = leaseEndMs(value, renewal);
   }
 
-  /** Returns the lease duration to write to the register, zero for no lease; undefined if no change is needed. */
+  /**
+   * Returns the lease duration to write to the register (zero for no lease), or undefined if no change is
+   * needed.
+   */
   #wantedMs(lease: Lease, mayFailOver: boolean): number | undefined {
     const value = this.#valueOf(lease);
     if (value === undefined || !this.#holds(lease, value)) return undefined;
@@ -310,7 +338,10 @@ export class Leases implements AsyncDisposable {
     return value.leaseMs === this.#options.leaseMs ? undefined : this.#options.leaseMs;
   }
 
-  /** Begins, shortens or ends the lease of a volume in its register, as its workloads need. Never throws: it is repeated. */
+  /**
+   * Starts, shortens or ends a volume's lease in its register, as the workloads require. Never throws,
+   * because a failure is retried in the next round.
+   */
   #adjust(lease: Lease): Promise<void> {
     const { store, log } = this.#options;
     const { name } = lease;
@@ -323,7 +354,7 @@ export class Leases implements AsyncDisposable {
           await this.#renewOne(lease);
         }
         if (lease.endMs === undefined) return;
-        // The disk and the fence know of the lease before any voter does.
+        // Record the lease on disk and in the fence before any voter learns of it.
         lease.isLeased = true;
         await store.mark(name, "leased", true);
         await this.#setFence();
@@ -338,7 +369,10 @@ export class Leases implements AsyncDisposable {
     );
   }
 
-  /** Always writes, so that no earlier proposal for another duration can be chosen afterwards. */
+  /**
+   * Stores a lease duration in the register. Writes even if it is unchanged, so that no earlier proposal for
+   * another duration can be chosen afterwards.
+   */
   #setLease(lease: Lease, leaseMs: number): Promise<Register> {
     return this.#copies.cluster.registers.change(
       this.#valueOf(lease)!,
@@ -396,7 +430,10 @@ export class Leases implements AsyncDisposable {
   }
 }
 
-/** Returns a function that reports whether a volume belongs to one of these workloads, or to its group. */
+/**
+ * Returns a function that tests whether a volume belongs to one of these workloads, or to such a workload's
+ * group.
+ */
 function usedBy(users: readonly VolumeUser[]): (name: string) => boolean {
   const mounted = new Set(users.flatMap(({ volumes }) => volumes));
   const groups = users.flatMap(({ isOfGroup }) => isOfGroup ?? []);

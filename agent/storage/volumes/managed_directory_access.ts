@@ -1,10 +1,16 @@
-/** Who may handle the volume of a covered folder as a whole. It has the files that root runs; see docs/trust.md. */
+/**
+ * Restricts who may export, replace or delete the volume of a managed directory, because it contains files
+ * that root runs. See docs/trust.md.
+ */
 
 import { isOfManagedDirectory } from "../../../runtime/volumes/generated_names.ts";
 import { isAdmin, isRoot, type Principal } from "../../rpc/principal.ts";
 import { denied } from "../../rpc/scope.ts";
 
-/** Throws `denied` if a client that is no administrator reads, replaces or deletes such a volume. `verb` is for the error. */
+/**
+ * Throws `denied` if a client without the admin role reads, replaces or deletes the volume of a managed
+ * directory. `verb` is used in the error message.
+ */
 export function checkVolumeRole(
   name: string,
   { verb, client }: { verb: string; client: Principal | undefined },
@@ -17,7 +23,10 @@ export function checkVolumeRole(
   );
 }
 
-/** Throws `denied` if a token chooses the files of a new volume that could become a covered folder. */
+/**
+ * Throws `denied` if a client with a token creates a volume whose name is reserved for managed directories.
+ * The client could otherwise choose such a directory's files.
+ */
 export function checkNewVolumeName(name: string, client: Principal | undefined): void {
   if (isRoot(client) || !isOfManagedDirectory(name)) return;
   throw denied(

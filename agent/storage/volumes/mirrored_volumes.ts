@@ -7,100 +7,152 @@ import type { MirrorCopy, Mirroring, Register } from "./core/register.ts";
 import type { DiskImage } from "./core/restore_steps.ts";
 import type { VolumeContent } from "./volume_content.ts";
 
-/** What a workload asks of its volumes. */
+/** The mirror settings that a workload requests for its volumes. */
 export interface MirrorRequest {
   mounts: readonly ContainerMount[];
-  /** Number of copies; zero for no change. */
+  /** The requested number of copies. Zero leaves it unchanged. */
   copies: number;
-  /** Number of copies below which no write is confirmed; zero for no change. */
+  /** The number of copies that must have a write before it is acknowledged. Zero leaves it unchanged. */
   minCopies: number;
-  /** Set if the volumes are new, and get this much data before any workload has them, until `signal` aborts. */
+  /**
+   * Set if the volumes are new, and are being seeded with `dataBytes` of data before any workload uses them.
+   * `signal` aborts when the seeding ends.
+   */
   filling?: { dataBytes: number; signal: AbortSignal };
 }
 
-/** Returns the request of a message. Throws if that is malformed. */
+/** Converts a `ConvertVolumesRequest` message to a mirror request. Throws if the message is malformed. */
 export function mirrorRequestOf({ mounts, copies, minCopies }: ConvertVolumesRequest): MirrorRequest {
   checkCopies(copies, minCopies);
   return { mounts: parseMounts(mounts), copies, minCopies };
 }
 
 /**
- * What restores need for volumes that are disk images. Until a register lists an image, it lies in the directory of its volume (`dir`), and
- * is renamed or deleted with that. Implemented in agent/storage/mirrors/restored_images.ts.
+ * The operations that restores need for volumes that are disk images. Until a register lists an image, the
+ * image is stored in its volume's directory (`dir`), and is renamed or deleted with that directory.
+ * Implemented in agent/storage/mirrors/restored_images.ts.
  */
 export interface ImageRestores {
-  /** Returns why this node can store no image; undefined if it can. */
+  /** Returns why this node cannot store a disk image, or undefined if it can. */
   refusal(): Promise<string | undefined>;
-  /** Creates an image with this content, durably. Throws `precondition` if the disk fails or reaches its reserve meanwhile. */
+  /**
+   * Durably creates a disk image with this content. Throws `precondition` if the disk fails or reaches its
+   * reserve meanwhile.
+   */
   write(
     dir: string,
     volume: { name: string; content: VolumeContent; mirroring: Mirroring },
   ): Promise<DiskImage>;
-  /** Describes the image in a directory; undefined if it has none. */
+  /** Describes the disk image in a directory, or returns undefined if there is none. */
   inspect(dir: string): Promise<DiskImage | undefined>;
-  /** Throws `precondition` unless other nodes have room for `min_copies` of all these volumes, besides their present copies. */
+  /**
+   * Throws `precondition` unless other nodes have space for `min_copies` copies of all these volumes, in
+   * addition to their current copies.
+   */
   checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void>;
   /**
-   * Copies an image to new mirrors of a volume of this node, and returns those that are equal. They are deleted unless they are current
-   * when `kept` is disposed. Throws `precondition` if they are too few for `min_copies`.
+   * Copies a restored disk image to new mirrors, and returns the mirrors that are identical to it. When
+   * `kept` is disposed, they are deleted unless they have become the volume's current copies. Throws
+   * `precondition` if they are too few for `min_copies`.
    */
   stageMirrors(
     dir: string,
     options: { name: string; kept: DisposableStack; signal: AbortSignal },
   ): Promise<MirrorCopy[]>;
-  /** Returns the mirrors that answer, and still have the image. Throws like {@linkcode stageMirrors}. */
+  /**
+   * Returns the staged mirrors that respond and still have the restored image. Throws `precondition` if they
+   * are too few for `min_copies`.
+   */
   confirmMirrors(name: string, image: DiskImage): Promise<MirrorCopy[]>;
-  /** Writes what the kernel has cached of a volume, if it is mounted. Throws `unavailable` if that makes no progress. */
+  /**
+   * Flushes the kernel's cache of a volume, if it is mounted. Throws `unavailable` if the flush makes no
+   * progress.
+   */
   flush(name: string, signal: AbortSignal): Promise<void>;
   /** Unmounts a reserved volume whose workloads have stopped. Throws rather than lose a write. */
   unmount(name: string): Promise<void>;
-  /** Makes the image in a directory, if there is one, the file of a copy that the register now lists. */
+  /**
+   * Turns the disk image in a directory, if there is one, into the file of a copy that the register now
+   * lists.
+   */
   adopt(dir: string, copy: VolumeCopy): Promise<void>;
-  /** Reverses {@linkcode adopt} for a copy that is replaced or set aside. Returns false if its data is missing. */
+  /**
+   * Moves a copy's file back into its volume's directory, because the copy is being replaced or set aside.
+   * Returns false if its data is missing.
+   */
   retire(volume: StoredVolume): Promise<boolean>;
 }
 
-/** What the volumes of a node need from its mirrors, by their names. Implemented by `mirroredVolumes` in agent/storage/mirrors/mod.ts. */
+/**
+ * The operations that a node's volumes need from the mirroring feature, by volume name. Implemented by
+ * `mirroredVolumes` in agent/storage/mirrors/mod.ts.
+ */
 export interface MirroredVolumes {
-  /** Throws the reason if {@linkcode configure} would refuse. Changes nothing. */
+  /** Throws if {@linkcode configure} would reject the request. Changes nothing. */
   check(request: MirrorRequest): Promise<void>;
-  /** Throws `precondition` unless other nodes have room for the mirrors of new volumes with this much data. */
+  /**
+   * Throws `precondition` unless other nodes have space for the mirrors of new volumes with `neededBytes` of
+   * data.
+   */
   checkRoom(request: { copies: number; neededBytes: number }): Promise<void>;
-  /** Returns the number of copies of new volumes whose workloads ask for none. */
+  /** Returns the default number of copies for new volumes whose workloads request no number. */
   byDefault(): number;
-  /** Applies the request of a workload that is about to be created. This node holds its volumes. */
+  /**
+   * Applies the mirror settings of a workload that is about to be created. This node must be the primary of
+   * its volumes.
+   */
   configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
   /**
-   * Applies the request of a later workload while the present ones run, which restart once. Resolves when its `min_copies` holds. Leaves
-   * small volumes to {@linkcode configure}, which needs no additional restart.
+   * Applies the mirror settings of a future workload while the current workloads run, which restarts them
+   * once. Resolves when the requested `min_copies` is in force. Small volumes are left to {@linkcode
+   * configure}, which needs no additional restart.
    */
   convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void>;
-  /** Mounts a volume that this node holds at its data directory. Throws `unavailable` without a majority. */
+  /**
+   * Mounts a volume at its data directory. This node must be its primary. Throws `unavailable` without a
+   * majority.
+   */
   open(name: string): Promise<void>;
-  /** Unmounts a volume that is being removed. The caller holds the lock of the name. */
+  /** Unmounts a volume that is being removed. The caller must hold the lock for the volume's name. */
   close(name: string): Promise<void>;
-  /** Ends the mount of a volume that this node has lost. Throws `unavailable` while a move may still bring it back. */
+  /**
+   * Unmounts a volume for which this node is no longer the primary. Throws `unavailable` while a move may
+   * still bring it back.
+   */
   vacate(name: string): Promise<void>;
   readonly images: ImageRestores;
   /** Lowers `min_copies` of recovered volumes to the number of copies that this cluster can keep. Returns a warning for each change. */
   fitMinCopies(names: readonly string[]): Promise<string[]>;
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
   awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
-  /** Reports whether a volume is an image that this node has mounted. False for a mount that a build without snapshots has made. */
+  /**
+   * Returns whether a volume is a disk image that this node has mounted, and so supports snapshots. False for
+   * a mount made by a version without snapshots.
+   */
   hasSnapshots(name: string): Promise<boolean>;
   /**
-   * Does the slow part of snapshots while the workloads run, and keeps flushing the volumes until they are taken. `signal` also breaks
-   * them later. Throws `unavailable`, or `exhausted` for a full disk and for too many snapshots of a volume.
+   * Does the slow part of taking snapshots while the workloads run, and keeps flushing the volumes until the
+   * snapshots are taken. Aborting `signal` later also destroys the snapshots. Throws `unavailable`, or
+   * `exhausted` if the disk is full or a volume has too many snapshots.
    */
   prepareSnapshots(names: readonly string[], signal: AbortSignal): Promise<VolumeSnapshots>;
   status(name: string): MirrorStatus;
-  /** Returns the ids of the volumes of which this node has a copy in sync that receives no writes from another node. */
+  /**
+   * Returns the ids of the volumes for which this node has an in-sync copy that receives no writes from
+   * another node.
+   */
   closedMirrors(): Promise<string[]>;
 }
 
-/** The files of several volumes at one instant; see `Snapshot` in runtime/mirror/contract.ts. Disposal never throws. */
+/**
+ * Snapshots of several volumes at one instant; see `Snapshot` in runtime/mirror/contract.ts. Disposal never
+ * throws.
+ */
 export interface VolumeSnapshots extends AsyncDisposable {
-  /** Fixes the instant. Call it once, while all users of the volumes are paused. Its duration does not grow with their data. */
+  /**
+   * Takes the snapshots. Call it once, while all users of the volumes are paused. Its duration does not
+   * depend on the amount of data.
+   */
   take(signal: AbortSignal): Promise<void>;
   /** Names of the volumes that were written faster than they could be flushed. Their snapshots are what a power cut would leave. */
   readonly unflushed: readonly string[];
@@ -108,11 +160,17 @@ export interface VolumeSnapshots extends AsyncDisposable {
   open(name: string): Promise<string>;
   /** Aborts soon after any of the snapshots has broken, with the error that all methods then throw. */
   readonly broken: AbortSignal;
-  /** Throws unless all reads so far were right. Call it after the last one, also if that has failed: its error has the reason. */
+  /**
+   * Throws unless all reads from the snapshots so far returned correct data. Call it after the last read,
+   * even if that read failed, because this method's error names the cause.
+   */
   verify(): Promise<void>;
 }
 
-/** Returns what the operator is told about a volume in {@linkcode VolumeSnapshots.unflushed}. */
+/**
+ * Returns the warning for a volume that could not be flushed before its snapshot. See {@linkcode
+ * VolumeSnapshots.unflushed}.
+ */
 export function unflushedWarning(name: string): string {
   return `volume "${name}" was written faster than it could be flushed, so its snapshot may lack the latest writes that were not synced, ` +
     "as after a power cut; repeat the backup or export when it is less busy";

@@ -6,8 +6,9 @@ import { isPublicPath } from "../../../runtime/volumes/names.ts";
 import type { SourceDisks } from "../../../runtime/volumes/source_disks.ts";
 
 /**
- * Throws `unavailable` while a mount lacks a path that only its user may create. A disk may be mounted late, or a folder be set aside for
- * a moment, and a database must not start afresh then. The empty directory beneath an unmounted disk counts as missing too.
+ * Throws `unavailable` if a mount's source is missing and only the user may create it. A disk may be mounted
+ * late, or a directory may be renamed briefly, and a database must not start with empty data then. The empty
+ * mount point of an unmounted disk counts as missing too.
  */
 export async function requirePaths(
   mounts: readonly ContainerMount[],
@@ -19,7 +20,7 @@ export async function requirePaths(
       if (await isMissing(mount.source)) throw absence(mount.source);
     } else if (mount.type === "volume" && mount.awaitsSubpath && mount.subpath) {
       const root = store.dataPath(mount.name);
-      // The absence of all data has an error of its own.
+      // If the whole volume is missing, leave that to another check, which has its own error.
       if (await isMissing(`${root}/${mount.subpath}`) && !await isMissing(root)) {
         throw absence(`./${mount.subpath}`);
       }
@@ -27,7 +28,10 @@ export async function requirePaths(
   }
 }
 
-/** A directory with files is accepted, because the owner may have moved them off the disk. */
+/**
+ * Throws `unavailable` if a path is an empty directory on a disk that is not mounted. A directory with files
+ * is accepted, because the owner may have moved them off the disk.
+ */
 async function requireDisk(path: string, disks: SourceDisks): Promise<void> {
   const mountPoint = await disks.unmountedAt(path);
   if (mountPoint === undefined || !await isEmptyDirectory(path)) return;
@@ -38,7 +42,10 @@ async function requireDisk(path: string, disks: SourceDisks): Promise<void> {
   );
 }
 
-/** Whoever mounts the path reports other errors, and refuses symbolic links. */
+/**
+ * Returns whether a path does not exist. Other errors and symbolic links are left to the code that mounts the
+ * path.
+ */
 function isMissing(path: string): Promise<boolean> {
   return Deno.lstat(path).then(() => false, (error) => error instanceof Deno.errors.NotFound);
 }

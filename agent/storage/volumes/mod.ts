@@ -1,7 +1,8 @@
 /**
- * Volumes: which node's copy of a volume is current, and whether this node may mount it. node_volumes.ts manages this node's copies. A
- * consensus register per volume names its holder (registers.ts, with the rules in core/), and leases.ts stops the workloads of a node
- * that may have lost a volume. Moves and backups have their own folders.
+ * Volumes: decides which node's copy of a volume is current, and whether this node may mount it.
+ * node_volumes.ts manages this node's copies. A consensus register per volume names its primary
+ * (registers.ts, with the rules in core/). leases.ts stops the workloads of a node that may have lost a
+ * volume. Moves and backups have their own directories.
  */
 
 import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
@@ -68,7 +69,7 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
   records: RecordStore;
   network: PeerNetwork;
   hasBackups: (volumeId: string) => boolean;
-  /** Called before a vote is written to a full disk. */
+  /** Frees disk space. Called before a vote is written to a full disk. */
   makeSpace: () => Promise<void>;
   log: Log;
 }
@@ -113,7 +114,7 @@ export function serveVolumes(
       clientApi(VolumeService, {
         methods: all,
         access: {
-          // It can delete unused images.
+          // `checkRoom` needs the role "operate", because it can delete unused images.
           checkRoom: { role: "operate" },
           list: { ...READ, scope: "any", filter: ownVolumes },
           listOperations: { ...READ, scope: "any", filter: ownOperations },

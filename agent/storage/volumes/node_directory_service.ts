@@ -6,7 +6,7 @@ import { isRoot, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { MAX_DIRECTORIES } from "../../spec/directory_volumes.ts";
 import { DirectoryCopies, type DirectoryCopiesOptions } from "./directory_copies.ts";
 
-/** Returns the service that copies this node's folders into volumes. */
+/** Returns the service that copies this node's host directories into volumes. */
 export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<typeof NodeFolderService> {
   const precopies = new Slots("watched folders", MAX_DIRECTORIES);
   const copies = new DirectoryCopies(options);
@@ -14,7 +14,7 @@ export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<ty
     async *precopy(request, context) {
       requireRoot(context);
       const { promise: prepared, resolve: onPrepared } = Promise.withResolvers<void>();
-      // Not in this generator, which is not read to its end if the client dies.
+      // Run the copy outside this generator, which is not run to its end if the client dies.
       const run = async () => {
         using _watch = precopies.take(slotHolder(context));
         await copies.run(request, { onPrepared, signal: context.signal }).catch((error) => {
@@ -37,7 +37,9 @@ export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<ty
   };
 }
 
-/** Throws `denied` for a token, which could otherwise read any folder through its copy. */
+/**
+ * Throws `denied` for a client with a token, which could otherwise read any host directory through its copy.
+ */
 function requireRoot(context: HandlerContext): void {
   if (isRoot(principalOf(context))) return;
   throw new RuntimeError(

@@ -39,7 +39,10 @@ import type { VolumeContent } from "./volume_content.ts";
 import { MANAGED_DIRECTORY_PREFIX } from "../../../runtime/managed_directories/store.ts";
 import { adviseEndOfHome } from "../../spec/advice.ts";
 
-/** Time for which a removal waits for the deletion of the files, which then continues in the background; milliseconds. */
+/**
+ * How long a volume's removal waits for its files to be deleted, in milliseconds. The deletion then continues
+ * in the background.
+ */
 const DELETE_MS = 2_000;
 
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
@@ -63,7 +66,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   readonly store: VolumeStore;
   readonly copies: VolumeCopies;
   readonly operations: VolumeOperations;
-  /** These are set once the node has its records. */
+  /** `sharers` and `readDirectories` are set once the node has loaded its records. */
   sharers: DirectorySharers | undefined;
   readDirectories: ReadDirectories | undefined;
   readonly #leases: Leases;
@@ -81,7 +84,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       fence,
       leaseMs,
       users: () => [...users(), ...copies.managedDirectories?.users() ?? []],
-      // A covered folder needs no time to stop, and is left to the fence.
+      // Do not interrupt a managed directory early. It needs no time to stop, so it is left to the fence.
       interrupt: (id, how) =>
         id.startsWith(MANAGED_DIRECTORY_PREFIX) ? Promise.resolve() : interrupt(id, how),
       log,
@@ -94,11 +97,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     this.restores = new Restores({ store, copies, requireFree, requireUnused, nowMs });
   }
 
-  /** Begins to follow the registers of the cluster's volumes. No volume is mounted before. */
+  /** Starts following the registers of the cluster's volumes. No volume can be mounted before this. */
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nowMs, log } = this.#options;
     await this.taken.clean(nowMs());
-    // In the background, because it may take long, or fail for files that cannot be deleted.
+    // Finish earlier removals in the background, because that may take long, or fail for files that cannot be
+    // deleted.
     const completeRemovals = await store.clean();
     completeRemovals().catch((error) =>
       log.error("cannot delete removed volumes", { reason: reasonOf(error) })
@@ -132,7 +136,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }
   }
 
-  /** Like {@linkcode requireCurrent} for a covered folder, but it cancels no move, and mounts nothing. */
+  /**
+   * Resolves once this node may mount a volume at a managed directory. Unlike {@linkcode requireCurrent}, it
+   * cancels no move and mounts nothing.
+   */
   async requireLease(name: string, signal: AbortSignal): Promise<void> {
     await this.#leases.require((await this.copies.require(name, { signal })).volume);
   }
@@ -141,19 +148,20 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return this.store.dataPath(name);
   }
 
-  /** See {@linkcode findSources}. */
+  /** Returns the given host paths that exist with files on this node. See {@linkcode findSources}. */
   findSources(paths: readonly string[], application?: string): Promise<string[]> {
     return findSources(paths, this.#options.allowlist.paths(application));
   }
 
   /**
-   * Prepares the mounts of a workload that is about to start. Creates missing volumes. Throws like {@linkcode check} and
-   * {@linkcode requireCurrent}.
+   * Prepares the mounts of a workload that is about to start, and creates missing volumes. Throws the errors
+   * of {@linkcode check} and {@linkcode requireCurrent}.
    *
-   * - `takenFrom`: source node, if the workload is moving to this node. Volumes copied from there can be used before the handover.
-   * - `volumeCopies`, `volumeMinCopies`: numbers of copies that the workload asks for.
-   * - `application`: that of the workload, whose allowed folders it may mount.
-   * - `isShared`: reports whether another workload uses a volume too. After a failure, such volumes are kept.
+   * - `takenFrom`: the source node, if the workload is moving to this node. Volumes copied from there can be
+   *   used before the handover.
+   * - `volumeCopies`, `volumeMinCopies`: the numbers of copies that the workload requests.
+   * - `application`: the workload's application, whose allowed host directories it may mount.
+   * - `isShared`: returns whether another workload also uses a volume. Such volumes are kept after a failure.
    */
   async acquire(
     mounts: readonly ContainerMount[],
@@ -213,9 +221,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Resolves once a process may start with these mounts: this node holds the newest epoch of each volume of their group, and its
-   * lease if it needs one. Waits until the node has joined its cluster.
-   * Throws `unavailable` with the reason if it may not start.
+   * Resolves once a process may start with these mounts. This node must have the newest epoch of each volume
+   * in their group, and the lease if one is needed. Waits until the node has joined its cluster. Otherwise
+   * throws `unavailable` with the reason.
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
     const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));
@@ -225,7 +233,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await requirePaths(mounts, this.#options);
   }
 
-  /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
+  /**
+   * Returns a notice for each of these volumes that was restored from a backup, until an operator
+   * acknowledges the restore.
+   */
   restoreNotices(mounts: readonly ContainerMount[]): string[] {
     return volumeNames(mounts).map((name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
       .filter(({ restoredAtMs }) => restoredAtMs > 0).map(restoreNotice);
@@ -246,7 +257,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return names.length > 0 && names.every((name) => this.copies.isMirrored(name));
   }
 
-  /** Asks the voters whether this node still holds a volume; a leased one needs their majority. Throws `unavailable` if not. */
+  /**
+   * Asks the voters whether this node is still a volume's primary, and throws `unavailable` if not. A leased
+   * volume needs a majority to confirm this.
+   */
   async confirm(name: string, signal: AbortSignal): Promise<void> {
     if (isAnonymous(name)) return;
     const { register } = await this.copies.require(name, { signal });
@@ -255,7 +269,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await this.copies.require(name, { signal });
   }
 
-  /** Throws like {@linkcode requireLiveFiles}. */
+  /**
+   * Throws if a bind mount is in a managed directory whose volume is not mounted here. See {@linkcode
+   * requireLiveFiles}.
+   */
   async #requireLive(mounts: readonly ContainerMount[]): Promise<void> {
     const paths = boundPaths(mounts);
     if (paths.length === 0) return;
@@ -278,9 +295,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Creates a new volume with data. Throws `exhausted` if the disk has no space for it, because a full disk would fail the writes of all
-   * workloads. Throws `precondition` if a member already has a volume with this name. With `isImage` it becomes a disk image if this node
-   * can store one, so that mirrors need no conversion. `mirroring` gives it further settings.
+   * Creates a new volume with data. Throws `exhausted` if the disk has no space for it, because a full disk
+   * would fail the writes of all workloads. Throws `precondition` if a member already has a volume with this
+   * name.
+   *
+   * With `isImage`, the volume becomes a disk image if this node can store one, so that adding mirrors needs
+   * no conversion. `mirroring` has further mirror settings.
    */
   async create(
     name: string,
@@ -308,8 +328,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Throws `exhausted` or `precondition` unless this node can import these volumes, and others can then mirror those with `copies`. The
-   * conversion to a mirrored volume needs its size once more, unless it `isDirect`.
+   * Throws `exhausted` or `precondition` unless this node can import these volumes, and other nodes can then
+   * mirror the ones with several `copies`. Converting to a mirrored volume needs twice the space, unless
+   * `isDirect` is set.
    */
   async checkRoom(
     volumes: readonly { sizeBytes: number; copies: number; isDirect?: boolean }[],
@@ -355,8 +376,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Deletes a volume of this node and its data. It must not be mounted. Throws `unavailable` and deletes nothing if no majority of its
-   * voters answers.
+   * Deletes a volume of this node and its data. The volume must not be mounted. If no majority of its voters
+   * responds, throws `unavailable` and deletes nothing.
    */
   async remove(name: string): Promise<void> {
     const { copies } = this;
@@ -368,8 +389,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Like {@linkcode remove}, but keeps the data as a new volume without mirrors, and returns the name of that. Throws `precondition` while
-   * the volume is in use, and `unavailable` unless this node's copy is known to have all writes.
+   * Removes a volume but keeps its data as a new volume without mirrors. Returns the new volume's name.
+   * Throws `precondition` while the volume is in use, and `unavailable` unless this node's copy is known to
+   * have all writes.
    */
   async setAside(name: string, { isRenewal = false } = {}): Promise<string> {
     const { copies, copies: { mirrors, reserved } } = this;
@@ -380,10 +402,11 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     }
     await copies.require(name);
     try {
-      // Only a mount shows that no mirror has newer data.
+      // Mount the volume, because only a mount verifies that no mirror has newer data.
       await mirrors?.open(name);
     } catch (error) {
-      // The primary of a mirrored volume creates its directory again, without the image that was renamed.
+      // An earlier call has already renamed the image. The primary then recreates the volume's directory
+      // without it, so only the removal is left.
       if (renamed === undefined || !(error instanceof RuntimeError) || error.code !== "not-found") {
         throw error;
       }
@@ -412,7 +435,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return keptAs;
   }
 
-  /** Returns the name under which a volume's data was set aside. If the volume has no data, the agent has died in {@linkcode setAside}. */
+  /**
+   * Returns the name under which a volume's data was set aside, if any. If the volume itself has no data, the
+   * agent died during {@linkcode setAside}.
+   */
   async #renamedCopy(name: string): Promise<string | undefined> {
     const { store, nodeId } = this.#options;
     const { records } = this.copies.cluster.registers;
@@ -423,7 +449,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       .findLast((each) => setAsideFrom(each.name) === name && each.createdAtMs === createdAtMs)?.name;
   }
 
-  /** Releases the covered folder of a volume of this node if it is empty, and the volume can be removed next. Throws like {@linkcode remove}. */
+  /**
+   * Releases a local volume's managed directory if that is empty, so that the volume can then be removed.
+   * Throws `unavailable` without a majority.
+   */
   async releaseEmpty({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { managedDirectories, cluster: { registers } } = this.copies;
     if (managedDirectories === undefined || (await managedDirectories.pathsOf(name)).length === 0) return;
@@ -432,7 +461,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await managedDirectories.releaseEmpty(name);
   }
 
-  /** Throws `precondition` if a volume is a covered folder of any node, even of a lost one. Only the user's `rm` deletes those files. */
+  /**
+   * Throws `precondition` if a volume backs a managed directory on any node, even a lost one. Those files may
+   * be deleted only by the user with `rm`.
+   */
   async #requireUnmanaged(name: string): Promise<void> {
     const { managedDirectories, cluster: { registers } } = this.copies;
     const refuse = (reason: string) =>
@@ -452,7 +484,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
   }
 
-  /** Removes a volume from the cluster after `vacate` has disposed of its directory. Returns the result of that; undefined without a directory. */
+  /**
+   * Removes a volume from the cluster, after `vacate` has dealt with its directory. Returns the result of
+   * `vacate`, or undefined if there was no directory.
+   */
   async #freeName<T>(name: string, vacate: (volume: StoredVolume) => Promise<T>): Promise<T | undefined> {
     const { store, nodeId } = this.#options;
     const copies = this.copies;
@@ -464,7 +499,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
       if (!isCurrent) throw noMajority(value);
       if (value.holder !== nodeId) throw refusal(name, "it no longer belongs to this node");
-      // The data goes first. Otherwise, an undecided removal could take effect after the volume was used again.
+      // Remove the data before changing the register. Otherwise a removal with an unknown outcome could take
+      // effect after the volume was used again.
       const volume = await store.get(name);
       const result = volume && await vacate(volume);
       // Repairs of a mirrored volume also increase its epoch, which must not make the removal fail.
@@ -478,8 +514,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Gives up a volume of this node whose data is missing, so that its name is free. If the data reappears, it is set aside. Throws
-   * `unavailable` without a majority of the voters, and `precondition` if the volume has another holder by now.
+   * Discards a volume of this node whose data is missing, so that its name becomes free. If the data
+   * reappears, it is set aside. Throws `unavailable` without a majority of the voters, and `precondition` if
+   * the volume now has another primary.
    */
   async giveUp({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { cluster, cluster: { registers } } = this.copies;
@@ -503,7 +540,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept.
+   * Deletes old copies from failed moves. Keeps the copies of moves whose outcome is unknown, because this
+   * node may still have to accept them.
    */
   async removeAbandonedCopies(): Promise<void> {
     const deleteData = await this.taken.clean(this.#options.nowMs());
@@ -528,7 +566,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     await this.#requireFree(neededBytes, "copy the volumes");
   }
 
-  /** Removes a volume at once. Waits a little for its space, which a full disk needs for the next step. */
+  /**
+   * Removes a volume immediately, and deletes its files in the background. Waits briefly for the deletion,
+   * because a full disk needs the space for the next step.
+   */
   async #delete(name: string): Promise<void> {
     const { store, log } = this.#options;
     const deleted = (await store.hide(name))();
@@ -593,7 +634,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     this.copies.managedDirectories?.wake(name);
   }
 
-  /** Throws `precondition` if a member has, or may have, a volume with this name. */
+  /** Throws `precondition` if any member has, or may have, a volume with this name. */
   async #requireUnused(name: string): Promise<void> {
     const { cluster } = this.copies;
     await cluster.catchUp();

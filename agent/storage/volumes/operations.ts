@@ -1,24 +1,32 @@
 import type { OnProgress } from "../../../runtime/lib/progress.ts";
 import type { OperationKind, OperationState } from "../../../runtime/lib/wording/progress_text.ts";
 
-/** Time over which a rate is averaged, and the minimum interval between its samples, milliseconds. */
+/**
+ * `WINDOW_MS` is the time over which a transfer rate is averaged. `SAMPLE_MS` is the minimum interval between
+ * its samples. Both are in milliseconds.
+ */
 const [WINDOW_MS, SAMPLE_MS] = [30_000, 1_000];
 
 export interface OperationOptions {
   kind: OperationKind;
-  /** Name of the node that the text names; this one by default. */
+  /** Name of the node to show in the operation's description. Defaults to this node. */
   node?: string;
-  /** Expected amount, until a report has another. */
+  /** The expected number of bytes, used until a progress report gives another total. */
   totalBytes?: number;
 }
 
-/** Work on a volume that is listed until its disposal. */
+/** A running operation on a volume. It is listed until it is disposed. */
 export interface Operation extends Disposable {
-  /** Cheap enough for each chunk. Fewer bytes than before begin a new pass. */
+  /**
+   * Reports progress. Cheap enough to call for each chunk. A lower byte count than before starts a new pass.
+   */
   report: OnProgress;
 }
 
-/** The work of this node that takes longer with more data, such as backups and catch-ups. It is kept only to be shown. */
+/**
+ * Tracks this node's long-running volume operations, such as backups and resyncs, only so that their progress
+ * can be shown.
+ */
 export class VolumeOperations {
   readonly #nodeName: string;
   readonly #running = new Set<Required<OperationOptions> & { volume: string; meter: RateMeter }>();
@@ -27,7 +35,7 @@ export class VolumeOperations {
     this.#nodeName = nodeName;
   }
 
-  /** Begins to list an operation on the volume with this name, which need not exist yet. */
+  /** Registers an operation on the volume with this name. The volume need not exist yet. */
   begin(volume: string, { kind, node = this.#nodeName, totalBytes = 0 }: OperationOptions): Operation {
     const entry = { volume, kind, node, totalBytes, meter: new RateMeter(performance.now()) };
     this.#running.add(entry);
@@ -40,7 +48,10 @@ export class VolumeOperations {
     };
   }
 
-  /** Returns the running operations, the oldest first. A total that was exceeded counts as unknown. */
+  /**
+   * Returns the running operations, oldest first. A total that has been exceeded is reported as 0, which
+   * means unknown.
+   */
   list(): (OperationState & { volume: string })[] {
     return Array.from(this.#running, ({ meter, totalBytes, ...names }) => ({
       ...names,
@@ -54,7 +65,7 @@ export class VolumeOperations {
 /** Measures how fast a count of bytes has grown lately. Without new counts, the rate falls to zero. */
 class RateMeter {
   bytes = 0;
-  /** The oldest first. Only that one may be older than the window. */
+  /** The samples, oldest first. Only the oldest may be outside the averaging window. */
   #samples: { bytes: number; atMs: number }[];
 
   constructor(nowMs: number) {

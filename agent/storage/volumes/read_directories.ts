@@ -13,7 +13,7 @@ import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
 const PREFIX = "read-folder/";
-/** Interval at which the folders are looked at again, milliseconds. */
+/** How often the directories that workloads read are checked again, in milliseconds. */
 const POLL_MS = 30_000;
 
 export interface ReadDirectoriesOptions {
@@ -27,8 +27,9 @@ export interface ReadDirectoriesOptions {
 }
 
 /**
- * Keeps workloads from nodes on which a folder that they only read is missing or empty. The node with the files may be down by then, so the
- * record `read-folder/OWNER/HASH` has its name. A folder that is empty everywhere has no record, and keeps nothing from failing over.
+ * Keeps workloads off nodes on which a directory that they only read is missing or empty. The node with the
+ * files may be down by then, so its name is stored in the record `read-folder/OWNER/HASH`. A directory that
+ * is empty on all nodes has no record, and does not prevent a failover.
  */
 export class ReadDirectories implements AsyncDisposable {
   readonly #options: ReadDirectoriesOptions;
@@ -48,7 +49,10 @@ export class ReadDirectories implements AsyncDisposable {
     await this.#running;
   }
 
-  /** Throws `precondition` if this node lacks files that the workload has read on another one, unless the user has chosen its node. */
+  /**
+   * Throws `precondition` if this node lacks files that the workload has read on another node, unless the
+   * user has chosen the workload's node.
+   */
   async require(request: VmSpawnRequest): Promise<void> {
     if (hasChosenNode(request)) return;
     for (const { path, hasFiles, seenOn } of await this.#directoriesOf(request)) {
@@ -60,7 +64,7 @@ export class ReadDirectories implements AsyncDisposable {
     }
   }
 
-  /** Records which folders of a workload of this node have files. Never throws. */
+  /** Records which of a local workload's read-only directories contain files. Never throws. */
   async note(request: VmSpawnRequest): Promise<void> {
     const { records, nodeName, log } = this.#options;
     try {
@@ -103,11 +107,12 @@ export class ReadDirectories implements AsyncDisposable {
       type === "bind" && readOnly && home === ""
     )
       .map(({ source }) => posix.resolve("/", source)).filter((path) => !isSystemPath(path));
-    // Such replicas each mean the folder of their own node.
+    // Skip global and one-per-node replicas, because each of them refers to the directory on its own node.
     if (paths.length === 0 || request.replica?.isGlobal || request.onePerNode) return [];
     const filled = await manager.findSources(paths, owningApplication(request));
     return paths.map((path) => {
-      // Services with other constraints may mean other folders by the same path.
+      // Include the constraints in the key, because for services with different constraints the same path may
+      // be a different directory.
       const hash = createHash("sha256").update([path, ...request.constraints].join("\n")).digest("hex");
       const key = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
       const value = records.get(key)?.value;

@@ -33,15 +33,24 @@ import { isRegister, plain, type VolumeRecords } from "./volume_records.ts";
 import { VoteRecovery } from "./vote_recovery.ts";
 import { randomId, type VoteStore } from "./vote_store.ts";
 
-/** Timeout of a voter's answer, milliseconds. */
+/** Timeout of a voter's response, in milliseconds. */
 const ANSWER_MS = 4_000;
-/** Timeout of the answer to a voter that recovers its votes, milliseconds. Shorter, because a proposer may be waiting for that voter. */
+/**
+ * Timeout of the calls with which a voter recovers its votes, in milliseconds. It is shorter, because a
+ * proposer may be waiting for that voter.
+ */
 const RECOVERY_MS = ANSWER_MS / 2;
-/** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
+/** Maximum random delay of the next round, per round already lost to another proposer, in milliseconds. */
 const CONFLICT_MS = 50;
-/** Time for which a round waits for further voters if a majority has answered but disagrees, milliseconds. A dead one must not delay the next round. */
+/**
+ * How long a round waits for further voters if a majority has responded but disagrees, in milliseconds. A
+ * dead voter must not delay the next round.
+ */
 const STRAGGLER_MS = 100;
-/** Maximum number of attempts of a joint step that other nodes undo. The step then gets `unavailable`. */
+/**
+ * Maximum number of attempts at a transaction that other nodes keep aborting. It then fails with
+ * `unavailable`.
+ */
 export const MAX_TRANSACTION_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 
@@ -52,7 +61,10 @@ export interface RegistersOptions {
   network: Pick<PeerNetwork, "client">;
   /** Reports whether gossip lists a voter as alive. */
   isAlive: (voter: Voter) => boolean;
-  /** Reports whether a volume has backups. Its record then remains after its removal, because it has their name. */
+  /**
+   * Returns whether a volume has backups. If so, its record is kept after its removal, because the record
+   * holds the name of those backups.
+   */
   hasBackups: (id: string) => boolean;
   log: Log;
 }
@@ -65,7 +77,7 @@ export class Registers {
   /** This node as a voter. */
   readonly voter: Voter;
   readonly #options: RegistersOptions;
-  /** Latest answers to renewals, by the id of the voter's node. */
+  /** Each voter's latest response to a lease renewal, by the id of the voter's node. */
   readonly #stamps = new Map<string, { digest: Uint8Array; stamps: ReadonlySet<string> }>();
 
   constructor(options: RegistersOptions) {
@@ -114,7 +126,10 @@ export class Registers {
     };
   }
 
-  /** Returns the stamps of this node's leased volumes that a voter confirms now; undefined if it does not answer. */
+  /**
+   * Returns the version stamps of this node's leased volumes that a voter currently confirms, or undefined if
+   * the voter does not respond.
+   */
   async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
     const { network, log } = this.#options;
     const known = this.#stamps.get(nodeId);
@@ -137,8 +152,8 @@ export class Registers {
   }
 
   /**
-   * Asks the voters for the current value, and ends a joint step on it. Without a majority, returns the latest one that those who
-   * answer know.
+   * Asks the voters for a register's current value, and finishes any transaction that has locked it. Without
+   * a majority, returns the latest value that the responding voters know.
    */
   async read(known: Register): Promise<Outcome> {
     const outcome = await this.peek(known);
@@ -146,7 +161,10 @@ export class Registers {
     return await this.#changeIfPossible(outcome.value, () => undefined);
   }
 
-  /** Like {@linkcode read}, but does not disturb a joint step, which the result may have. */
+  /**
+   * Reads a register like {@linkcode read}, but leaves a transaction in progress alone. The result may
+   * therefore be locked.
+   */
   async peek(known: Register): Promise<Outcome> {
     const outcome = await this.#run(readRegister(known, randomId()));
     if (compareValues(outcome.value, known) > 0) await this.votes.learn(outcome.value);
@@ -185,8 +203,9 @@ export class Registers {
   }
 
   /**
-   * Like {@linkcode change}, but begins a new generation if no majority answers. Only for decisions of an operator. A register in a joint
-   * step then gets only the new voter, and not the update: the step must end in the same way for all its volumes.
+   * Changes a register like {@linkcode change}, but forces a new generation if no majority responds. Use this
+   * only for an operator's decision. A register that a transaction has locked then gets only the new voter
+   * and not the update, because the transaction must end in the same way for all its volumes.
    */
   async force(known: Register, update: Update): Promise<Register> {
     const { value, isCurrent } = await this.#changeIfPossible(known, update);
@@ -216,7 +235,7 @@ export class Registers {
     );
   }
 
-  /** Returns this voter's answer to a holder's renewal. */
+  /** Returns this voter's response to a primary's lease renewal. */
   async #stampsFor(primary: string): Promise<string[]> {
     const leased = this.votes.list().map(({ chosen }) => chosen).filter((value) =>
       value.holder === primary && value.leaseMs > 0
@@ -225,7 +244,10 @@ export class Registers {
     return confirmedStamps(leased.map((value) => this.votes.peek(value)), primary);
   }
 
-  /** Returns the value from which to force a new generation of a locked register; undefined if this register still has a majority. */
+  /**
+   * Returns the value from which to force a new generation of a locked register, or undefined if the register
+   * still has a majority.
+   */
   async #withoutVoters(locked: Register): Promise<Register | undefined> {
     const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);
     const outcomes = await Promise.all(all.map((each) => this.peek(each)));
@@ -286,7 +308,10 @@ export class Registers {
     await Promise.all([learned, this.publish(value.id)]);
   }
 
-  /** Asks voters that seem to be down only if the others do not suffice: a failover has many rounds, and each call costs CPU time. */
+  /**
+   * Sends a request to a register's voters, and returns their votes. Asks voters that seem to be down only if
+   * the others are not enough, because a failover has many rounds and each call costs CPU time.
+   */
   async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
     if (conflicts > 0) await sleep(Math.random() * conflicts * CONFLICT_MS);
     const votes: Vote[] = [];
@@ -306,7 +331,7 @@ export class Registers {
       await Promise.race([settled, majority.promise]);
       if (isEnough(votes)) break;
       using scope = new AbortScope([], { timeoutMs: STRAGGLER_MS });
-      await untilAborted(settled, scope.signal).catch(() => {}); // the next round asks them again
+      await untilAborted(settled, scope.signal).catch(() => {}); // the next round asks the slow voters again
       if (isEnough(votes) || hasMajority()) break;
     }
     return [...votes];
@@ -316,7 +341,7 @@ export class Registers {
     return voter.id === this.voter.id || this.#options.isAlive(voter);
   }
 
-  /** Returns a voter's answer; undefined if it gives none, or a malformed one. */
+  /** Returns a voter's response, or undefined if it does not respond or the response is malformed. */
   async #ask(
     { id, nodeId }: Voter,
     request: VoteRequest & { isRecovery?: boolean },

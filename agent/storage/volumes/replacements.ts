@@ -11,14 +11,17 @@ import { createCopy, type Restore, restoreNotice } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 
-/** Prefix of the directory with the new copies of a restore, beside the volumes. No valid name begins with it. */
+/**
+ * Name prefix of the directory with a restore's new copies, next to the volumes. No valid volume name begins
+ * with it.
+ */
 const PREFIX = ".restore-";
 const JUST_REPLACED = "the restore that has replaced it still waits for its workloads";
 
-/** A restore of volumes that this node holds. */
+/** An in-place restore of volumes whose primary is this node. */
 export interface Replacement {
   id: string;
-  /** Time of the backups, milliseconds since the epoch. */
+  /** Time of the backups being restored, in milliseconds since the epoch. */
   atMs: number;
   volumes: readonly ReplacedVolume[];
 }
@@ -29,9 +32,12 @@ interface ReplacedVolume {
   name: string;
   oldCopyId: string;
   copyId: string;
-  /** See {@linkcode Offer.untilMs}. No backup is made during a restore. */
+  /**
+   * An upper bound on the times of the replaced data's backups; see {@linkcode Offer.untilMs}. No backup is
+   * made during a restore.
+   */
   untilMs: number;
-  /** Absent for a plain directory. */
+  /** The restored disk image. Absent for a plain directory. */
   image?: DiskImage;
 }
 
@@ -52,7 +58,10 @@ export class Replacements {
     this.#options = options;
   }
 
-  /** Returns the restores that an earlier agent has offered. Deletes the data of all others. */
+  /**
+   * Returns the restores for which a previous agent has already made offers. Deletes the staged data of all
+   * other restores.
+   */
   async load(): Promise<Replacement[]> {
     const found = [];
     for (const name of await directories(this.#options.store.dir)) {
@@ -67,8 +76,8 @@ export class Replacements {
   }
 
   /**
-   * Throws `exhausted` or `precondition` unless this node and the mirrors have room for all these restores, and `unavailable` if the voters
-   * of a volume cannot store a change.
+   * Throws `exhausted` or `precondition` unless this node and the mirrors have space for all these restores.
+   * Throws `unavailable` if the voters of a volume cannot store a change.
    */
   async check(restores: readonly Restore[]): Promise<void> {
     const { copies, requireFree } = this.#options;
@@ -93,8 +102,8 @@ export class Replacements {
   }
 
   /**
-   * Writes the new copies beside the volumes, which remain in use, and gives images their mirrors. Dispose of `kept` when the restore has
-   * ended. Throws like {@linkcode check}.
+   * Writes the restored copies next to the volumes, which remain in use, and creates mirrors for disk images.
+   * Dispose of `kept` when the restore has finished. Throws the errors of {@linkcode check}.
    */
   async stage(
     restores: readonly Restore[],
@@ -124,7 +133,10 @@ export class Replacements {
     return volumes;
   }
 
-  /** Does all that need not wait for the stop of the workloads. Forgets the new mirrors that have failed. Throws like {@linkcode check}. */
+  /**
+   * Does the final preparations that need not wait for the workloads to stop: confirms the registers, flushes
+   * the volumes, and drops staged mirrors that have failed. Throws the errors of {@linkcode check}.
+   */
   async recheck({ volumes }: Replacement, signal: AbortSignal): Promise<void> {
     const images = this.#options.copies.mirrors?.images;
     await allDone(volumes.map(async (volume) => {
@@ -135,7 +147,10 @@ export class Replacements {
     }));
   }
 
-  /** Keeps workloads from starting with the volumes, and moves and backups from taking them, until {@linkcode release}. */
+  /**
+   * Reserves the volumes until {@linkcode release}, so that no workload starts with them, and no move or
+   * backup takes them.
+   */
   reserve({ volumes, atMs }: Replacement): void {
     const { reserved } = this.#options.copies;
     const busy = volumes.find(({ name }) => reserved.has(name));
@@ -154,8 +169,9 @@ export class Replacements {
   }
 
   /**
-   * Unmounts the volumes, whose workloads have stopped, and returns their offers. Once another node may know these, only {@linkcode finish}
-   * makes the volumes usable again, also for the next agent. Throws like {@linkcode check}.
+   * Unmounts the volumes, whose workloads must have stopped, and returns their offers to switch to the
+   * restored data. Once another node may know the offers, only {@linkcode finish} makes the volumes usable
+   * again, even after an agent restart. Throws the errors of {@linkcode check}.
    */
   async offer(replacement: Replacement): Promise<Offer[]> {
     const { store, copies, nowMs } = this.#options;
@@ -172,7 +188,10 @@ export class Replacements {
     return offers;
   }
 
-  /** Accepts the offers of all holders, or none. Throws `unavailable` without a majority, and may then still take effect. */
+  /**
+   * Accepts the offers of all primaries, or none. Throws `unavailable` without a majority, in which case the
+   * commit may still take effect.
+   */
   async commit(offers: readonly Offer[]): Promise<void> {
     await this.#options.copies.cluster.registers.changeAll(
       offers.map((offer) => ({ known: offer.register, update: acceptOffer(offer) })),
@@ -180,8 +199,9 @@ export class Replacements {
   }
 
   /**
-   * Voids the offers unless they were accepted. If they were, it puts the restored copies in place, and keeps the old data under other
-   * names, which it adds to `keptAs` by volume name. Throws `unavailable` without a majority of the voters; repeat it then.
+   * Finishes a restore. If the offers were accepted, puts the restored copies in place, sets the old data
+   * aside, and adds its new names to `keptAs` by volume name. Otherwise voids the offers. Throws
+   * `unavailable` without a majority of the voters, and must then be retried.
    */
   async finish(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
     const { store, copies, copies: { cluster, cluster: { registers } } } = this.#options;
@@ -200,7 +220,8 @@ export class Replacements {
         keptAs[name] ??= "";
         if (old?.isMirrored && !await images!.retire(old)) await copies.discard(name);
         else if (old !== undefined) keptAs[name] = await copies.setAside(old, "was replaced");
-        // Its mount would compete with the start of the workloads.
+        // Reserve the set-aside image for now, because mounting it would compete with the start of the
+        // workloads.
         if (old?.isMirrored && keptAs[name] !== "") copies.reserved.set(keptAs[name], JUST_REPLACED);
         await images?.adopt(staged.path(name), restored.copy!);
         await Deno.rename(staged.path(name), store.path(name));
@@ -211,7 +232,10 @@ export class Replacements {
     ));
   }
 
-  /** Makes the images usable that {@linkcode finish} has kept under these names. Never throws: a failed mount is repeated. */
+  /**
+   * Mounts the disk images that {@linkcode finish} has set aside under these names. Never throws, because a
+   * failed mount is retried later.
+   */
   async openKept(names: readonly string[]): Promise<void> {
     const { copies, copies: { reserved }, log } = this.#options;
     await allDone(
@@ -245,7 +269,10 @@ export class Replacements {
     return `${this.#staged(id).dir}/.prepared.json`;
   }
 
-  /** Returns the current value of a register, which its voters have just stored again. Throws `precondition` if the volume leaves or has left. */
+  /**
+   * Verifies that the voters can store a change, and returns the register's current value. Throws
+   * `precondition` if the volume is moving, or has moved, to another node.
+   */
   async #confirm(
     { id, name, oldCopyId }: Pick<ReplacedVolume, "id" | "name" | "oldCopyId">,
   ): Promise<Register> {
@@ -260,7 +287,10 @@ export class Replacements {
   }
 }
 
-/** Reports whether a register has the restored copy, or has continued with a mirror of it. Only this node has the old image then. */
+/**
+ * Returns whether a restore was committed: the register names the restored copy, or has continued with one of
+ * its mirrors. In the second case, only this node has the old image.
+ */
 function isAccepted({ copyId, oldCopyId, untilMs, image }: ReplacedVolume, value: Register): boolean {
   const hasOld = value.copyId === oldCopyId || copiesOf(value).some(({ id }) => id === oldCopyId);
   return value.copyId === copyId || (image !== undefined && !hasOld && value.replacedUntilMs >= untilMs);
