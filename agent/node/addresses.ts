@@ -16,42 +16,49 @@ import type { AgentConfig, ClusterConfig } from "../config.ts";
 import { readMachineNetwork } from "./machine_network.ts";
 import { readRememberedAddress, rememberAddress } from "./remembered_address.ts";
 
-/** Interval for reading the kernel's change events, milliseconds. */
+/** How often the kernel's address change events are read, in milliseconds. */
 const POLL_MS = 500;
 const ADVERTISE = "--advertise-addr";
 const WILDCARDS = ["0.0.0.0", "::"];
 
-/** The cluster, as {@linkcode NodeAddresses} uses it. */
+/** The cluster operations that {@linkcode NodeAddresses} needs. */
 export interface AddressedCluster {
   /** Returns the last known addresses of the other members. */
   peerHosts(): string[];
   /** Reports whether this node is the only member of a cluster that others join by enrolment. */
   isAlone(): boolean;
-  /** Announces a new address of this node, and replaces the connections from the former one. */
+  /** Announces a new address of this node, and replaces the connections that use the former address. */
   moveTo(host: string): void;
   /** Contacts other members soon, because this node may have been unreachable. */
   reconnect(): void;
 }
 
 export interface NodeAddressesOptions {
-  /** Address that the agent itself gives to the machine. */
+  /** The gateway address that the agent itself assigns to the machine. */
   gateway?: string;
-  /** See {@linkcode AddressedCluster.isAlone}. */
+  /** Whether this node is the only member of a cluster that others join by enrolment. */
   isAlone: boolean;
   log: Log;
 }
 
 /**
- * Follows the addresses of this machine. If the node's address was chosen automatically and the machine gets another
- * one, announces that. If an address that a flag names disappears, says so, because only the operator can choose another one.
+ * Tracks the IP addresses of this machine. If the node's address was chosen automatically and the machine
+ * gets a different one, announces the new address. If an address that was set by a flag disappears, logs an
+ * error, because only the operator can choose another.
  */
 export class NodeAddresses implements AsyncDisposable {
   readonly #log: Log;
-  /** The addresses that the agent itself gives to the machine: the gateway, and floating ones. They never become the node's. */
+  /**
+   * The addresses that the agent itself assigns to the machine: the gateway and floating addresses. They
+   * never become the node's address.
+   */
   readonly #assigned: readonly string[];
-  /** Absent if the node's address is configured. */
+  /** The automatically chosen address of this node. Absent if a flag sets the address. */
   readonly #own: OwnAddress | undefined;
-  /** Configured addresses. `isPresent` is undefined while the machine has never had the address, as behind NAT. */
+  /**
+   * The addresses that flags set. `isPresent` is undefined as long as the machine has never had the address,
+   * for example behind NAT.
+   */
   readonly #fixed: { flag: string; host: string; isPresent?: boolean }[];
   readonly #listeners = new Set<() => void>();
   readonly #events: AddressEvents | undefined;
@@ -72,7 +79,7 @@ export class NodeAddresses implements AsyncDisposable {
     this.#assigned = [gateway ?? [], config.entry?.addresses ?? []].flat();
     this.#fixed = fixedAddresses(config).filter(({ host }) => host !== gateway);
     try {
-      // Subscribes first, so that no change after the first look is missed.
+      // Subscribe before reading the addresses, so that no change after the first read is missed.
       this.#events = new AddressEvents();
     } catch (error) {
       log.warn("cannot watch this machine's IP addresses for changes, polling instead", {
@@ -89,36 +96,51 @@ export class NodeAddresses implements AsyncDisposable {
     }
   }
 
-  /** Chooses the node's address, with that of its last run if a join has proved it. */
+  /**
+   * Chooses the node's address. Prefers the address from the last run if a joining node has proved it
+   * reachable.
+   */
   static async open(config: AgentConfig, options: NodeAddressesOptions): Promise<NodeAddresses> {
     const proven = await readRememberedAddress(config.dataDir, options.log);
     return new NodeAddresses(config, { ...options, proven });
   }
 
-  /** The address that the node announces; undefined if it is configured. */
+  /** The automatically chosen address that the node announces. Undefined if a flag sets the address. */
   get automatic(): string | undefined {
     return this.#own?.address;
   }
 
-  /** Returns the present network of this machine, without the addresses that the agent gives to it. */
+  /**
+   * Returns the current network configuration of this machine, without the addresses that the agent itself
+   * assigns.
+   */
   read(): MachineNetwork {
     return readMachineNetwork(this.#assigned);
   }
 
-  /** Returns the addresses that a joining node should try; empty if that is only the announced one. */
+  /**
+   * Returns the addresses that a joining node should try, or an empty list if it should try only the
+   * announced address.
+   */
   offered(): string[] {
     if (!this.#mayLearn()) return [];
     return offeredAddresses(this.read()).filter((host) => this.#hasIpv6 || !host.includes(":"));
   }
 
-  /** Returns the address that this node takes if a joiner reaches it at the local address `host`; undefined if it keeps its own. */
+  /**
+   * Returns the address that this node should adopt if a joining node reaches it at the local address `host`.
+   * Returns undefined if the node's address must not change.
+   */
   learnable(host: string): InterfaceAddress | undefined {
     if (!this.#mayLearn()) return undefined;
     const network = this.read();
     return lastingAddress(host, network) ?? lastingAddress(this.#own!.address, network);
   }
 
-  /** Takes and stores the result of {@linkcode learnable}, because a joiner has reached this node there. Never throws. */
+  /**
+   * Adopts and stores an address from {@linkcode learnable}, because a joining node has reached this node
+   * there. Never throws.
+   */
   async learn(learned: InterfaceAddress): Promise<void> {
     const former = this.#own!.address;
     const { address } = learned;
@@ -134,7 +156,7 @@ export class NodeAddresses implements AsyncDisposable {
     await this.#store();
   }
 
-  /** Follows the changes until the result is disposed. */
+  /** Watches for address changes until the result is disposed. */
   follow(cluster: AddressedCluster): Disposable {
     this.#cluster = cluster;
     const check = () => {
@@ -150,7 +172,10 @@ export class NodeAddresses implements AsyncDisposable {
     });
   }
 
-  /** Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes it. */
+  /**
+   * Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes the
+   * listener.
+   */
   listen(listener: () => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
@@ -206,7 +231,7 @@ export class NodeAddresses implements AsyncDisposable {
     for (const listener of this.#listeners) listener();
   }
 
-  /** Logs the configured addresses that have disappeared or returned. Returns whether any has returned. */
+  /** Logs the configured addresses that have disappeared or come back. Returns whether any has come back. */
   #checkFixed({ addresses }: MachineNetwork): boolean {
     let hasReturned = false;
     for (const fixed of this.#fixed) {
@@ -224,12 +249,15 @@ export class NodeAddresses implements AsyncDisposable {
   }
 }
 
-/** Reports whether no flag determines the address that a node announces. */
+/** Returns whether the address that a node announces is chosen automatically, because no flag sets it. */
 export function isAutomatic({ bind, advertise }: ClusterConfig): boolean {
   return advertise === undefined && WILDCARDS.includes(bind.host);
 }
 
-/** Returns the single IP addresses that flags name, in the notation of `Deno.networkInterfaces`. */
+/**
+ * Returns the specific (non-wildcard, non-loopback) IP addresses that flags set, in the notation of
+ * `Deno.networkInterfaces`.
+ */
 function fixedAddresses(config: AgentConfig): { flag: string; host: string }[] {
   const given: [flag: string, host: string | undefined][] = [
     ["--cluster-bind-addr", config.cluster.bind.host],

@@ -9,7 +9,10 @@ import { checkDataFormat, readDataFormat } from "./data_format.ts";
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
 export const LOCK_FILE = "agent.lock";
 
-/** Folders of the data and state directories in which the agent deletes whatever it does not know as its own. */
+/**
+ * Subdirectories of the data and state directories in which the agent deletes all files that it does not
+ * recognize as its own.
+ */
 const SWEPT_DIRECTORIES = {
   data: [
     "backup-cache",
@@ -31,8 +34,8 @@ const [O_RDWR, O_CLOEXEC] = [0o2, 0o2000000];
 const [LOCK_EX, LOCK_NB] = [2, 4];
 
 /**
- * Maximum wait for the lock of an agent that has ended, milliseconds. The child processes that create namespaces share the agent's files,
- * and outlive a killed agent by up to two seconds.
+ * Maximum wait for the lock of an agent that has exited, in milliseconds. The child processes that create
+ * namespaces share the agent's open files, and outlive a killed agent by up to two seconds.
  */
 const ORPHANED_LOCK_MS = 10_000;
 const RETRY_MS = 20;
@@ -44,10 +47,12 @@ export type LockedPaths = Pick<
 >;
 
 /**
- * Locks everything that two agents must not share: the data directory, the state directory, and the namespace
- * of a containerd. The kernel releases the locks when the process ends. Throws an Error with the pid of the
- * agent that holds a lock, or, before any change, if the data directory has another format or a directory has files of
- * others that the agent would delete.
+ * Locks everything that two agents must not share: the data directory, the state directory, and the
+ * containerd namespace. The kernel releases the locks when the process exits.
+ *
+ * If another agent holds a lock, throws an Error with its pid. Also throws, before changing anything, if the
+ * data directory has a different format, or if a directory contains foreign files that the agent would
+ * delete.
  */
 export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   const { dataDir, stateDir, containerdSocket, containerdNamespace } = config;
@@ -67,16 +72,20 @@ export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   return stack.move();
 }
 
-/** Returns the pid of the agent that uses a state directory; undefined if it has ended. */
+/** Returns the pid of the agent that uses a state directory, or undefined if no agent is running. */
 export function runningAgent(stateDir: string): number | undefined {
   const path = `${stateDir}/${LOCK_FILE}`;
   if (!exists(path)) return undefined;
-  // The file keeps the pid of an agent that has ended, which another process may have by now.
+  // Test the lock instead of the pid. The file keeps the pid of an agent that has exited, and another process
+  // may have that pid by now.
   using file = Deno.openSync(path);
   return file.tryLockSync(false) ? undefined : Number(Deno.readTextFileSync(path));
 }
 
-/** Throws if no agent has used a directory yet, and one of its {@linkcode SWEPT_DIRECTORIES} has content. */
+/**
+ * Throws if a directory that no agent has used yet has files in one of the {@linkcode SWEPT_DIRECTORIES},
+ * which the agent would delete.
+ */
 async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_DIRECTORIES): Promise<void> {
   if (exists(`${dir}/${LOCK_FILE}`)) return;
   for (const directory of SWEPT_DIRECTORIES[kind]) {
@@ -109,7 +118,7 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
     await sleep(RETRY_MS);
   }
   await overwriteFile(path, `${Deno.pid}\n`).catch((error) => {
-    if (!isDiskFull(error)) throw error; // the lock holds without the pid
+    if (!isDiskFull(error)) throw error; // on a full disk, the lock still works without the pid
   });
 }
 

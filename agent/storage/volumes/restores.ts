@@ -13,25 +13,36 @@ export interface Restore {
   /** Latest known value of the volume's register. The restore fails if another epoch has begun since. */
   register: Register;
   content: VolumeContent;
-  /** Time of the backup, milliseconds since the epoch. */
+  /** Time of the backup, in milliseconds since the epoch. */
   atMs: number;
-  /** The mirror settings that the backup records. Only offsite backups do. */
+  /** The mirror settings that the backup records. Only offsite backups record them. */
   mirroring?: RecoveredVolume["mirroring"];
-  /** Time of the volume's newest backup, if it is known. Another node's clock may have put it in the future. */
+  /**
+   * Time of the volume's newest backup, if known. It can be in the future if another node's clock was ahead.
+   */
   newestMs?: number;
 }
 
-/** A volume of a cluster that no longer exists, with the epoch that it had there. */
+/**
+ * A volume that is recovered from a cluster that no longer exists, with the epoch that it had in that
+ * cluster.
+ */
 export interface RecoveredVolume extends Epoch {
   id: string;
   name: string;
-  /** Time of the data, milliseconds since the epoch. */
+  /** Time of the backed-up data, in milliseconds since the epoch. */
   atMs: number;
-  /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
+  /**
+   * The volume's data. Absent if the data is lost, in which case nothing can use the name until an operator
+   * discards the volume.
+   */
   content?: VolumeContent;
-  /** If set, the recovery goes on without a volume that does not fit, and calls this with the reason. */
+  /**
+   * If set, a volume that does not fit on the disk is skipped instead of failing the recovery, and this is
+   * called with the reason.
+   */
   onNoSpace?: (reason: string) => void;
-  /** Its mirror settings, which apply even if this cluster has too few nodes for them. */
+  /** The volume's mirror settings, which apply even if this cluster has too few nodes for them. */
   mirroring?: Pick<
     Mirroring,
     "wanted" | "snapshots" | "requested" | "minCopies" | "requestedMin" | "sizeBytes" | "limitBytes"
@@ -48,7 +59,10 @@ export interface RestoresOptions {
   nowMs: () => number;
 }
 
-/** Restores volumes from backups on this node, and makes it their holder. Waits until the leases of former holders have expired. */
+/**
+ * Restores volumes from backups on this node, and makes this node their primary. Waits until the leases of
+ * former primaries have expired.
+ */
 export class Restores {
   readonly #options: RestoresOptions;
 
@@ -57,29 +71,31 @@ export class Restores {
   }
 
   /**
-   * Restores volumes that `node lost` has abandoned, all or none. Throws `unavailable` without a majority of the voters, and
-   * `precondition` if a copy of one of them counts, as when another node was faster.
+   * Restores volumes whose copies `node lost` has invalidated, either all or none. Throws `unavailable`
+   * without a majority of the voters. Throws `precondition` if one of them has a current copy, for example
+   * because another node was faster.
    */
   async replaceAbandoned(restores: readonly Restore[]): Promise<void> {
     const { registers } = this.#options.copies.cluster;
     await this.#restore(restores, (changes) => registers.changeAll(changes));
   }
 
-  /** Brings a removed volume back under its name. Throws `precondition` if the name is taken. */
+  /** Restores a removed volume under its old name. Throws `precondition` if the name is taken. */
   async revive(restore: Restore): Promise<void> {
     const { copies: { cluster: { registers } }, requireUnused } = this.#options;
     await requireUnused(restore.register.name);
     await this.#restore([restore], async ([{ known, update }]) => {
       await requireUnused(known.name);
-      // Nobody replaces the voters of a removed volume, so they may be gone.
+      // Force the change if necessary. Nothing replaces the failed voters of a removed volume, so they may
+      // all be gone.
       await registers.force(known, update);
     });
   }
 
   /**
-   * Recreates the volumes of a lost cluster with their ids, in a new generation, which outranks the copies on any machine that
-   * returns. Names must be distinct. `whenCopied` is called when all data is on disk, before any volume exists. If it throws, nothing
-   * has changed.
+   * Recreates the volumes of a lost cluster with their old ids. They get a new generation, which outranks the
+   * copies on any old machine that comes back. The names must be distinct. `whenCopied` is called when all
+   * data is on disk, before any volume exists. If it throws, nothing has changed.
    */
   async recover(
     [first, ...others]: readonly RecoveredVolume[],
@@ -105,7 +121,8 @@ export class Restores {
           first.onNoSpace(reasonOf(error));
           return await this.recover(others, whenCopied);
         }
-        // Nested, so that each directory stays a draft until all are complete.
+        // Recover the remaining volumes inside this one's creation, so that every directory stays a draft
+        // until all are complete.
         const whenRestored = () => this.recover(others, whenCopied);
         const volume = { workload, target, name, copy, createdAtMs };
         image = await createCopy(volume, { store, copies, content, mirroring, whenRestored });
@@ -124,7 +141,10 @@ export class Restores {
     });
   }
 
-  /** Mounts restored volumes and their managed directories, even if no workload needs them. Returns a sentence for each that cannot be read. */
+  /**
+   * Mounts restored volumes and their managed directories, even if no workload needs them. Returns a message
+   * for each that cannot be read.
+   */
   async awaitReadable(names: readonly string[], signal: AbortSignal): Promise<string[]> {
     const { copies } = this.#options;
     const problems = await Promise.all(names.map(async (name) => {
@@ -142,7 +162,7 @@ export class Restores {
 
   /** Clears the notice that a volume was restored, for `volume acknowledge`. */
   async acknowledge(register: Register): Promise<void> {
-    // Not a later restore, which the operator has not seen.
+    // Do not clear the notice of a later restore, which the operator has not seen.
     await this.#options.copies.cluster.registers.change(
       register,
       (current) =>
@@ -152,7 +172,10 @@ export class Restores {
     );
   }
 
-  /** Copies the data of volumes that have no current copy, and then calls `commit` with the changes of their registers. */
+  /**
+   * Restores the data of volumes that have no current copy, and then calls `commit` with the changes to their
+   * registers.
+   */
   async #restore(
     restores: readonly Restore[],
     commit: (changes: { known: Register; update: Update }[]) => Promise<unknown>,
@@ -199,7 +222,7 @@ export class Restores {
     try {
       await copies.lockAll(names, work);
     } finally {
-      // Deletes the copies that have not become current, as soon as that is certain.
+      // Delete the copies that have not become current, as soon as that outcome is certain.
       for (const name of names) copies.settleSoon(name);
     }
     await Promise.all(names.map((name) => copies.require(name)));
@@ -207,8 +230,9 @@ export class Restores {
 }
 
 /**
- * Creates the directory of a copy atomically. The content goes straight into a disk image if `mirroring` asks for one and this node can store
- * it; that is returned. If `whenRestored` throws, nothing is left.
+ * Atomically creates the directory of a volume's copy. If `mirroring` requires a disk image and this node can
+ * store one, the content is written directly into an image, which is returned. If `whenRestored` throws,
+ * nothing is left behind.
  */
 export async function createCopy(
   volume: StoredVolume,

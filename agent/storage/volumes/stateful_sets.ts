@@ -1,6 +1,6 @@
 /**
- * Stateful sets: services of one image that each have their own data, such as the members of etcd. They are spread over nodes, and
- * stop one at a time. See docs/explanations/applications.md.
+ * Finds stateful sets: services with the same image that each have their own data, such as the members of
+ * etcd. They are spread over nodes, and are stopped one at a time. See docs/explanations/applications.md.
  */
 
 import type { Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -8,22 +8,29 @@ import { writtenDirectories } from "../../spec/directories.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupsOf } from "../../spec/service_groups.ts";
 
-/** Time for which an update or a drain waits for a member of a stateful set that is down and is not being started, milliseconds. */
+/**
+ * How long an update or a drain waits for a member of a stateful set that is down and not being started, in
+ * milliseconds.
+ */
 export const MEMBER_WAIT_MS = 60_000;
 
-/** A replica in a stateful set. `slot` is its index within its service, from 1. */
+/** A replica in a stateful set. `slot` is its index within its service, starting at 1. */
 export interface SetReplica {
   id: string;
   slot: number;
   release: ServiceRelease;
 }
 
-/** Replicas of a stateful set that stop together, usually because they share data. Includes the replicas of all given revisions. */
+/**
+ * One member of a stateful set: replicas that stop together, usually because they share data. Includes the
+ * replicas of all given revisions.
+ */
 export type SetMember = readonly SetReplica[];
 
 /**
- * Returns the stateful sets of an application, each with at least two members. `releases` may be of several revisions: a set outlasts
- * a change of its image. `declaresVolumes` reports whether the image of a service has given each of its replicas a volume.
+ * Returns the stateful sets of an application, each with at least two members. `releases` may come from
+ * several revisions, because a set survives a change of its image. `declaresVolumes` returns whether a
+ * service's image has given each replica a volume.
  */
 export function statefulSets(
   releases: readonly ServiceRelease[],
@@ -46,7 +53,10 @@ export function statefulSets(
     .filter((members) => members.length > 1);
 }
 
-/** Returns the global services as sets whose members are their nodes. Those that share volumes are one set. */
+/**
+ * Returns the global services as stateful sets with one member per node. Global services that share volumes
+ * form one set.
+ */
 export function globalSets(releases: readonly ServiceRelease[]): SetMember[][] {
   const global = releases.filter(({ service }) => service!.isGlobal);
   const nodeOf = ({ id, release }: SetReplica) => release.nodes[release.replicaIds.indexOf(id)].id;
@@ -57,7 +67,10 @@ export function globalSets(releases: readonly ServiceRelease[]): SetMember[][] {
     .map(({ members }) => [...Map.groupBy(members.flatMap(replicasOf), nodeOf).values()]);
 }
 
-/** Returns the replicas of the other members of the set that a replica is in; none if it is in no set. */
+/**
+ * Returns the replicas of the other members of the stateful set that contains the replica matching `isOwn`.
+ * Returns an empty list if it is in no set.
+ */
 export function otherMembers(
   sets: readonly (readonly SetMember[])[],
   isOwn: (replica: SetReplica) => boolean,
@@ -66,13 +79,19 @@ export function otherMembers(
     .flat();
 }
 
-/** Reports whether two services have one image, and names that differ only in numbers, such as `etcd1` and `etcd2`. */
+/**
+ * Returns whether two services have the same image, and names that differ only in numbers, such as `etcd1`
+ * and `etcd2`.
+ */
 export function areNumbered(a: Service, b: Service): boolean {
   const [own, theirs] = [a, b].map(({ name }) => name.replaceAll(/[-_.]?\d+/g, ""));
   return own === theirs && imageKeys(a).some((key) => imageKeys(b).includes(key));
 }
 
-/** Returns the image's name without its version, and its digest if that is known: built images are named after their services. */
+/**
+ * Returns the keys by which services are recognized as having the same image: the image's name without its
+ * version, and its digest if known. The digest is needed because built images are named after their services.
+ */
 export function imageKeys({ template }: Service): string[] {
   const { imageRef, imageDigest } = template!;
   return [imageRef.replace(/(:[^:/@]*)?(@.*)?$/, ""), imageDigest].filter((key) => key !== "");

@@ -19,7 +19,7 @@ import { Allowlist } from "../../../runtime/allowlist.ts";
 export class MemoryFence implements Fence {
   deadlines: ReadonlyMap<string, number> = new Map();
   skewMs = 0;
-  /** Whether the heartbeats of a copy are answered. */
+  /** Returns whether the simulated heartbeats of a copy are acknowledged. */
   isAnswered = (_copyId: string) => false;
 
   nowMs(): number {
@@ -50,13 +50,13 @@ export interface VolumeNode {
   cluster: VolumeCluster;
   /** Names of the volumes whose workloads were evicted. */
   evicted: string[];
-  /** Events for the operator. */
+  /** The events that the node has emitted for the operator. */
   notes: string[];
 }
 
 /**
- * Returns nodes that have a directory and a store of votes each, and call each other directly. They share one copy of the records, but
- * the nodes in `away` can neither call nor be called.
+ * Returns a simulated cluster whose nodes each have a directory and a vote store, and call each other
+ * directly. They share one copy of the records. The nodes in `away` can neither make nor receive calls.
  */
 export async function volumeScene() {
   await using stack = new AsyncDisposableStack();
@@ -68,12 +68,12 @@ export async function volumeScene() {
   const away = new Set<string>();
   /** Nodes about which gossip is wrong: it lists them as alive exactly while they are away. */
   const misjudged = new Set<string>();
-  /** Nodes whose calls neither fail nor return, like those of a machine that has just died. */
+  /** Nodes for which calls neither fail nor return, as for a machine that has just died. */
   const silent = new Set<string>();
   const calls: string[] = [];
-  /** Methods of the calls that did not reach their node. */
+  /** Method names of the calls that did not reach their node. */
   const lostCalls: string[] = [];
-  /** Sizes of the requests and responses of all calls, bytes. */
+  /** Sizes of the requests and responses of all calls, in bytes. */
   const messageBytes: number[] = [];
   const reaches = (from: string, to: string) =>
     nodes.has(to) && (from === to || !(away.has(from) || away.has(to)));
@@ -106,7 +106,7 @@ export async function volumeScene() {
   };
   stack.defer(async () => void await Promise.all([...nodes.keys()].map(stop)));
 
-  /** Creates a node that has not joined yet. `disk` is the node whose files it has. */
+  /** Creates a node that has not joined yet. `disk` is the id of the node whose files it uses. */
   const open = async (
     nodeId: string,
     { disk = nodeId, ...options }: Partial<NodeVolumesOptions> & { disk?: string } = {},

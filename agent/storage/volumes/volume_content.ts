@@ -2,8 +2,11 @@ import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
 
 /** The data of a volume that is about to be created. */
 export interface VolumeContent extends Pick<StoredVolume, "workload" | "target"> {
-  /** Space that the data needs, if it is known. */
+  /** Disk space that the data needs in bytes, if known. */
   sizeBytes?: number;
-  /** Writes the data to the subdirectory `data` of a directory. That may be a mount point already; `signal` aborts if its mount fails. */
+  /**
+   * Writes the data to the subdirectory `data` of `dir`. That subdirectory may already be a mount point, in
+   * which case `signal` aborts if the mount fails.
+   */
   fill: (dir: string, signal?: AbortSignal) => Promise<void>;
 }

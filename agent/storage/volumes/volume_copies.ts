@@ -25,18 +25,29 @@ import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
 import { withImage } from "./core/restore_steps.ts";
 
-/** Interval of register maintenance, and of retries for copies that could not be reconciled, milliseconds. */
+/**
+ * Interval of register maintenance, and of retries for copies that could not be reconciled, in milliseconds.
+ */
 const MAINTENANCE_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
 const MAX_FIRST_READS = 32;
-/** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
+/** How long a voter's node can be unreachable before another node replaces it, in milliseconds. */
 const REPLACE_VOTER_MS = 600_000;
-/** Time after which any voter republishes a stale record, or resolves an unfinished joint step, milliseconds. */
+/**
+ * Time after which any voter republishes a stale record or finishes an interrupted transaction, in
+ * milliseconds.
+ */
 const REPAIR_MS = 10_000;
-/** Time after which a voter forgets a removed volume, milliseconds. The tombstone of its record stays. */
+/**
+ * Time after which a voter forgets a removed volume, in milliseconds. The tombstone of the volume's record
+ * stays.
+ */
 const FORGET_MS = 30 * 86_400_000;
 
-/** Reason in {@linkcode VolumeCopies.reserved} for a volume that moves to another node without a workload. */
+/**
+ * The reason stored in {@linkcode VolumeCopies.reserved} for a volume that is moving to another node without
+ * a workload.
+ */
 export const BEING_SENT = "it is being moved to another node";
 
 /** What the volumes of a node need from its cluster. */
@@ -48,18 +59,18 @@ export interface VolumeCluster {
   readonly hasMajority: boolean;
   /** Tries to fetch the cluster's records if this node is behind. */
   catchUp(): Promise<void>;
-  /** Returns the reason why this node may not know all volumes of the cluster; undefined if it knows them all. */
+  /** Returns why this node may not know all volumes of the cluster, or undefined if it knows them all. */
   uncertainty(): string | undefined;
   /** Asks other members whether a volume with this name can be created. Returns the reason if it cannot. */
   objection(name: string): Promise<string | undefined>;
   /** Reports whether a member is reachable. */
   isLive(nodeId: string): boolean;
   isRevoked(nodeId: string): boolean;
-  /** Returns the ids of the other nodes that `node remove` is emptying. */
+  /** Returns the ids of the other nodes from which `node remove` is moving data. */
   leaving(): string[];
-  /** Returns a node's name for messages; the start of its id if the name is unknown. */
+  /** Returns a node's name for messages, or the start of its id if the name is unknown. */
   nodeName(nodeId: string): string;
-  /** Returns the voters of all other live members. The first ones are preferred. */
+  /** Returns the voters of all other live members, in order of preference. */
   voters(): Voter[];
   /** Emits a message to `hypercore events`. */
   note(text: string): void;
@@ -76,32 +87,35 @@ export interface VolumeCopiesOptions {
 }
 
 /**
- * Reconciles the copies on this node's disk with the registers of their volumes. Only the copy of the newest epoch is mounted. Any
- * other is "set aside": kept as a new volume named `NAME-YYYYMMDD-HHMMSS`.
+ * Reconciles the copies on this node's disk with the registers of their volumes. Only the copy of the newest
+ * epoch is mounted. Any other copy is "set aside": kept as a new volume named `NAME-YYYYMMDD-HHMMSS`.
  */
 export class VolumeCopies implements AsyncDisposable {
-  /** Serializes the changes of a copy, by its name. */
+  /** Serializes the changes to a copy, by volume name. */
   readonly lock = new KeyedLock();
-  /** Names of the copies that are being replaced, with the reason. They are neither mounted nor settled. */
+  /**
+   * The volumes whose copies are being replaced or moved, by name, with the reason. They are neither mounted
+   * nor reconciled.
+   */
   readonly reserved = new Map<string, string>();
-  /** Set by agent/storage/mirrors before this node joins. */
+  /** The mirroring feature. Set by agent/storage/mirrors before this node joins the cluster. */
   mirrors: MirroredVolumes | undefined;
-  /** Set by agent/storage/mod.ts before this node joins. */
+  /** The managed directories. Set by agent/storage/mod.ts before this node joins the cluster. */
   managedDirectories: ManagedDirectoryVolumes | undefined;
   readonly #options: VolumeCopiesOptions;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
   readonly #reads = new Semaphore(MAX_FIRST_READS);
-  /** First reads of registers since the agent's start, by volume id. */
+  /** The first read of each register since the agent's start, by volume id. */
   readonly #asked = new Map<string, Promise<unknown>>();
-  /** Names of the copies that may have to be settled. */
+  /** Names of the copies that may still have to be reconciled with their registers. */
   readonly #unsettled = new Set<string>();
-  /** Expiry of former holders' leases, by volume and epoch, on a monotonic clock in milliseconds. */
+  /** When the leases of former primaries expire, by volume and epoch, in monotonic milliseconds. */
   readonly #waits = new Map<string, number>();
   readonly #settling = new Set<Promise<void>>();
-  /** Result of {@linkcode restoredAtMs} for all volumes; absent after a change of a register. */
+  /** Cached results of {@linkcode restoredAtMs} for all volumes. Cleared when a register changes. */
   #restored: ReadonlyMap<string, number> | undefined;
-  /** Names for which {@linkcode isMirrored} holds; absent after a change of a register. */
+  /** Cached names of the mirrored volumes. Cleared when a register changes. */
   #mirrored: ReadonlySet<string> | undefined;
   #member: { cluster: VolumeCluster; maintenance: RegisterMaintenance } | undefined;
   #running: Promise<void> = Promise.resolve();
@@ -114,15 +128,16 @@ export class VolumeCopies implements AsyncDisposable {
     return this.#member !== undefined;
   }
 
-  /** The cluster. Throws `unavailable` until this node has joined it. */
+  /** This node's view of the cluster. Throws `unavailable` until the node has joined. */
   get cluster(): VolumeCluster {
     if (this.#member !== undefined) return this.#member.cluster;
     throw new RuntimeError("unavailable", "Cannot use volumes: this node is joining the cluster");
   }
 
   /**
-   * Lets {@linkcode isMirrored} answer from the disk until the join. This node publishes its workloads before that, and they must fail
-   * over if it dies just then.
+   * Reads from disk which volumes are mirrored, so that {@linkcode isMirrored} works before this node has
+   * joined. The node publishes its workloads before the join, and they must fail over if it dies at that
+   * moment.
    */
   async findMirrored(): Promise<void> {
     const volumes = await this.#options.store.list();
@@ -131,7 +146,7 @@ export class VolumeCopies implements AsyncDisposable {
     );
   }
 
-  /** Begins to follow the registers. */
+  /** Starts following the registers of the cluster's volumes. */
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nodeId, nowMs, log } = this.#options;
     const { records, votes } = cluster.registers;
@@ -139,7 +154,7 @@ export class VolumeCopies implements AsyncDisposable {
     const volumes = await store.list();
     this.#member = { cluster, maintenance };
     this.#mirrored = undefined;
-    // The store of votes may be new.
+    // Teach the vote store the registers of this node's volumes, because the store may be new.
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
       if (holder !== nodeId) this.#asked.delete(id);
@@ -157,13 +172,19 @@ export class VolumeCopies implements AsyncDisposable {
     this.#running = this.#keepUp(maintenance);
   }
 
-  /** Returns the state of a copy by the latest known value of its register; undefined if it has none. */
+  /**
+   * Returns the state of a copy according to the latest known value of its register, or undefined if it has
+   * no register.
+   */
   stateOf({ copy }: Pick<StoredVolume, "copy">): CopyState | undefined {
     const register = copy && this.#member?.cluster.registers.records.get(copy.volumeId);
     return register && copyState(copy!, { register, nodeId: this.#options.nodeId });
   }
 
-  /** Returns the time of the data to which a volume of this node was restored; zero if it was not, or an operator has acknowledged it. */
+  /**
+   * Returns the time of the data to which a volume of this node was restored. Returns 0 if it was not
+   * restored, or an operator has acknowledged the restore.
+   */
   restoredAtMs(name: string): number {
     if (this.#member === undefined) return 0;
     this.#restored ??= new Map(
@@ -173,7 +194,9 @@ export class VolumeCopies implements AsyncDisposable {
     return this.#restored.get(name) ?? 0;
   }
 
-  /** Reports whether the volume with this name is mirrored, if this node holds it or did. */
+  /**
+   * Returns whether the volume with this name is mirrored. Reliable only if this node is or was its primary.
+   */
   isMirrored(name: string): boolean {
     if (this.#member === undefined) return this.#mirrored?.has(name) ?? false;
     this.#mirrored ??= new Set(
@@ -182,15 +205,16 @@ export class VolumeCopies implements AsyncDisposable {
     return this.#mirrored.has(name);
   }
 
-  /** Returns the fields of a register that make this node the holder, with one of its copies. */
+  /** Returns the register fields that make this node the primary with the given copy. */
   holding({ id }: Pick<VolumeCopy, "id">): Holding {
     return { holder: this.#options.nodeId, holderName: this.#options.nodeName, copyId: id };
   }
 
   /**
-   * Resolves once this node holds a volume, and no former holder can still serve it. This needs a majority only if the copy was
-   * released for a move or has just taken over. Throws `unavailable` if the copy is outdated, or if it is released and `takesBack` is
-   * not set: taking it back aborts a move in progress.
+   * Resolves once this node is a volume's primary, and no former primary can still serve it. This needs a
+   * majority only if the copy was released for a move or has just taken over. Throws `unavailable` if the
+   * copy is outdated. Also throws if it is released and `takesBack` is not set, because taking it back aborts
+   * a move in progress.
    */
   async require(
     name: string,
@@ -217,13 +241,16 @@ export class VolumeCopies implements AsyncDisposable {
     }
   }
 
-  /** Runs `work` with the locks of several names. */
+  /** Runs `work` while holding the locks of several volume names. */
   lockAll<T>(names: readonly string[], work: () => Promise<T>): Promise<T> {
-    // Always in the same order, which prevents deadlocks.
+    // Always take the locks in the same order, to prevent deadlocks.
     return [...new Set(names)].sort().reduceRight((inner, name) => () => this.lock.run(name, inner), work)();
   }
 
-  /** Registers a new volume. `write` must store its directory with the given identity, and with files or an image. The caller holds the lock of the name. */
+  /**
+   * Registers a new volume. `write` must create the volume's directory with the given copy identity,
+   * containing files or a disk image. The caller must hold the lock for the volume's name.
+   */
   async register(
     { name, createdAtMs, mirroring }: Pick<Register, "name" | "createdAtMs" | "mirroring">,
     write: (copy: VolumeCopy) => Promise<void>,
@@ -243,7 +270,7 @@ export class VolumeCopies implements AsyncDisposable {
     if (image !== undefined) await this.mirrors?.images.adopt(dir, copy);
   }
 
-  /** Runs {@linkcode settle} in the background, and retries until it succeeds. */
+  /** Reconciles a copy with its register in the background, and retries until that succeeds. */
   settleSoon(name: string): void {
     const { signal } = this.#closing;
     if (signal.aborted || isAnonymous(name)) return;
@@ -262,13 +289,13 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Reconciles one copy with its register: if it is outdated, stops its workloads and sets it aside. An operation of such a workload
-   * must not await this, or it deadlocks.
+   * Reconciles one copy with its register. If the copy is outdated, stops its workloads and sets it aside. An
+   * operation on such a workload must not await this, or it deadlocks.
    */
   async settle(name: string): Promise<void> {
     const { store, evict } = this.#options;
     const seen = await store.get(name);
-    // A copy that a move is bringing here is accepted or withdrawn by that move.
+    // Skip a copy that a move is bringing here. That move accepts or withdraws it.
     if (seen === undefined || seen.takenFrom !== undefined) return;
     await this.#askOnce(seen.copy);
     if (this.reserved.has(name) || this.stateOf(seen) === "current") return;
@@ -276,20 +303,23 @@ export class VolumeCopies implements AsyncDisposable {
     const outdated = await this.lock.run(name, () => this.#checkOutdated(name), options);
     if (outdated === undefined) return;
     this.managedDirectories?.unmountLive(name);
-    // First, because a process that waits for a write cannot end.
+    // Unmount before stopping the workloads, because a process that is waiting for a write cannot exit.
     if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
-    // Without the lock, because the stop of a workload that has moved deletes its volumes.
+    // Evict without holding the lock, because stopping a workload that has moved deletes its volumes.
     await evict(name, `its volume "${name}" ${outdated.reason}`);
     await this.lock.run(name, async () => {
       const still = await this.#checkOutdated(name);
       if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
-      // The directory of a mirrored volume has no data.
+      // The directory of a mirrored volume contains no data, so it is deleted instead of set aside.
       if (still.volume.isProvisional || still.volume.isMirrored) await this.discard(name);
       else await this.setAside(still.volume, still.reason);
     }, options);
   }
 
-  /** Renames an outdated copy, registers it as a new volume, and returns its new name. The caller holds the lock of the old name. */
+  /**
+   * Renames an outdated copy, registers it as a new volume, and returns the new name. The caller must hold
+   * the lock for the old name.
+   */
   async setAside(volume: StoredVolume, reason: string, { nameAt = nameWithTime } = {}): Promise<string> {
     const { store, nowMs, log } = this.#options;
     const { name } = volume;
@@ -310,7 +340,10 @@ export class VolumeCopies implements AsyncDisposable {
     return newName;
   }
 
-  /** Deletes a copy. Its data is deleted in the background. The caller holds the lock of the name. */
+  /**
+   * Removes a copy, and deletes its data in the background. The caller must hold the lock for the volume's
+   * name.
+   */
   async discard(name: string): Promise<void> {
     const { store, log } = this.#options;
     this.managedDirectories?.unmountLive(name);
@@ -335,7 +368,10 @@ export class VolumeCopies implements AsyncDisposable {
     }
   }
 
-  /** Asks the reachable voters once after the agent's start, because the volume may have been taken from this node meanwhile. */
+  /**
+   * Reads a copy's register from the reachable voters, once per agent start, because the volume may have been
+   * taken from this node while it was down.
+   */
   async #askOnce(copy: VolumeCopy | undefined): Promise<void> {
     const { registers } = this.cluster;
     const known = copy && registers.records.get(copy.volumeId);
@@ -346,7 +382,7 @@ export class VolumeCopies implements AsyncDisposable {
     await this.#asked.get(known.id);
   }
 
-  /** Waits until the lease of the former holder has certainly ended, and stores that in the register. */
+  /** Waits until the former primary's lease has certainly ended, and records that in the register. */
   async #awaitPriorLease(register: Register, signal: AbortSignal): Promise<void> {
     const { id, name, generation, epoch } = register;
     const key = `${id}/${generation}/${epoch}`;
@@ -360,7 +396,10 @@ export class VolumeCopies implements AsyncDisposable {
     this.#waits.delete(key);
   }
 
-  /** Makes a copy current and not released, or throws why it cannot be mounted. The caller holds the lock of the name. */
+  /**
+   * Makes a copy current and clears its "released" mark, or throws why it cannot be mounted. The caller must
+   * hold the lock for the volume's name.
+   */
   async #reclaim(name: string, takesBack: boolean): Promise<void> {
     const { store } = this.#options;
     const { registers } = this.cluster;
@@ -383,8 +422,9 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Checks a copy that is not known to be current. Returns why it is outdated; undefined if it is current or missing. Throws
-   * `unavailable` if that cannot be decided yet. The caller holds the lock of the name.
+   * Checks a copy that is not known to be current. Returns why it is outdated, or undefined if it is current
+   * or missing. Throws `unavailable` if that cannot be decided yet. The caller must hold the lock for the
+   * volume's name.
    */
   async #checkOutdated(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { cluster, cluster: { registers } } = this;
@@ -407,8 +447,9 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Gives an identity to a directory without a known one: its description was damaged, its creation or renaming was interrupted, or an
-   * operator has put it there. Returns a reason like {@linkcode #checkOutdated} if another volume has its name.
+   * Assigns an identity to a volume directory that has no known one. That happens if its metadata was
+   * damaged, its creation or renaming was interrupted, or an operator has put it there. If another volume has
+   * the same name, returns why the directory is outdated.
    */
   async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { store, nodeId } = this.#options;
@@ -418,7 +459,7 @@ export class VolumeCopies implements AsyncDisposable {
     const own = primaries.find((primary) => primary.nodeId === nodeId);
     if (own !== undefined && volume.copy === undefined) {
       const { copyId: id, generation, epoch } = records.get(own.id)!;
-      // It may have been released for a move.
+      // Mark the copy as released, because it may have been released for a move before its metadata was lost.
       await store.mark(name, "released", true);
       return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
     }
@@ -430,7 +471,8 @@ export class VolumeCopies implements AsyncDisposable {
     }
     if (primaries.length > 0) return { volume, reason: `is on node "${primaries[0].nodeName}"` };
     if (volume.copy !== undefined && records.get(volume.copy.volumeId) === undefined) {
-      // A machine that joins with its old volumes may not have heard of any record yet.
+      // Ask other members first, because a machine that joins with its old volumes may not have received any
+      // record yet.
       const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
       if (doubt !== undefined) throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${doubt}`);
     }
@@ -455,10 +497,13 @@ interface RegisterMaintenanceOptions {
   log: Log;
 }
 
-/** Replaces the failed voters of this node's volumes, and republishes stale records. Sends nothing while all is well. */
+/**
+ * Replaces the failed voters of this node's volumes, and republishes stale records. Makes no calls while
+ * everything is healthy.
+ */
 class RegisterMaintenance {
   readonly #options: RegisterMaintenanceOptions;
-  /** Times since which voters are unreachable, by their id, on a monotonic clock in milliseconds. */
+  /** Since when each voter has been unreachable, by voter id, in monotonic milliseconds. */
   readonly #awayMs = new Map<string, number>();
 
   constructor(options: RegisterMaintenanceOptions) {
@@ -473,7 +518,8 @@ class RegisterMaintenance {
     for (const { id } of live) this.#awayMs.delete(id);
     const leaving = cluster.leaving();
     return {
-      // A leaving voter counts as live until it is replaced.
+      // A voter whose node is being removed is not chosen again, but still counts as live until it is
+      // replaced.
       live: live.filter(({ nodeId }) => !leaving.includes(nodeId)),
       stateOf: ({ id, nodeId }) => {
         if (id === live[0].id || ids.get(nodeId) === id) return "live";
@@ -494,12 +540,13 @@ class RegisterMaintenance {
       if (signal.aborted) return;
       const [value, published] = [records.get(id)!, records.published(id)];
       const isOwn = value.holder === nodeId;
-      // Only the holder restores a missing record, because a voter may have missed the removal of the volume.
+      // Only the primary restores a missing record, because a voter may have missed the removal of the
+      // volume.
       const isLate = published !== undefined && compareValues(published, value) < 0;
       if (isLate ? Math.abs(nowMs() - atMs) > REPAIR_MS : published === undefined && isOwn) {
         await registers.publish(id);
       }
-      // The node that has begun the step may be gone.
+      // Finish an old transaction by reading the register, because the node that began it may be gone.
       if (value.joint !== undefined && Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
       if (isOwn) {
         await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>
@@ -517,7 +564,10 @@ class RegisterMaintenance {
     }
   }
 
-  /** Recovers this node's votes before they are needed: by then, the only other voter that has them may be gone. Never throws. */
+  /**
+   * Recovers this node's votes before they are needed, because by then the only other voter that has them may
+   * be gone. Never throws.
+   */
   async recoverVotes(signal: AbortSignal): Promise<void> {
     const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
     // If this node's disk was restored from a snapshot older than a volume, it has that volume's record but no vote.
@@ -546,13 +596,14 @@ class RegisterMaintenance {
     for (let value = known; update(value) !== undefined;) {
       const states = value.voters.map((voter) => electorate.stateOf(voter));
       if (states.filter((state) => state === "live").length >= majorityOf(value)) {
-        // That would undo a step in progress.
+        // Do not change the voters now, because that would abort the transaction in progress.
         if (value.joint !== undefined) return;
         value = await cluster.registers.change(value, update);
       } else if (
         states.filter((state) => state !== "gone").length < majorityOf(value) && cluster.hasMajority
       ) {
-        // No majority can ever form again, because an operator has revoked or reinstalled its nodes.
+        // Force a new generation. No majority can ever form again, because an operator has revoked or
+        // reinstalled the voters' nodes.
         value = await cluster.registers.force(value, update);
         if (value.joint !== undefined) return;
       } else return;

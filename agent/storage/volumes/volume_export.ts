@@ -15,7 +15,10 @@ export interface VolumeExportsOptions {
 /** Writes this node's volumes as tar archives. */
 export class VolumeExports {
   readonly #options: VolumeExportsOptions;
-  /** Names of the volumes being exported. Several exports of one could take all its snapshots, and leave none for backups. */
+  /**
+   * Names of the volumes being exported. Only one export per volume may run, because several could use up its
+   * snapshots and leave none for backups.
+   */
   readonly #running = new Set<string>();
 
   constructor(options: VolumeExportsOptions) {
@@ -23,8 +26,9 @@ export class VolumeExports {
   }
 
   /**
-   * Yields the archive of a volume. It reads a snapshot if the volume is in use, or with `fromSnapshot`; otherwise the caller must keep
-   * workloads from starting. Throws `precondition`, also for a plain folder in use, and if the snapshot breaks.
+   * Yields a tar archive of a volume. Reads a snapshot if the volume is in use or `fromSnapshot` is set.
+   * Otherwise the caller must keep workloads from starting. Throws `precondition` on failure, including for a
+   * plain directory in use and for a broken snapshot.
    */
   async *archive(
     name: string,
@@ -69,12 +73,13 @@ export class VolumeExports {
     try {
       yield* packFiles(path, snapshots.broken);
     } finally {
-      // tar can read a broken snapshot without an error, and its errors do not name the cause.
+      // Verify the snapshot afterwards. tar can read a broken snapshot without an error, and when it does
+      // fail, its error does not name the cause.
       if (!signal.aborted) await snapshots.verify();
     }
   }
 
-  /** Takes the snapshot in a pause of the volume's workloads. */
+  /** Takes the snapshot while the volume's workloads are paused. */
   async #take({ name, usedBy }: NodeVolume, snapshots: VolumeSnapshots): Promise<void> {
     const { manager } = this.#options;
     const users = [...manager.usersOf(name).map(({ id }) => id), usedBy ?? []].flat();

@@ -17,7 +17,7 @@ import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;
-/** Timeout of a member's response, milliseconds. */
+/** Timeout of a member's response, in milliseconds. */
 const ANSWER_MS = 2_000;
 
 export interface VolumeMembersOptions {
@@ -76,7 +76,8 @@ export class VolumeMembers implements VolumeCluster {
       if (!isSelf && life === "live" && voterId !== undefined && !this.isRevoked(id)) ids.set(id, voterId);
       if (ids.has(id) && !conditionsOf({ header }).includes("disk")) able.push(id);
     }
-    // Ranked for the node and not for the volume, so that all its volumes have the same few voters.
+    // Rank the voters by this node's id rather than by volume, so that all its volumes have the same few
+    // voters.
     const preferred = new Rendezvous(able).first(nodeId, MAX_VOTERS);
     return Array.from(new Set([...preferred, ...ids.keys()]), (nodeId) => ({ id: ids.get(nodeId)!, nodeId }));
   }
@@ -114,7 +115,7 @@ export class VolumeMembers implements VolumeCluster {
         const client = network.client(VolumeService, id);
         return (await client.list({ name }, { timeoutMs: ANSWER_MS })).volumes;
       } catch {
-        return undefined; // counted below
+        return undefined; // members that do not respond are counted below
       }
     }));
     const primary = answers.flatMap((volumes) => volumes ?? []).at(0);
@@ -125,7 +126,7 @@ export class VolumeMembers implements VolumeCluster {
   }
 }
 
-/** Reports whether gossip lists a voter's node as alive, and with this store of votes. */
+/** Returns whether gossip lists a voter's node as alive and with the same vote store. */
 export function isAliveVoter(membership: Pick<SerfMember, "members">, { id, nodeId }: Voter): boolean {
   const member = membership.members().get(nodeId);
   return member?.status === "alive" && member.tags[TAG.voter] === id;

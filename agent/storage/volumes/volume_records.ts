@@ -12,7 +12,7 @@ import type { VoteStore } from "./vote_store.ts";
 const PREFIX = "volume/";
 const ID = /^[0-9a-f]{16}$/;
 
-/** A volume, and the node that has its data. */
+/** A volume and its primary, the node that has its current data. */
 export interface VolumePrimary extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
   nodeId: string;
   nodeName: string;
@@ -25,11 +25,12 @@ export interface VolumeRecordsOptions {
 }
 
 /**
- * The latest known values of the registers of all volumes. The record `volume/ID` tells all members a chosen value, so that they find
- * the volume and its voters. It can be behind, and decides nothing.
+ * The latest known values of the registers of all volumes. The record `volume/ID` publishes a chosen value to
+ * all members, so that they can find the volume and its voters. The record can be out of date, and is never
+ * authoritative.
  */
 export class VolumeRecords {
-  /** The nodes on which folders of volumes are in place. */
+  /** The records about home nodes and their managed directories. */
   readonly homes: HomeNodeRecords;
   readonly #options: VolumeRecordsOptions;
   readonly #decoded = new WeakMap<StoredRecord, Register | undefined>();
@@ -52,7 +53,10 @@ export class VolumeRecords {
     return this.#decode(this.#options.records.get(`${PREFIX}${id}`));
   }
 
-  /** Returns the registers with this name, or all. Includes removed volumes that have backups, or may have copies. */
+  /**
+   * Returns the registers of the volumes with this name, or of all volumes. Includes removed volumes that
+   * have backups or may still have copies.
+   */
   registers(name?: string): Register[] {
     const { nodeId, records, votes } = this.#options;
     const own = votes.list().map(({ chosen }) => chosen).filter(({ holder }) => holder === nodeId);
@@ -61,7 +65,10 @@ export class VolumeRecords {
     return Array.from(ids, (id) => this.get(id)!);
   }
 
-  /** Returns the existing volumes with this name, or all. Volumes that were created on both sides of a partition can share a name. */
+  /**
+   * Returns the existing volumes with this name, or all existing volumes. Volumes that were created on both
+   * sides of a partition can share a name.
+   */
   holders(name?: string): VolumePrimary[] {
     return this.registers(name).filter(({ holder }) => holder !== "").map((register) => {
       const { id, name, createdAtMs, restoredAtMs, holder: nodeId, holderName: nodeName } = register;
@@ -69,7 +76,7 @@ export class VolumeRecords {
     });
   }
 
-  /** Returns the names of the volumes that the images of a slot's replicas have declared. */
+  /** Returns the names of the volumes that were declared by the images of a replica slot. */
   declaredBy(slotId: string): string[] {
     return [
       ...new Set(this.holders().map(({ name }) => name).filter((name) => slotOfVolume(name) === slotId)),
@@ -109,7 +116,10 @@ export class VolumeRecords {
   }
 }
 
-/** Reports whether a value that another node has sent is well-formed. Its id and name become parts of paths. */
+/**
+ * Returns whether a register value from another node is well-formed. This matters because its id and name
+ * become parts of paths.
+ */
 export function isRegister(value: Register | undefined): value is Register {
   return value !== undefined && ID.test(value.id) && isVolumeName(value.name) &&
     value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
@@ -123,8 +133,9 @@ function isTransaction({ volumes, next }: Transaction, id: string): boolean {
 }
 
 /**
- * Returns the fields of a decoded message as plain objects. A changed copy of a message would keep its `$typeName`; `create` then does
- * not convert the plain objects in it, such as a new voter, and it cannot be encoded.
+ * Converts a decoded protobuf message to plain objects. A modified copy of a message would keep its
+ * `$typeName`. `create` would then skip the plain objects inside it, such as a new voter, and encoding would
+ * fail.
  */
 export function plain<T extends object>(message: T): T {
   return JSON.parse(JSON.stringify(message, (key, value) => key.startsWith("$") ? undefined : value));

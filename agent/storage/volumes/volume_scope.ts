@@ -1,6 +1,7 @@
 /**
- * What a token with a scope can do with volumes: list its own, and create them with files. That is what `deploy` needs for
- * the folders of a project, and no more than the token's workloads can do. It can also renew anonymous volumes, as `down` does.
+ * Limits what a token with a scope can do with volumes: list its own, and create them with files. `deploy`
+ * needs that for a project's directories, and it is no more than the token's workloads can do. The token can
+ * also renew anonymous volumes, as `down` does.
  *
  * @module
  */
@@ -11,7 +12,8 @@ import { all, denied, exampleName, type FieldRules, rules, type Scope } from "..
 export const VOLUME_FIELDS: FieldRules = [
   rules(volume.ListVolumesRequestSchema, {
     name: "free",
-    // Otherwise every node would measure the volumes of others.
+    // Require an own volume's name for `sizes`, because otherwise every node would measure the volumes of
+    // others.
     sizes: ({ sizes, name }, scope) => void (sizes && requireOwn(name, scope)),
   }),
   rules(volume.SetAsideVolumeRequestSchema, {

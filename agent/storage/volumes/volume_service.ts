@@ -47,13 +47,13 @@ import { counted } from "../../../runtime/lib/progress.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;
 
-/** Time for which a list of operations waits for a node, milliseconds. */
+/** How long listing the volume operations waits for each node, in milliseconds. */
 const OPERATIONS_MS = 2_000;
 
 /** This node's volumes with the workloads that use them; see `WorkloadManager`. */
 export interface UsedVolumes {
   volumes(): Promise<(ListedVolume & { usedBy?: string })[]>;
-  /** Throws `precondition` if a workload has the volume. */
+  /** Removes a volume. Throws `precondition` if a workload uses it. */
   removeVolume(name: string): Promise<void>;
 }
 
@@ -78,7 +78,7 @@ export interface LocalVolumesOptions {
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
 }
 
-/** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
+/** Returns the volume service for calls from other nodes. It handles only this node's volumes. */
 export function localVolumes(options: LocalVolumesOptions): Volumes {
   const { nodeId, nodeName, manager, volumeRecords } = options;
   const find = async (name: string) => {
@@ -170,18 +170,21 @@ export interface ClusterVolumesOptions {
       primary: string,
     ): Promise<{ kind: "held"; holder: string } | { kind: "granted"; release(): Promise<void> }>;
   };
-  /** Returns those of all applications. */
+  /** Returns the managed directories of all applications. */
   coveredFolders(): FolderVolume[];
-  /** `list` returns the backups of one volume or of all, by volume id. */
+  /** `list` returns the backups of one volume or of all volumes, by volume id. */
   backups: { list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>> };
 }
 
 type ListedBackup = Pick<VolumeBackup, "atMs" | "nodes">;
 
-/** Returns the volume service for clients. It covers the volumes of all nodes. */
+/** Returns the volume service for clients. It handles the volumes of all nodes. */
 export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): Volumes {
   const { core, network, volumeRecords } = options;
-  /** Returns the backups of all volumes that have or had a name, or of all volumes, by volume id. */
+  /**
+   * Returns the backups of all volumes that have or had this name (of all volumes if it is empty), by volume
+   * id.
+   */
   const backupsByName = async (name: string, signal: AbortSignal) => {
     if (name === "") return await options.backups.list({ signal });
     const ids = isAnonymous(name) ? [name] : volumeRecords.registers(name).map(({ id }) => id);
@@ -209,7 +212,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       },
       signal: context.signal,
     });
-    // A mirror that has rebooted may be back before its holder drops it, and may have returned from a snapshot.
+    // Do not show a mirror with a closed export as in sync. It may have rebooted before its primary dropped
+    // it, possibly from a disk snapshot.
     for (const { id, node, copies = [] } of response.volumes.filter(({ path }) => path !== "")) {
       for (const copy of copies) {
         if (copy.node !== node && closedOn.get(copy.node)?.includes(id)) copy.state = "catching up";
@@ -217,10 +221,11 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     }
     const answering = core.nodes().filter(({ id }) => answered.has(id));
     for (const primary of primaries()) {
-      // A node can take over after its answer, while this call waits for the one that has failed.
+      // A node can take the volume over after it has responded, while this call is still waiting for the
+      // failed node.
       const hasMoved = (formerNodes.get(primary.id) ?? primary.nodeId) !== primary.nodeId;
       if (answered.has(primary.nodeId) && !hasMoved) continue;
-      // During a move, another node can hold the volume already.
+      // During a move, another node may already have listed the volume.
       if (response.volumes.some(({ id }) => id === primary.id)) continue;
       const { id, name, nodeId, nodeName: node } = primary;
       const times = { createdAtMs: BigInt(primary.createdAtMs), restoredAtMs: BigInt(primary.restoredAtMs) };
@@ -297,7 +302,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
       const directory = options.coveredFolders().find(({ volume }) => volume === request.name);
-      // As after a recovery. With a home, the holder decides.
+      // Protect a managed directory that has no home node, for example after a recovery. If it has one, the
+      // volume's primary does this check.
       if (
         directory !== undefined && !request.lost &&
         volumeRecords.homes.ofVolumes([request.name]) === undefined
@@ -306,7 +312,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
         throw refusal("remove", request.name, `it is the managed directory ${directory.path}; ${wayOut}`);
       }
       if (live?.isSelf) return await local.remove(request, context);
-      // Without a timeout: the removal waits for other work on the volume.
+      // Use no timeout, because the removal waits for other work on the volume.
       if (live !== undefined) {
         return await network.client(VolumeService, live.id).remove(request, forwarded(context));
       }
@@ -322,7 +328,10 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   };
 }
 
-/** Returns the fields of a listed volume that describe its copies. Only its holder has the `status`. */
+/**
+ * Returns the fields of a listed volume that describe its copies. `status` is available only on the volume's
+ * primary.
+ */
 function mirrorFields(
   register: Register | undefined,
   { nodes, status }: { nodes: readonly KnownNode[]; status?: MirrorStatus },

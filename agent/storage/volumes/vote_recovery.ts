@@ -4,9 +4,9 @@ import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Register, Vote, Voter } from "./core/register.ts";
 import type { VoteStore } from "./vote_store.ts";
 
-/** Time for which a voter that did not answer is not asked again, so that it delays few votes, milliseconds. */
+/** How long a voter that did not respond is not asked again, so that it delays few votes, in milliseconds. */
 const RETRY_MS = 10_000;
-/** Maximum time for which a vote waits until this node has joined its cluster, milliseconds. */
+/** Maximum time for which a vote waits for this node to join its cluster, in milliseconds. */
 const JOIN_MS = 10_000;
 
 export interface VoteRecoveryOptions {
@@ -18,8 +18,9 @@ export interface VoteRecoveryOptions {
 }
 
 /**
- * Recovers the votes that this node has forgotten if its disk was restored from a snapshot. An agent cannot tell whether that has
- * happened, so after each start it asks every other voter of a register once. One that is unreachable is asked when it is back.
+ * Recovers the votes that this node has lost if its disk was restored from a snapshot. An agent cannot tell
+ * whether that has happened, so after each start it asks every other voter of a register once. An unreachable
+ * voter is asked when it comes back.
  */
 export class VoteRecovery {
   readonly #options: VoteRecoveryOptions;
@@ -27,7 +28,7 @@ export class VoteRecovery {
   readonly #joined = Promise.withResolvers<void>();
   /** Ids of the voters that have answered, by the id of the register. */
   readonly #heard = new Map<string, Set<string>>();
-  /** Times until which voters are not asked, by their id, on a monotonic clock in milliseconds. */
+  /** Until when each unresponsive voter is not asked again, by voter id, in monotonic milliseconds. */
   readonly #retryAtMs = new Map<string, number>();
   #hasJoined = false;
 
@@ -50,7 +51,7 @@ export class VoteRecovery {
     const { id } = known;
     if (this.#unheard(votes.peek(known).chosen).length === 0) return;
     await this.#lock.run(id, async () => {
-      // An answer can bring a later value, which has other voters.
+      // Repeat, because a response can bring a later register value that has different voters.
       for (;;) {
         const base = votes.peek(known).chosen;
         if (!this.#unheard(base).every(isAlive)) await this.#untilJoined();

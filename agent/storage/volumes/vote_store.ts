@@ -8,7 +8,7 @@ import { nextVote, recoveredVote, type Register, type Vote, type VoteRequest } f
 /** Minimum number of entries that are appended to the file before it is compacted. */
 const REWRITE_ENTRIES = 1_024;
 
-/** A vote, and the time of its last change, milliseconds since the epoch. */
+/** A vote, and the time of its last change in milliseconds since the epoch. */
 export interface StoredVote extends Vote {
   atMs: number;
 }
@@ -20,8 +20,8 @@ export interface VoteStoreOptions {
 }
 
 /**
- * This node's votes on the registers of volumes, in memory and in a journal. It also has the latest known value of each register that
- * this node has used.
+ * Stores this node's votes on the registers of volumes, in memory and in a journal. It also has the latest
+ * known value of each register that this node has used.
  */
 export class VoteStore implements AsyncDisposable {
   /** Id of this voter. */
@@ -32,7 +32,9 @@ export class VoteStore implements AsyncDisposable {
   readonly #votes: Map<string, StoredVote>;
   /** Ids of the registers whose vote is not on disk yet. */
   readonly #unsaved = new Set<string>();
-  /** Number of entries since the last compaction; `Infinity` if the next write must replace the file. */
+  /**
+   * Number of entries appended since the last compaction. `Infinity` if the next write must replace the file.
+   */
   #appended: number;
   readonly #writes = new SharedRuns(() => this.#write());
 
@@ -83,12 +85,18 @@ export class VoteStore implements AsyncDisposable {
     return this.#put(nextVote(this.get(request.base.id), request));
   }
 
-  /** Returns the vote on a register of which `base` is a chosen value, and stores nothing. It may not be on disk yet. */
+  /**
+   * Returns this node's vote on a register, given the chosen value `base`, without storing anything. The vote
+   * may not be on disk yet.
+   */
   peek(base: Register): Vote {
     return nextVote(this.get(base.id), { base });
   }
 
-  /** Learns the votes of other voters on a register. Returns and throws like {@linkcode vote}. */
+  /**
+   * Merges other voters' votes on a register into this node's vote, and returns it once it is on disk. Throws
+   * `failed` if it cannot be stored.
+   */
   recover(base: Register, others: readonly Vote[]): Promise<Vote> {
     return this.#put(recoveredVote(this.peek(base), others));
   }
@@ -114,7 +122,7 @@ export class VoteStore implements AsyncDisposable {
     );
   }
 
-  /** Forgets a register. It leaves the file with the next compaction. */
+  /** Forgets the vote on a register. It is removed from the file at the next compaction. */
   forget(id: string): void {
     this.#votes.delete(id);
     this.#unsaved.delete(id);
