@@ -1,4 +1,7 @@
-/** Changes of a node's allowlist by root, whether or not its agent runs. `entries` are results of {@linkcode parseAllowance}. */
+/**
+ * Lets root change a node's allowlist, whether or not the agent is running. The `entries` parameters take
+ * results of {@linkcode parseAllowance}.
+ */
 
 import {
   allowedPath,
@@ -18,10 +21,13 @@ import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
 
 export { ALLOWLIST_FILE, parseAllowance, projectOf, splitEntry };
 
-/** The allowlist after a change, and what the operator should know about that. */
+/** The allowlist after a change, with notes about the change for the operator. */
 export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };
 
-/** Adds entries. Throws `precondition` for a path behind a symbolic link in an allowed folder, and for one that would open a project to all. */
+/**
+ * Adds entries to the allowlist. Throws `precondition` if a path goes through a symbolic link in an allowed
+ * directory, or if it would give all workloads access to a project directory.
+ */
 export async function allow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
   const allowlist = new Allowlist({ dataDir });
   const keysDir = await Deno.realPath(dataDir);
@@ -43,7 +49,10 @@ export async function allow(dataDir: string, entries: readonly string[]): Promis
   return { ...allowlist.list(), notes };
 }
 
-/** Removes entries; a path that names no application, for all of them. Throws `not-found`, and removes none, if one was not added by {@linkcode allow}. */
+/**
+ * Removes entries from the allowlist. A path without an application name is removed for all applications. If
+ * an entry was not added by {@linkcode allow}, throws `not-found` and removes nothing.
+ */
 export async function disallow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
   const allowlist = new Allowlist({ dataDir });
   const { stored, flags } = allowlist.list();
@@ -77,7 +86,10 @@ function withdraws(given: string, entry: string): boolean {
   return [entry, splitEntry(entry).what].map(subjectOf).includes(subjectOf(given));
 }
 
-/** Replaces the symbolic links in the path of an entry, because the agent follows none there. */
+/**
+ * Resolves the symbolic links in the path of an allowlist entry, because the agent does not follow links in
+ * allowed paths.
+ */
 async function resolved(entry: string, allowlist: Allowlist): Promise<string> {
   const { application, what } = splitEntry(entry);
   const given = allowedPath(what);

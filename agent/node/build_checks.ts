@@ -14,13 +14,14 @@ import { maySandbox, PROXY_VARIABLES, proxyArguments, proxyProgram } from "../pr
 import type { Proxy } from "../proxy/types.ts";
 
 const HOST = "127.0.0.1";
-/** Timeout of a request, milliseconds. Long enough for an emulated CPU. */
+/** Request timeout in milliseconds. Long enough for an emulated CPU. */
 const TIMEOUT_MS = 60_000;
 const HOUR_MS = 3_600_000;
 
 /**
- * Checks of what depends on the way in which the executable was built, by the name of the part. Each throws if its part does not work.
- * They need no root, use only the loopback interface, and leave no files.
+ * Self-tests of the components that depend on how the executable was built, keyed by component name. Each
+ * test throws if its component does not work. The tests do not need root, use only the loopback interface,
+ * and leave no files behind.
  */
 export const BUILD_CHECKS: Readonly<Record<string, () => unknown>> = {
   "C library": () => returnFreeMemory()[Symbol.dispose](),
@@ -31,7 +32,10 @@ export const BUILD_CHECKS: Readonly<Record<string, () => unknown>> = {
   "TLS": askApi,
 };
 
-/** Runs the proxy as an agent does. Without the privileges for that, runs its main script and a worker apart. */
+/**
+ * Tests the proxy by starting it as an agent does. Without the privileges to sandbox it, tests its main
+ * script and a worker separately.
+ */
 async function checkProxy(): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const stateDir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
@@ -42,7 +46,7 @@ async function checkProxy(): Promise<void> {
     await proxy.commit(() => Promise.resolve());
     return await askProxy(proxy);
   }
-  // It finds no agent, and ends.
+  // The proxy process finds no agent to connect to, and exits.
   const { code, stderr } = await runCommand({
     program: Deno.execPath(),
     args: proxyArguments((await proxyProgram(stateDir)).dir),
@@ -53,7 +57,7 @@ async function checkProxy(): Promise<void> {
   await askProxy(stack.use(await openProxy({ ...fixed, log: silentLog })));
 }
 
-/** Requests an error page from a worker, which loads further code for it. */
+/** Requests an error page from the proxy. This makes a proxy worker load the code for error pages. */
 async function askProxy(proxy: Proxy): Promise<void> {
   const port = freePort();
   await proxy.reserve(port);
@@ -66,7 +70,7 @@ async function askProxy(proxy: Proxy): Promise<void> {
   }
 }
 
-/** Calls an API port that has a new certificate, with the client of the commands. */
+/** Opens an API listener with a new TLS certificate, and calls it with the CLI's client. */
 async function askApi(): Promise<void> {
   const { makeCertificate, makeKey } = await import("../cluster/peer/make_certificate.ts");
   const key = makeKey();

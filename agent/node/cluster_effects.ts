@@ -26,7 +26,10 @@ import type { Takeovers } from "../storage/mirrors/takeovers.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Eviction, Evictions } from "../scheduling/placement/eviction.ts";
 
-/** Time that a higher-ranked node has to say that it is rescheduling a workload, milliseconds. It may be slow for that very reason. */
+/**
+ * How long to wait for a higher-ranked node to answer that it is already rescheduling a workload, in
+ * milliseconds. The rescheduling itself may make that node slow.
+ */
 const BUSY_CANDIDATE_MS = 10_000;
 
 export interface ClusterEffectsOptions {
@@ -139,7 +142,7 @@ export class ClusterEffects {
   async #probeMachine(probe: MachineProbe): Promise<void> {
     const { nodeId, withinMs } = probe;
     const { config, core, membership, signal } = this.#options;
-    // Between sites, interruptions of a few seconds are normal.
+    // Do not probe on a WAN, where outages of a few seconds are normal.
     const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
     if (address === undefined || await probePort(address, { withinMs, signal }) !== "silent") return;
     this.#report((nowMs) => core.machineIsSilent(nowMs, probe));
@@ -172,8 +175,8 @@ export class ClusterEffects {
   }
 
   /**
-   * Stops this node's instance of a workload if its generation is at most `generation`. The audit log names the node `by` whose state
-   * was the reason.
+   * Stops this node's instance of a workload if its generation is at most `generation`. `by` is the node
+   * whose gossiped state caused the stop, and is recorded in the audit log.
    */
   async #end(
     { kind, id, generation }: ClusterEffect & { kind: "end-duplicate" | "end-stopped" },
@@ -201,7 +204,8 @@ export class ClusterEffects {
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
     const lock = await this.#lockAttempt(effect, { hasVolumes });
-    // Meanwhile the previous holder may have done the job, or the node may have returned.
+    // Skip the attempt if another node holds the lock, or if rescheduling is no longer due: the previous lock
+    // holder may have done it, or the failed node may be back.
     if (lock.kind === "held" || !(hasVolumes || core.isRescheduleDue(id))) {
       if (lock.kind === "granted") await lock.release();
       return this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, isContended: true }));
@@ -210,7 +214,8 @@ export class ClusterEffects {
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
-      // The first workload of a group takes over all its volumes, and the others follow it together.
+      // The first workload of a group takes over all the group's volumes under a lock. The other workloads
+      // then follow it concurrently.
       if (key !== id) {
         turn = await waitForLock(() => locks.take(`takeover/${key}`, "its volumes are failing over"), signal);
         if (this.#hasFailedOver(key, effect)) {
@@ -218,7 +223,7 @@ export class ClusterEffects {
           turn = undefined;
         }
       }
-      // Fails if the request is bound to the failed node.
+      // Placement fails if the request is pinned to the failed node.
       const { nodeId, response } = await placer.place(request, {
         id,
         generation: Number(generation),
@@ -244,20 +249,25 @@ export class ClusterEffects {
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
   }
 
-  /** An attempt can take longer than the next candidate waits, on busy nodes or while copies are compared. This lock prevents a second one. */
+  /**
+   * Takes the lock that prevents two nodes from rescheduling a workload at once. On busy nodes, or while
+   * volume copies are compared, an attempt can take longer than the next candidate node waits.
+   */
   #lockAttempt(
     { id, from }: { id: string; from: string },
     { hasVolumes }: { hasVolumes: boolean },
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options;
     const primary = "it is already failing over";
-    // A mirror can take over before its node counts as failed, and must not wait long for that node as an arbiter.
+    // A mirror can take over before the primary's node is declared failed. So use the short default timeout,
+    // in case that node is the lock manager.
     if (hasVolumes) return locks.take(`takeover/${id}`, primary);
-    // With the id as the key, the arbiter is the first candidate. So that one calls nobody, and its death frees the lock.
+    // With the workload id as the lock key, the first candidate node is also the lock manager. So it needs no
+    // remote call, and the lock is released if it dies.
     return locks.take(id, primary, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 
-  /** Reports whether a workload of the group `key` runs on another node than the failed one. */
+  /** Returns whether a workload of the group `key` runs on a node other than the failed one. */
   #hasFailedOver(key: string, { from, request }: ClusterEffect & { kind: "reschedule" }): boolean {
     const { core, apps } = this.#options;
     return core.replicas(request.replica!.application).some(({ nodeId, isLive, workload }) =>
@@ -266,7 +276,10 @@ export class ClusterEffects {
     );
   }
 
-  /** The core repeats the effect, so only the first of consecutive failures is reported. */
+  /**
+   * Stores the spawn requests that other nodes need to reschedule this node's workloads. The cluster core
+   * retries after a failure, so only the first of consecutive failures emits an event.
+   */
   async #storeRequests(plan: RequestPlan): Promise<void> {
     const { requestRecords, membership, events } = this.#options;
     try {

@@ -19,7 +19,7 @@ import type { NodeAddresses } from "./addresses.ts";
 import { ClusterEffects } from "./cluster_effects.ts";
 import { RELEASE_DIRECTORIES } from "../spec/advice.ts";
 
-/** The wings that hear from gossip, or act on what the cluster's core decides. */
+/** The subsystems that receive gossip or act on decisions of the cluster core. */
 export interface GossipReceivers {
   cluster: ClusterSubsystem;
   manager: WorkloadManager;
@@ -29,14 +29,14 @@ export interface GossipReceivers {
   scheduling: SchedulingSubsystem;
   addresses: NodeAddresses;
   audit: Audit;
-  /** Stops the agent, because another node has its name. */
+  /** Stops the agent. Called when another node has the same name as this one. */
   stop: () => void;
 }
 
 /**
- * Connects both ends of the cluster's core: {@linkcode receiveGossip} feeds it, and {@linkcode ClusterEffects.perform} does what it
- * decides. The death of a node goes in as a change of the members, and comes out as one effect `reschedule` for each of its workloads that
- * this node must place.
+ * Connects the inputs and outputs of the cluster core: {@linkcode receiveGossip} feeds it, and {@linkcode
+ * ClusterEffects.perform} executes its decisions. For example, a node failure goes in as a membership change.
+ * It comes out as one `reschedule` effect for each workload of the failed node that this node must place.
  */
 export function connectGossip({ config, nodeId, log }: NodeContext, receivers: GossipReceivers): void {
   const { cluster, manager, trust, addresses, audit, network: { tunnel, discovery } } = receivers;
@@ -110,7 +110,7 @@ function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, 
   membersChanged();
 }
 
-/** Events of workloads that other nodes cannot derive from this node's state. */
+/** Types of workload events that other nodes cannot derive from this node's gossiped state. */
 const NOT_IN_STATES: ReadonlySet<string> = new Set(["oom-killed", "disk-nearly-full", "connections-dropped"]);
 
 /** Forwards this node's workload events to the cluster's event stream until the node leaves. */
@@ -131,7 +131,10 @@ async function forwardWorkloadEvents(
   }
 }
 
-/** Keeps a member's keys, records and ports in step with gossip and with the machine's address, until the result is disposed. */
+/**
+ * Updates this node's keys, records and ports when gossip or the machine's address changes, until the result
+ * is disposed.
+ */
 function followGossip(
   { records, members, network, hop, membership, view, events, locks }: ClusterSubsystem,
   { placement: { local }, addresses, log }: { placement: Placement; addresses: NodeAddresses; log: Log },
@@ -165,7 +168,7 @@ function followGossip(
   };
   using stack = new DisposableStack();
   stack.use(members.connect(membership, (key, primary) => locks.take(key, primary)));
-  // If the address can change, the ports listen on all addresses, and stay open.
+  // The listeners need not be reopened: if the node's address can change, they are bound to all addresses.
   stack.use(addresses.follow({
     isAlone: () => members.enrolled.isAlone(membership.self.id),
     peerHosts() {

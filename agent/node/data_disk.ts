@@ -1,4 +1,7 @@
-/** A data directory on a disk of its own. Without that disk, its path leads to the system disk, where an agent would begin as a new node. */
+/**
+ * Support for a data directory on a separate disk. If that disk is not mounted, the path leads to the system
+ * disk, where the agent would wrongly start as a new node.
+ */
 
 import { existsSync } from "node:fs";
 import { resolve } from "node:path";
@@ -7,22 +10,23 @@ import { readMountTable } from "../../runtime/volumes/mount_table.ts";
 import { FORMAT_FILE } from "./data_format.ts";
 
 /**
- * Folder of the system disk that has the folder `covers` for such a data directory, which links to it. So after a boot without the disk,
- * covered folders still fail instead of looking empty.
+ * Directory on the system disk that holds the `covers` subdirectory of a data directory on a separate disk.
+ * The data directory links to it. So after a boot without the data disk, access to managed directories fails
+ * instead of showing them as empty.
  */
 export const BOOT_DATA_DIR = "/var/lib/hypercore-boot";
 const POLL_MS = 1_000;
 
 export interface DataDisk {
   dataDir: string;
-  /** Mount point of its disk; absent for the system disk. */
+  /** Mount point of the data directory's disk. Absent if the directory is on the system disk. */
   dataMount?: string;
 }
 
-/** Returns a sentence if the disk is not mounted, and else undefined. */
+/** Returns an error message if the data directory's disk is not mounted, and undefined otherwise. */
 export function missingDisk({ dataDir, dataMount }: DataDisk): string | undefined {
   if (dataMount === undefined) return undefined;
-  existsSync(`${dataDir}/${FORMAT_FILE}`); // makes an automounter mount it
+  existsSync(`${dataDir}/${FORMAT_FILE}`); // triggers an automount of the disk
   if (readMountTable().some(({ path, type }) => path === resolve(dataMount) && type !== "autofs")) {
     return undefined;
   }
@@ -32,12 +36,12 @@ export function missingDisk({ dataDir, dataMount }: DataDisk): string | undefine
 /** Waits until the disk is mounted. Returns false if the signal aborts first. */
 export async function awaitDisk(disk: DataDisk, signal: AbortSignal): Promise<boolean> {
   while (!signal.aborted && missingDisk(disk) !== undefined) {
-    await sleep(POLL_MS, signal).catch(() => {}); // only the signal rejects it
+    await sleep(POLL_MS, signal).catch(() => {}); // rejects only when the signal aborts
   }
   return !signal.aborted;
 }
 
-/** Returns the directory in which commands without an agent find this node's covers. */
+/** Returns the directory in which commands that run without an agent find this node's managed directories. */
 export function managedDirectoriesRoot(dataDir: string): string {
   return !existsSync(`${dataDir}/${FORMAT_FILE}`) && existsSync(BOOT_DATA_DIR) ? BOOT_DATA_DIR : dataDir;
 }

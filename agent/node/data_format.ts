@@ -2,22 +2,33 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
 import { type FormatRange, formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
 
-/** File in the data directory with the version of all that the node stores, as a decimal number. */
+/**
+ * File in the data directory that holds the format version of the node's stored data, as a decimal number.
+ */
 export const FORMAT_FILE = "format";
 
-/** Returns the version that a data directory states; undefined if it states none. Throws Deno's errors. */
+/**
+ * Returns the format version of a data directory, or undefined if it has no format file. Throws Deno's file
+ * system errors.
+ */
 export async function readDataFormat(dataDir: string): Promise<string | undefined> {
   return (await readIfExists(`${dataDir}/${FORMAT_FILE}`))?.trim();
 }
 
-/** Throws `precondition` unless this build, or one that reads the versions `readable`, can use a data directory. Changes nothing. */
+/**
+ * Throws `precondition` if the data directory's format version is not in `readable`, which defaults to the
+ * versions that this build reads. Changes nothing.
+ */
 export async function checkDataFormat(dataDir: string, readable?: FormatRange): Promise<void> {
   const refusal = formatRefusal("data", await readDataFormat(dataDir), readable);
   if (refusal === undefined) return;
   throw new RuntimeError("precondition", `Cannot use the data directory "${dataDir}": ${refusal}`);
 }
 
-/** Gives a locked data directory this build's version, before anything is stored in it. Throws as {@linkcode checkDataFormat}. */
+/**
+ * Writes this build's format version to a data directory. Call it with the directory locked, before storing
+ * anything. Throws like {@linkcode checkDataFormat}.
+ */
 export async function markDataFormat(dataDir: string): Promise<void> {
   if (await readDataFormat(dataDir) === `${FORMATS.data}`) return;
   await checkDataFormat(dataDir);

@@ -23,15 +23,21 @@ export interface FirewallPortsOptions {
 }
 
 /**
- * Maintains the firewall rules for containers. Containers can reach the proxy of their own node, which serves workload URLs.
- * The ports for gossip and calls between nodes are blocked at all addresses. Those of mirrors are blocked only at the addresses of
- * nodes, because services on the internet use some of them.
+ * Maintains the firewall rules for containers. Containers can reach the proxy of their own node, which serves
+ * workload URLs. The ports for gossip and calls between nodes are blocked at all addresses. The ports for
+ * volume mirroring are blocked only at node addresses, because internet services use some of the same ports.
  */
 export class FirewallPorts {
   readonly #options: FirewallPortsOptions;
-  /** Absent until the proxy has this agent's routes. Until then, what an earlier agent has opened stays open. */
+  /**
+   * Ports of this node's proxy. Absent until the proxy has received this agent's routes. Until then, the
+   * ports that the previous agent process opened stay open.
+   */
   #proxyPorts?: readonly number[];
-  /** Absent until the members are known. Until then, what an earlier agent has closed stays closed. */
+  /**
+   * Ports and addresses of the cluster members. Absent until the members are known. Until then, the ports
+   * that the previous agent process blocked stay blocked.
+   */
   #members?: { ports: readonly number[]; addresses: readonly string[] };
   #allowedPorts: readonly number[] = [];
 
@@ -46,8 +52,8 @@ export class FirewallPorts {
   }
 
   /**
-   * Sets the members, including this node. Containers cannot connect to their ports for communication between nodes. `knownHosts` are
-   * the last known addresses of members, which gossip lacks for a while after a start.
+   * Sets the cluster members, including this node, and blocks their node-to-node ports for containers.
+   * `knownHosts` are the members' last known addresses, which gossip lacks for a while after startup.
    */
   membersAre(
     members: readonly Pick<ClusterMember, "address" | "tags">[],
@@ -59,7 +65,10 @@ export class FirewallPorts {
     this.#update();
   }
 
-  /** Opens the ports of this node that the allowlist names, and follows its changes until disposal. */
+  /**
+   * Lets containers reach the ports of this node that are on the allowlist, and polls the allowlist for
+   * changes until disposal.
+   */
   follow(allowlist: Pick<Allowlist, "ports">): Disposable {
     this.#allowedPorts = allowlist.ports();
     return everyTick(ALLOWLIST_POLL_MS, () => {
@@ -98,7 +107,10 @@ export class FirewallPorts {
   }
 }
 
-/** Returns the members' ports for communication between nodes: gossip, calls and hops. The ports are sorted. */
+/**
+ * Returns the sorted ports that the members use for node-to-node traffic: gossip, calls and forwarded proxy
+ * requests.
+ */
 export function nodePorts(members: Iterable<Pick<ClusterMember, "address" | "tags">>): number[] {
   const ports = new Set<number>();
   for (const { address, tags } of members) {

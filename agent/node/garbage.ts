@@ -2,7 +2,7 @@ import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 
-/** Interval of garbage collections, milliseconds. */
+/** Interval between garbage collections, in milliseconds. */
 export const GARBAGE_INTERVAL_MS = 600_000;
 
 /**

@@ -28,11 +28,17 @@ import { DEFAULT_SUBNET, type MachineRoutes } from "../cluster/subnets/core/rang
 
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;
-/** Numbers of routes that fit into a request for enrolment beside its other fields. */
+/**
+ * Maximum numbers of routes and of wide routes in an enrolment request, chosen to leave space for its other
+ * fields.
+ */
 const SENT_ROUTES = 480, SENT_WIDE_ROUTES = 32;
-/** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
+/** Initial and maximum delay of the exponential backoff between join attempts, in milliseconds. */
 const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
-/** Timeout of the first TCP handshake with each of several addresses, milliseconds. A firewall may drop the packets to most of them. */
+/**
+ * Timeout of the first TCP handshake with each member address when there are several, in milliseconds. A
+ * firewall may silently drop the packets to most of the addresses.
+ */
 const FIRST_CONNECT_MS = 3_000;
 
 export interface NodeKeysOptions extends Partial<MachineRoutes> {
@@ -83,8 +89,8 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
 }
 
 /**
- * Asks the members one after the other until one enrols this node. A refusal is thrown only once all were asked: a private address may
- * lead to another cluster, or to a network in which this node's ports are closed.
+ * Asks the members in turn until one enrols this node. Throws a refusal only after all were asked, because a
+ * private address may lead to another cluster, or to a network in which this node's ports are blocked.
  */
 async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promise<Enrolment> {
   const { cluster: { joins, joinToken }, nodeName } = config;
@@ -130,7 +136,8 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
         }
       }
     }
-    // Only a member of the right cluster finds faults of the network.
+    // Prefer a network error among the refusals, because only a member of the right cluster gets far enough
+    // to report one.
     if (refusals.length > 0) {
       throw refusals.find(({ cause }) => cause instanceof JoinNetworkError) ?? refusals[0];
     }

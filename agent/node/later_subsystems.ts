@@ -21,7 +21,7 @@ import type { NodeContext } from "../subsystem.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
 
-/** The wings that need a cluster. */
+/** The subsystems that can open only once the node has a cluster. */
 interface ClusterSubsystems {
   cluster: ClusterSubsystem;
   network: NetworkSubsystem;
@@ -31,8 +31,8 @@ interface ClusterSubsystems {
 }
 
 /**
- * All calls from a wing to one that opens after it. Each wing declares those that it makes as its option `later`, and `startNode` fills
- * in {@linkcode opened} as it goes.
+ * Late-bound calls from a subsystem to one that opens after it. Each subsystem declares the calls that it
+ * needs in its `later` option. `startNode` adds each subsystem to {@linkcode opened} as it opens.
  */
 export class LaterSubsystems {
   readonly opened: {
@@ -43,11 +43,14 @@ export class LaterSubsystems {
   } = {};
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
   isServing = false;
-  /** Resolved once the node has joined, and knows the claims of the other nodes. */
+  /** Resolves once the node has joined the cluster and knows which subnets the other nodes have claimed. */
   readonly subnets = Promise.withResolvers<Pick<Subnets, "claimFurther">>();
   readonly #node: NodeContext;
   readonly #start = Promise.withResolvers<void>();
-  /** Resolves once the node serves clients and its API. Work for each workload that can wait does so until then. */
+  /**
+   * Resolves once the node serves clients and its API. Per-workload work that is not urgent waits for this
+   * promise.
+   */
   readonly started = this.#start.promise;
   readonly endStart = () => this.#start.resolve();
 
@@ -55,16 +58,19 @@ export class LaterSubsystems {
     this.#node = node;
   }
 
-  // Workloads run before the cluster is there, so these have an answer without it.
+  // Workloads run before the cluster subsystems open, so the following calls have a fallback for that time.
 
-  /** Publishes this node's state, and tells the name server. */
+  /** Publishes this node's state, and notifies the DNS server that the workloads have changed. */
   readonly onChange = () => {
     this.opened.discovery?.workloadsChanged();
     this.opened.subsystems?.scheduling.placement.local.changed();
   };
   readonly conditions = () => this.opened.subsystems?.cluster.core.barringConditions ?? [];
   readonly addressSupply = () => this.opened.subsystems?.cluster.subnets.supply;
-  /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */
+  /**
+   * Claims an additional subnet, waiting until the node has joined the cluster. After a subnet change, more
+   * workloads may start than fit into the node's first subnet.
+   */
   readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();
   readonly checkPlatform = async (request: VmSpawnRequest) =>
     await this.opened.subsystems?.storage.platforms.check(request);
@@ -96,7 +102,7 @@ export class LaterSubsystems {
       [ownCandidate({ config, nodeId, manager: this.manager, beacon, isCordoned: false })];
   }
 
-  // To use one of these before its wing is open is a bug.
+  // The following calls throw if their subsystem is not open yet, which would be a bug.
 
   readonly isAddressOf = (nodeId: string, address: string) =>
     this.#require("subsystems").cluster.subnets.isAddressOf(nodeId, address);

@@ -1,7 +1,8 @@
 /**
- * A node is its wings, opened in the order that {@linkcode startNode} shows. Each wing's mod.ts opens the features in it.
- * later_subsystems.ts has the calls against that order. cluster_gossip.ts passes what gossip hears to the wings, and cluster_effects.ts what
- * the cluster's core decides. conditions/ finds out whether the node can do its work.
+ * Assembles a node from its subsystems, which {@linkcode startNode} opens in order. Each subsystem's mod.ts
+ * opens its features. later_subsystems.ts holds the calls to subsystems that open later. cluster_gossip.ts
+ * passes gossip to the subsystems, and cluster_effects.ts executes the decisions of the cluster core.
+ * conditions/ detects whether the node can do its work.
  */
 
 import type { Ballast } from "../../runtime/ballast.ts";
@@ -45,14 +46,14 @@ import { AgentMetrics } from "./metrics.ts";
 import type { RuntimeProcesses } from "../../runtime/container/runtime_processes.ts";
 import { NodeConditions } from "./conditions/mod.ts";
 
-/** What a node needs from its machine. agent.ts passes the real ones, tests pass fakes. */
+/** The machine-level dependencies of a node. agent.ts passes the real ones, and tests pass fakes. */
 export interface NodeOptions {
   engine: ContainerEngine;
   /** Result of the check whether the engine can start containers. */
   runtimeCheck: Readonly<Pick<RuntimeCheck, "failure" | "hasResult">>;
   processes: RuntimeProcesses;
   images: Images;
-  /** Ends workloads whose volumes have lost their lease. */
+  /** Kills workloads whose volumes have lost their lease. */
   fence: Fence;
   /** Data path of mirrored volumes. */
   blocks: BlockStore;
@@ -74,10 +75,13 @@ export interface NodeOptions {
     | "setPrivateNetworks"
     | "virtualNetwork"
   >;
-  /** Absent for nodes that share one network, as in one process. */
+  /**
+   * Tunnel for container traffic between nodes. Absent if the nodes share one network, for example when they
+   * run in one process.
+   */
   tunnel?: Tunnel;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
-  /** Disk space for the time when the disk is full. */
+  /** Reserved disk space that is released when the disk is full. */
   ballast: Pick<Ballast, "isFull" | "makeSpace" | "freeSpaceForWorkloads" | "requireSpace">;
   identity: RotatableIdentity;
   keys: NodeKeys;
@@ -85,17 +89,17 @@ export interface NodeOptions {
   /** Token that API clients must send; undefined if the API requires no authentication. */
   token: string | undefined;
   version: string;
-  /** Clock for schedules, certificates and offsite backups, milliseconds since the epoch. */
+  /** Clock for schedules, certificates and offsite backups. Returns milliseconds since the epoch. */
   scheduleClock: () => number;
-  /** Network access for the check of domains. */
+  /** Network access for checking that domains point to the cluster. */
   domainNetwork: DomainNetwork;
   /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
   onReload: (listener: () => void) => () => void;
   /** Stops the agent, for example after `hypercore leave`. */
   stop: () => void;
-  /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
+  /** Restarts the agent and its workloads. Called when the node gets a new subnet. */
   restart: () => void;
-  /** Ends the agent at once, because its machine is a clone. */
+  /** Exits the agent immediately. Called when the machine turns out to be a clone of another node. */
   crash: () => void;
   log: Log;
 }
@@ -108,16 +112,18 @@ export interface RunningNode extends AsyncDisposable {
   readonly network: PeerNetwork;
   readonly records: RecordStore;
   readonly subnets: Subnets;
-  /** All features, in the order of their opening. */
+  /** All features of the node, in the order in which they were opened. */
   readonly features: readonly Feature[];
   /** Returns the last known IP addresses of the other members. */
   knownHosts(): string[];
   /**
-   * Prepares the shutdown of the machine: moves the workloads that can run elsewhere, and stops the processes of the others. The next
-   * agent starts these again. Never throws.
+   * Prepares for a machine shutdown: moves the workloads that can run elsewhere, and stops the processes of
+   * the others. The next agent process restarts the stopped ones. Never throws.
    */
   shutDown(): Promise<void>;
-  /** Like {@linkcode shutDown}, but moves none. */
+  /**
+   * Stops the processes of all workloads like {@linkcode shutDown}, but without moving any to other nodes.
+   */
   endWorkloads(): Promise<void>;
 }
 
@@ -153,7 +159,8 @@ export async function startNode(
   networks.claimSubnet = later.claimSubnet;
   const makeSpace = () => ballast.makeSpace("routine");
 
-  // 1. This machine. Its workloads run before the cluster is there, but those in private networks start only in step 5.
+  // 1. Open the local subsystems. Workloads run before the node joins the cluster, except those in private
+  //    networks, which start in step 5.
   const localTrust = await openLocalTrust(node, { ...machine, later });
   const disk = await openLocalStorage(node, { ...machine, later });
   const ports = openHostPorts(node, { proxy, networks, later });
@@ -166,7 +173,7 @@ export async function startNode(
   const discovery = later.opened.discovery = await openPrivateNetworks(node, { ...machine, manager });
   resumeTrust(node, { localTrust, proofs, manager, later });
 
-  // 2. Membership, the records and what they hold, and gossip.
+  // 2. Open the membership, the replicated records with the state stored in them, and gossip.
   const endWorkloads = () => manager.shutDown();
   const member = await openMember(node, { ...machine, signatures, workloadSecrets, makeSpace, endWorkloads });
   const isAlone = member.members.enrolled.isAlone(nodeId);
@@ -175,7 +182,8 @@ export async function startNode(
   const stored = await openStorageRecords(node, { member, makeSpace, later });
   const cluster = await openGossip(node, { ...machine, member, addresses, manager, desired, stored });
 
-  // 3. The wings that need the cluster, from the bottom up. Nothing is awaited: no timer may fire before step 4 has connected them.
+  // 3. Open the subsystems that need the cluster, in dependency order. Nothing is awaited here, because no
+  //    timer may fire before step 4 has connected them.
   const trust = openTrust(node, { cluster, manager, localTrust, proofs });
   const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery, addresses, later });
   const local = { ...machine, localTrust, disk, manager };
@@ -216,7 +224,7 @@ export async function startNode(
   const tokens = openAccess(node, { cluster, audit });
   later.opened.subsystems = { cluster, network, storage, scheduling, operations };
 
-  // 4. Connect the wings with the cluster, and join it.
+  // 4. Connect the subsystems to the cluster, and join it.
   servePeers(node, { cluster, audit });
   connectGossip(node, { cluster, manager, trust, network, storage, scheduling, addresses, audit, stop });
   const enrolledBy = machine.keys.enrolment?.address;
@@ -242,7 +250,7 @@ export async function startNode(
   later.opened.api = api;
   const { apiAddress, httpAddress } = stack.use(await api);
   later.endStart();
-  // First of all at the end, while this node still serves.
+  // On disposal, resign from the ingress role first, while this node can still serve.
   stack.defer(() => network.entry.resign());
 
   const owned = stack.move();
@@ -258,7 +266,8 @@ export async function startNode(
     endWorkloads,
     async shutDown() {
       cluster.events.emit(config.nodeName, { case: "member", value: SHUTDOWN_EVENT }, { isShared: true });
-      // Awaited last, so that a slow disk does not delay the hand-over.
+      // Record the shutdown now but await the write last, so that a slow disk does not delay moving the
+      // workloads.
       const noted = scheduling.failback.noteShutdown();
       await network.entry.resign();
       await scheduling.moves.handOver();
@@ -270,7 +279,7 @@ export async function startNode(
   };
 }
 
-/** Throws the reason if this node cannot accept workloads. */
+/** Throws an error with the reason if this node cannot accept workloads. */
 async function requireReady({ runtimeCheck, engine }: NodeOptions, addresses: NodeAddresses): Promise<void> {
   addresses.assertPresent();
   if (!runtimeCheck.hasResult) {

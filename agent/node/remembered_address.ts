@@ -4,7 +4,10 @@ import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { InterfaceAddress } from "../../gossip/mod.ts";
 
-/** File in the data directory with the address at which a join has shown the node to be reachable, and its interface. */
+/**
+ * File in the data directory that stores the address, with its interface, at which a member reached this node
+ * during a join.
+ */
 const ADDRESS_FILE = "node-address.json";
 
 /** Returns the stored address; undefined if there is none, or the file is damaged. */

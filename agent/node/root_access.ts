@@ -40,14 +40,17 @@ export { type IdMaps, mountAtPrivatePath } from "../../runtime/userns/private_mo
 export { packFiles, volumeSize } from "../../runtime/volumes/file_tools.ts";
 
 /**
- * What root on a node can do without its agent: look at any folder, begin and end covered folders, and change the allowlist as `node allow` does. The
- * permissions of files decide that, and no call of the API takes part.
+ * Operations that root can perform on a node without the agent: inspecting any directory, creating and
+ * removing managed directories, and changing the allowlist as `node allow` does. They are authorized by file
+ * permissions alone, and do not use the API.
  */
 export class RootAccess {
-  /** All entries that its methods take and return are those of paths, and count only for `application`. */
+  /**
+   * The allowlist entries that the methods take and return are path entries, and apply only to `application`.
+   */
   constructor(private readonly dataDir: string, private readonly application: string) {}
 
-  /** Returns a path without symbolic links; undefined if the agent would not follow them. */
+  /** Resolves the symbolic links in a path. Returns undefined if the agent would refuse to follow them. */
   realPath(path: string): Promise<string | undefined> {
     return follow(path, this.#paths()).then(({ path }) => path, (error) => {
       if (error instanceof RuntimeError) return undefined;
@@ -56,9 +59,10 @@ export class RootAccess {
   }
 
   /**
-   * Returns the entry that the allowlist lacks for a mount; undefined if it lacks none. Also undefined for what takes more than a
-   * question: a path behind a workload's link, and one with the cluster's keys. With `allowsSetuid`, a path without links that
-   * is written also needs to be free of the setuid filter.
+   * Returns the allowlist entry that a mount still needs, or undefined if it needs none. Also returns
+   * undefined if a confirmation prompt is not enough to allow the path: it goes through a link that a
+   * workload controls, or contains the cluster's keys. With `allowsSetuid`, a writable path without links
+   * also needs an exemption from the setuid filter.
    */
   async missingEntry(
     mount: Pick<Mount, "source" | "readOnly"> & { createSource?: boolean; allowsSetuid?: boolean },
@@ -78,7 +82,10 @@ export class RootAccess {
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
   }
 
-  /** Reports whether this node gives all workloads an access to a path without symbolic links. */
+  /**
+   * Returns whether this node grants all workloads the `wanted` access. The path must not contain symbolic
+   * links.
+   */
   isOpenToAll(wanted: AllowedPath): boolean {
     return allowedDirectory(wanted, new Allowlist({ dataDir: this.dataDir }).recordedPaths()) !== undefined;
   }
@@ -93,7 +100,10 @@ export class RootAccess {
     return this.#paths().filter(({ access }) => access !== "ro");
   }
 
-  /** Creates a folder with its parents, durably, unless something is at its path. Throws for a symbolic link on the way. */
+  /**
+   * Durably creates a directory and its parents, unless the path already exists. Throws if the path goes
+   * through a symbolic link.
+   */
   async createPath(path: string): Promise<void> {
     using root = openWithoutLinks("/");
     using _created = root.openOrCreate(path.slice(1));
@@ -102,8 +112,9 @@ export class RootAccess {
   }
 
   /**
-   * Adds entries as the user has seen them: a link that has appeared in their paths since then is not followed. Returns a function that
-   * restores the application's earlier entries for these paths.
+   * Adds allowlist entries exactly as they were shown to the user, without following links that have since
+   * appeared in their paths. Returns a function that restores the application's previous entries for these
+   * paths.
    */
   async allow(shown: readonly string[]): Promise<() => Promise<void>> {
     const entries = shown.map((each) => parseAllowance(entryFor(this.application, each)));
@@ -117,22 +128,25 @@ export class RootAccess {
     };
   }
 
-  /** Returns a path at, in or around a folder that all workloads may mount, and whether a flag of the agent allows it. */
+  /**
+   * Returns a path that all workloads may mount and that equals, contains or lies inside `directory`, if
+   * there is one. `isFlag` tells whether a command-line flag of the agent allows the path.
+   */
   openPathAt(directory: string): { path: string; isFlag: boolean } | undefined {
     const { stored, flags } = this.#allowlist.list();
     const entry = [...stored, ...flags].find((each) => opensDirectory(each, directory));
     return entry === undefined ? undefined : { path: subjectOf(entry), isFlag: flags.includes(entry) };
   }
 
-  /** Keeps a project's folder from being allowed to all workloads. */
+  /** Marks a directory as a project directory, so that it cannot be allowed for all workloads. */
   async addProject(directory: string): Promise<void> {
     const entry = parseAllowance(projectEntry(directory));
     if (!this.#allowlist.list().stored.map(subjectOf).includes(entry)) await this.#allowlist.add([entry]);
   }
 
   /**
-   * Adds paths that services mount for writing to the {@linkcode WriteHistory}, which then recognizes them after a renaming too. Ignores
-   * paths that this node does not provide.
+   * Adds paths that services mount writable to the {@linkcode WriteHistory}, which recognizes them even after
+   * a rename. Ignores paths that are neither writable by the allowlist nor in a managed directory.
    */
   async recordWritable(paths: readonly string[]): Promise<void> {
     const provided = [
@@ -149,19 +163,25 @@ export class RootAccess {
     return new DeclaredPaths(this.dataDir, this.application);
   }
 
-  /** The file systems on which the host paths of all applications have been on this node. */
+  /** The record of which file systems held the host paths of all applications on this node. */
   get sourceDisks(): SourceDisks {
     return new SourceDisks(this.dataDir);
   }
 
-  /** Returns the application's covered folders on this node, also those that wait for a deployment. */
+  /**
+   * Returns the application's managed directories on this node, including those that still await a
+   * deployment.
+   */
   async managedDirectories(): Promise<ManagedDirectory[]> {
     return (await this.#managedDirectories.list()).filter(({ application }) =>
       application === this.application
     );
   }
 
-  /** Returns the paths of the application's covered folders that no longer lead to their mounts, and where those are. */
+  /**
+   * Returns the application's managed directories whose path no longer leads to their mount, each with the
+   * mount's current location.
+   */
   async strayPaths(): Promise<{ path: string; mountPath: string }[]> {
     return (await this.managedDirectories()).flatMap((managed) => {
       if (!managed.isTaken) return [];
@@ -184,8 +204,9 @@ export class RootAccess {
   }
 
   /**
-   * Creates a folder that only root can enter, with the files that `write` puts into a draft in the data directory. No workload that may write
-   * around the folder can redirect that. Throws `AlreadyExists`, or `precondition` if a workload may have made a link in its path.
+   * Creates a directory that only root can access, and fills it with the files that `write` puts into a
+   * staging directory. A workload with write access to a parent directory cannot redirect the writes. Throws
+   * `AlreadyExists`, or `precondition` if a workload may have created a link in the path.
    */
   async createDirectory(path: string, write: (draft: string) => Promise<void>): Promise<void> {
     const outer = await this.realPath(dirname(path));
@@ -210,7 +231,7 @@ export class RootAccess {
     }
   }
 
-  /** Opens the copy that makes a plain folder or file of a volume. */
+  /** Opens a copy operation that converts a volume into a plain directory or file at `destination`. */
   async plainCopy(destination: Destination): Promise<PlainCopy> {
     await new WriteHistory(this.dataDir).add([{
       path: destination.path,
@@ -225,12 +246,15 @@ export class RootAccess {
     return findOldDirectories(this.application, { store: this.#managedDirectories, convertedPaths });
   }
 
-  /** Ends a covered folder, so that its path is gone. See {@linkcode ManagedDirectoryTransitions.end}. */
+  /** Stops managing a directory and removes its path. See {@linkcode ManagedDirectoryTransitions.end}. */
   endManagedDirectory(path: string): Promise<void> {
     return this.#end([path], "nothing");
   }
 
-  /** Ends these covered folders, by default all, and gives their paths back to the originals. Can be repeated. */
+  /**
+   * Stops managing the directories at `paths`, by default all of the application's, and restores the old
+   * directories at those paths. Idempotent.
+   */
   putOldDirectoriesBack(paths?: readonly string[]): Promise<void> {
     return this.#end(paths, "original");
   }

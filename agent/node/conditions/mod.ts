@@ -1,7 +1,8 @@
 /**
- * Whether this node can do its work. probes.ts tests its disk, runtime, proxy and link, and prober.ts decides when one of them fails. The
- * cluster's core publishes that as a condition, and unserved_workloads.ts gives up what it keeps from serving.
- * See docs/explanations/failover.md.
+ * Node conditions: detects whether this node can do its work. probes.ts tests the disk, container runtime,
+ * proxy and network link, and prober.ts decides when one of them has failed. The cluster core publishes the
+ * failure as a condition, and unserved_workloads.ts evicts the affected workloads. See
+ * docs/explanations/failover.md.
  */
 
 import { isDeepStrictEqual } from "node:util";
@@ -30,7 +31,7 @@ export interface NodeConditionsOptions extends UnservedWorkloadsOptions {
   proxy: { readonly failure?: string };
 }
 
-/** Probes this node from its start until disposal, and acts on the results. */
+/** Runs this node's health probes from `start` until disposal, and acts on the results. */
 export class NodeConditions implements Feature {
   readonly #node: NodeContext;
   readonly #options: NodeConditionsOptions;
@@ -57,7 +58,7 @@ export class NodeConditions implements Feature {
     this.#running = this.#run();
   }
 
-  /** Does not wait for probes, which may hang. */
+  /** Stops probing. Does not wait for running probes, because they may hang. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#running;
@@ -93,7 +94,8 @@ export class NodeConditions implements Feature {
       inDoubt: parts(({ isInDoubt }) => isInDoubt),
     };
     if (isDeepStrictEqual(results, before)) return;
-    // TCP may wait for minutes before it repeats what the link has dropped.
+    // Reconnect once the link has recovered, because TCP may wait minutes before it retransmits the dropped
+    // packets.
     if (core.hasBadLink && !results.failed.includes("network")) {
       network.reconnect("this node's network connection was dropping large packets");
     }

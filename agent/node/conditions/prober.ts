@@ -1,44 +1,59 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CONDITION_FAILURE_MS, CONDITION_PROBE_MS } from "../../cluster/state/core/limits.ts";
 
-/** Interval at which {@linkcode Prober.tick} must be called, milliseconds. Time is counted in ticks, so a stall of the agent is none. */
+/**
+ * Interval at which {@linkcode Prober.tick} must be called, in milliseconds. Time is counted in ticks, so a
+ * pause of the agent does not count against a probe.
+ */
 export const TICK_MS = 1_000;
-/** Times without a pass after which a part is in doubt, is restarted, and fails; milliseconds. */
+/**
+ * How long a probe can go without passing before its component is suspect, is restarted, and counts as
+ * failed, in milliseconds.
+ */
 const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, CONDITION_FAILURE_MS];
-/** Longest interval with which nodes that all get the same trouble doubt themselves before any reports a condition, milliseconds. */
+/**
+ * Maximum probe interval in milliseconds. If all nodes get the same problem at once, this interval ensures
+ * that each suspects its own component before any of them reports a condition.
+ */
 export const MAX_PROBE_MS = FAILURE_MS - DOUBT_MS - TICK_MS;
-/** Factor by which a part that is merely slow gets more time. */
+/** Factor by which the timeouts are extended for a component that is slow but still working. */
 const SLOW_FACTOR = 4;
 
-/** A test of one part of a node. */
+/** A health check of one component of a node, such as its disk. */
 export interface Probe {
-  /** Its interval while it passes, milliseconds; {@linkcode CONDITION_PROBE_MS} by default. One that fails is repeated at each tick. */
+  /**
+   * Interval between runs while the probe passes, in milliseconds. Defaults to {@linkcode
+   * CONDITION_PROBE_MS}. A failing probe is retried at every tick.
+   */
   intervalMs?: number;
-  /** Resolves if the part works, and throws if it does not. It may take any time. */
+  /** Resolves if the component works, and throws if it does not. May take arbitrarily long. */
   run(): Promise<unknown>;
-  /** Reports whether the part shows signs of work while its answer is late. That is assumed by default. */
+  /**
+   * Returns whether the component shows activity although its answer is late. Without this method, the
+   * component is assumed to be busy.
+   */
   isBusy?(): Promise<boolean>;
-  /** Restarts the helper that does the part's work. */
+  /** Restarts the component's helper process. */
   restart?(): void;
 }
 
-/** The time since a probe has begun that has not passed yet. */
+/** State of a probe that has started but not passed yet, including the elapsed time. */
 interface Wait {
   totalMs: number;
-  /** Like `totalMs`, but time in which the part was busy counts less. */
+  /** Elapsed time in milliseconds, where time in which the component was busy counts less. */
   weightedMs: number;
-  /** Why the latest attempt has failed. */
+  /** Error message of the latest failed attempt. */
   error?: string;
   hasRestarted?: boolean;
 }
 
-/** Repeats a probe, one attempt at a time, and tells a part that fails from one that is slow. */
+/** Runs a probe repeatedly, one attempt at a time, and distinguishes a failed component from a slow one. */
 export class Prober {
   readonly #probe: Probe;
   readonly #intervalMs: number;
   #wait: Wait | undefined;
   #isRunning = false;
-  /** Whether the latest pass has ended a failure. */
+  /** Whether the latest successful attempt ended a failure. */
   #hasJustRecovered = false;
   #untilDueMs: number;
 
@@ -47,19 +62,22 @@ export class Prober {
     this.#untilDueMs = this.#intervalMs = probe.intervalMs ?? CONDITION_PROBE_MS;
   }
 
-  /** Whether the part fails, may turn out to, or has just recovered. Nodes that shared its trouble then get time to recover too. */
+  /**
+   * Whether the component has failed, is suspected of failing, or has just recovered. The last case gives
+   * other nodes with the same problem time to recover too.
+   */
   get isInDoubt(): boolean {
     return this.#hasJustRecovered || (this.#wait?.totalMs ?? 0) >= DOUBT_MS;
   }
 
-  /** Why the part fails; undefined if it does not. */
+  /** Why the component has failed, or undefined if it has not. */
   get failure(): string | undefined {
     const { totalMs = 0, weightedMs = 0, error } = this.#wait ?? {};
     if (error !== undefined) return totalMs >= FAILURE_MS ? error : undefined;
     return weightedMs >= FAILURE_MS ? "it does not respond" : undefined;
   }
 
-  /** Counts the time, and begins an attempt if one is due. Does not wait for it. */
+  /** Advances time by one tick, and starts an attempt if one is due. Does not wait for the attempt. */
   async tick(): Promise<void> {
     this.#untilDueMs -= TICK_MS;
     if (this.#wait !== undefined) await this.#count(this.#wait);

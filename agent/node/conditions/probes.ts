@@ -4,14 +4,20 @@ import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 import type { HostPort } from "../../config.ts";
 import { MAX_PROBE_MS, type Probe } from "./prober.ts";
 
-/** Name of the file in the data directory that the probe of the disk overwrites. */
+/** Name of the file in the data directory that the disk probe overwrites. */
 const PROBE_FILE = "disk-probe";
-/** ENOMEM, ENFILE and EMFILE, which say nothing about a disk. */
+/** Matches ENOMEM, ENFILE and EMFILE, which do not indicate a disk failure. */
 const OUT_OF_RESOURCES = /os error (12|23|24)\b/;
-/** Time within which an echo is prompt, milliseconds. A full-sized one has several times as long, so a congested link is not a bad one. */
+/**
+ * Timeout for a prompt echo reply, in milliseconds. A full-sized message gets several times as long, so that
+ * a congested link is not mistaken for a broken one.
+ */
 const PROMPT_MS = 2_000;
 
-/** Writes a byte to the disk. It does so in place, so that it need not wait for the file system's journal. A full disk passes. */
+/**
+ * Returns a probe that writes one byte to the disk. It overwrites the byte in place, to avoid waiting for the
+ * file system's journal. A full disk passes the probe.
+ */
 export function diskProbe(dataDir: string): Probe {
   return {
     async run() {
@@ -26,14 +32,17 @@ export function diskProbe(dataDir: string): Probe {
   };
 }
 
-/** Calls containerd, and restarts it if it hangs. Also fails while `check` has found that runc starts no container. */
+/**
+ * Returns a probe that pings containerd, and restarts containerd if it hangs. The probe also fails while
+ * `check` reports that runc cannot start containers.
+ */
 export function runtimeProbe(
   processes: RuntimeProcesses,
   check: { readonly failure: string | undefined },
 ): Probe {
   let hasAnswered = false;
   return {
-    // Waking an idle containerd costs more than all other probes together.
+    // Probe as rarely as possible: waking an idle containerd costs more than all other probes together.
     intervalMs: MAX_PROBE_MS,
     async run() {
       hasAnswered = false;
@@ -48,7 +57,7 @@ export function runtimeProbe(
   };
 }
 
-/** Fails while the proxy's process cannot be replaced. */
+/** Returns a probe that fails while the proxy process cannot be restarted. */
 export function proxyProbe(proxy: { readonly failure?: string }): Probe {
   return {
     run: () => proxy.failure === undefined ? Promise.resolve() : Promise.reject(new Error(proxy.failure)),
@@ -56,8 +65,9 @@ export function proxyProbe(proxy: { readonly failure?: string }): Probe {
 }
 
 /**
- * Exchanges a full-sized message with the first of a few `peers`, or else with any. Fails only if one of them returns a small message
- * promptly meanwhile, because a peer that is slow or gone says nothing about this node's link.
+ * Returns a probe that detects a link which drops large packets. It exchanges a full-sized message with the
+ * first of `peers`, or failing that, with any of them. It fails only if a peer promptly echoes a small
+ * message at the same time, because a slow or dead peer says nothing about this node's link.
  */
 export function networkProbe(peers: () => HostPort[], signal: AbortSignal, echo = echoes): Probe {
   const anyEchoes = (addresses: HostPort[], sizes: readonly number[], timeoutMs?: number) =>

@@ -7,8 +7,9 @@ const UNSEEN_EXIT = create(StallSchema, {
 });
 
 /**
- * Marks the workloads as stalled whose end the runtime has failed to report, and clears that once it has. So reports are right
- * before the node has a condition, and also if a restart of the runtime averts one.
+ * Marks a workload as stalled if its process has exited but the container runtime has not reported the exit.
+ * Clears the mark once the runtime has. This keeps the workload's status accurate before the node reports a
+ * condition, or if a runtime restart prevents the condition.
  */
 export async function markUnseenExits(
   { manager, processes }: Pick<UnservedWorkloadsOptions, "manager" | "processes">,

@@ -6,7 +6,10 @@ import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 
-/** Time for which a replaced workload can finish its requests, before it is killed without the runtime; milliseconds. */
+/**
+ * How long a replaced workload may finish its requests before it is killed directly, bypassing the container
+ * runtime, in milliseconds.
+ */
 const KILL_AFTER_MS = 10_000;
 const OUTDATED = "its node's copy of a volume may lack the latest writes, and is being compared";
 
@@ -16,18 +19,19 @@ export interface UnservedWorkloadsOptions {
   apps: ServiceGroups;
 }
 
-/** What keeps a node from serving. */
+/** The faults that prevent a node from serving workloads. */
 export interface Faults {
   conditions: readonly Condition[];
-  /** Names of its mirrored volumes that it fails to serve. */
+  /** Names of the mirrored volumes that the node cannot serve. */
   failedVolumes: readonly string[];
-  /** Names of those that it could serve only after a comparison with a mirror. */
+  /** Names of the volumes that the node must compare with a mirror before it can serve them. */
   outdatedVolumes: readonly string[];
 }
 
 /**
- * Gives up the workloads that this node's faults keep from serving, and takes them back when these end. To give up is only to say so in
- * the node's state, which needs neither disk nor runtime. A workload is ended only once another node has taken it over.
+ * Marks workloads as evicted while this node's faults prevent them from serving, and clears the mark when the
+ * faults end. The mark only changes the node's gossiped state, so it needs neither the disk nor the container
+ * runtime. A workload is stopped only after another node has taken it over.
  */
 export class UnservedWorkloads {
   readonly #options: UnservedWorkloadsOptions;
@@ -42,7 +46,7 @@ export class UnservedWorkloads {
   /** Updates {@linkcode Workload.givenUp} of all workloads. Call it about once a second. */
   async review(faults: Faults): Promise<void> {
     const { manager, apps } = this.#options;
-    // Other nodes take a node with a bad link for failed.
+    // Ignore the network condition: other nodes already treat a node with a bad link as failed.
     const conditions = faults.conditions.filter((each) => each !== "network");
     const count = conditions.length + faults.failedVolumes.length + faults.outdatedVolumes.length;
     if (count === 0 && !this.#hasEvicted) return;
@@ -56,7 +60,10 @@ export class UnservedWorkloads {
     this.#hasEvicted = workloads.some(({ givenUp }) => givenUp !== undefined);
   }
 
-  /** Workloads that share volumes can only leave together. */
+  /**
+   * Updates the eviction marks of a group of workloads. They share volumes, so they can only be evicted
+   * together.
+   */
   async #reviewGroup(group: readonly Workload[], faults: Faults): Promise<void> {
     const { processes } = this.#options;
     const { conditions } = faults;
@@ -79,7 +86,10 @@ export class UnservedWorkloads {
     return decideFailover(workload.record.request, facts).failsOver;
   }
 
-  /** A stop needs the disk and the runtime. Without them, the container is left for later, but its processes are not. */
+  /**
+   * Kills the processes of a stopping workload after a grace period if the node is faulty. A normal stop
+   * needs the disk and the container runtime, so the container itself is removed later.
+   */
   async #enforceStop(workload: Workload, conditions: readonly Condition[]): Promise<void> {
     const { givenUp, spec } = workload;
     if (givenUp === undefined ? conditions.length === 0 : givenUp.hasEnded) return;
@@ -90,18 +100,19 @@ export class UnservedWorkloads {
   }
 }
 
-/** Reports whether faults keep a workload from serving, although its process may exist. */
+/** Returns whether the faults prevent a workload from serving, even if its process still exists. */
 function isAffected(
   { phase, spec, health, record }: Workload,
   { conditions, failedVolumes }: Faults,
 ): boolean {
   const volumes = volumeNames(spec.mounts);
   if (volumes.some((name) => failedVolumes.includes(name))) return true;
-  // Its own files are on that disk. Volumes may be on another one, and report their failure themselves.
+  // A healthy read-only workload survives a failure of the data disk. Volumes may be on another disk, and
+  // report their failures separately.
   const needsNoDisk = spec.security?.isReadOnly && health?.status === "healthy";
   if (conditions.includes("disk") && volumes.length === 0 && !needsNoDisk) return true;
   const needsStart = phase !== "running" || (health?.status === "unhealthy" && spec.health.restarts);
-  // Until a move has ended, its source decides where the workload runs.
+  // Exclude a workload that is being moved here: until the move ends, the source node decides where it runs.
   return conditions.length > 0 && needsStart && record.takenFrom === undefined;
 }
 
