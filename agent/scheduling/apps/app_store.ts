@@ -44,7 +44,7 @@ import type { Origin } from "./core/apps_core.ts";
 import type { InheritedNames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
-import type { Garbage, Holdings, QuotaSpace, RevisionSummary } from "./core/retention.ts";
+import type { Garbage, QuotaSpace, RevisionSummary, StoredRevisions } from "./core/retention.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { slotId } from "../../../runtime/volumes/generated_names.ts";
 import { applicationIdOf, desiredReplicas } from "./core/situation.ts";
@@ -751,7 +751,7 @@ export class AppStore
    * Returns the stored revisions and file contents of an application, for garbage collection. Returns
    * undefined while this node cannot read the desired or the serving revision.
    */
-  holdings(name: string): Holdings | undefined {
+  holdings(name: string): StoredRevisions | undefined {
     const revisions = this.summaries(name);
     const desired = this.record(name)?.revision ?? "";
     const { serving = "", failures = [] } = (desired === "" ? undefined : this.rollout(name)?.value) ?? {};

@@ -45,8 +45,8 @@ import {
 import { desiredReplicas, type Situation } from "./core/situation.ts";
 import {
   ailingPrimary,
+  blockingReplicas,
   followsDirectories,
-  inTheWay,
   replicaRequest,
   shareFiles,
 } from "./core/start_plan.ts";
@@ -91,7 +91,7 @@ interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
  * The replicas that a rollout would start and replace. `ending` lists the `replaced` instances that stop, and
  * so free their capacity, before the rollout succeeds.
  */
-interface Turnover {
+interface RolloutChanges {
   starts: Start[];
   replaced: ListedInstance[];
   ending: ListedInstance[];
@@ -259,7 +259,10 @@ export class Preflight {
     if (problem !== undefined) throw refusal(action, "precondition", problem);
   }
 
-  async #turnover(application: string, { key, value, action, left, signal }: Subject): Promise<Turnover> {
+  async #turnover(
+    application: string,
+    { key, value, action, left, signal }: Subject,
+  ): Promise<RolloutChanges> {
     const { store, core, placer, view } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
     const instances = core.replicas(application);
@@ -281,7 +284,7 @@ export class Preflight {
       const lanes = laneCount(service.name, [served, value]);
       const pace = paceOf(service, { lanes });
       for (
-        const instance of inTheWay(replica, {
+        const instance of blockingReplicas(replica, {
           application,
           others: replaced,
           templates,
@@ -343,7 +346,10 @@ export class Preflight {
   }
 
   /** Returns the replaced replicas whose capacity the nodes still count as used. */
-  #predecessors(application: string, { replaced, ending, usedMib }: Turnover & Measured): Predecessor[] {
+  #predecessors(
+    application: string,
+    { replaced, ending, usedMib }: RolloutChanges & Measured,
+  ): Predecessor[] {
     const { store } = this.#options;
     const releases = store.revisions(application).flatMap(({ value }) => value.services);
     return replaced.filter((instance) => !ending.includes(instance)).flatMap(({ nodeId, workload }) => {
@@ -368,7 +374,7 @@ export class Preflight {
    */
   async #survey(
     nodeId: string,
-    options: Turnover & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
+    options: RolloutChanges & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
   ): Promise<
     {
       capacity?: FreeCapacity;
@@ -430,7 +436,7 @@ export class Preflight {
 
   #ask(
     nodeId: string,
-    { requests, replaced, ending, yielding, signal }: Turnover & {
+    { requests, replaced, ending, yielding, signal }: RolloutChanges & {
       requests: VmSpawnRequest[];
       signal?: AbortSignal;
     },

@@ -76,7 +76,7 @@ export async function* followRollout(
   following: Following,
 ): AsyncGenerator<RolloutMessage> {
   const { sources, starts, signal } = following;
-  const checkPatience = patienceFor(name, { ...following, revision });
+  const checkPatience = readyTimeoutCheck(name, { ...following, revision });
   const { store, watcher, protections } = sources;
   yield { event: { case: "plan", value: plan } };
   yield* starts ?? [];
@@ -107,7 +107,7 @@ export async function* followRollout(
  * Returns a function to call repeatedly, which throws once the revision's replicas have had
  * `Merge.wait_seconds` to become ready. It adds up the time between calls.
  */
-function patienceFor(
+function readyTimeoutCheck(
   name: string,
   { sources: { core, store }, merge, revision }: Following & { revision: string },
 ): () => void {

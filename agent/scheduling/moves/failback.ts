@@ -12,7 +12,7 @@ import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts"
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { GroupOfHome, Home } from "../../storage/volumes/home_node_records.ts";
 import type { LocalNode } from "../placement/local_node.ts";
-import { afterFailedMove, awaitedBy, observed, waitMs, type Whereabouts } from "./core/failback.ts";
+import { afterFailedMove, awaitedBy, type GroupObservation, observed, waitMs } from "./core/failback.ts";
 import { type IdleTakeoverOptions, takeIdleVolumes } from "./idle_takeovers.ts";
 import { type GroupLookup, HomeGroups } from "./core/home_groups.ts";
 import { changeOf, type HomeServiceOptions } from "./home_service.ts";
@@ -191,7 +191,7 @@ export class Failback implements AsyncDisposable {
     return this.#returns.values().filter(({ move }) => move !== undefined).toArray().length;
   }
 
-  #whereabouts({ home, group }: GroupOfHome, { volumes, replicas }: Away): Whereabouts {
+  #whereabouts({ home, group }: GroupOfHome, { volumes, replicas }: Away): GroupObservation {
     const { nodeId, core, local, volumeRecords: { homes } } = this.#options;
     const unreachable = core.unreachable(volumes.map(({ holder }) => holder));
     return {

@@ -16,7 +16,7 @@ import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { Placer } from "../placement/placer.ts";
-import { nextRescue, type Rescue, type Stranding, TAKE_BACK_MS } from "./core/stranded.ts";
+import { nextRecoveryStep, type RecoveryStep, type StrandedState, TAKE_BACK_MS } from "./core/stranded.ts";
 
 /** Interval of the search for stranded workloads, milliseconds. */
 const POLL_MS = 1_000;
@@ -120,7 +120,7 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   /** Takes the next step for a workload, and returns it. */
-  async #rescue(workload: Workload, known: { sinceMs: number }): Promise<Rescue> {
+  async #rescue(workload: Workload, known: { sinceMs: number }): Promise<RecoveryStep> {
     const { nodeId, manager, takeovers, placer, local, log } = this.#options;
     const { id, record: { request, generation, createdAtMs, restarts } } = workload;
     let volumes = takeovers.heldElsewhere(request);
@@ -135,7 +135,7 @@ export class StrandedWorkloads implements AsyncDisposable {
     if (!this.#isStranded(workload)) return "wait";
     const { successor, group } = this.#progressOn(holder, workload);
     if (state === "answers" && successor === "starting") known.sinceMs = performance.now();
-    const step = nextRescue({
+    const step = nextRecoveryStep({
       holder: state,
       successor,
       group,
@@ -167,7 +167,7 @@ export class StrandedWorkloads implements AsyncDisposable {
     return step;
   }
 
-  async #stateOf(primary: string, workload: Workload): Promise<Stranding["holder"]> {
+  async #stateOf(primary: string, workload: Workload): Promise<StrandedState["holder"]> {
     const failure = this.#failures.get(workload);
     const hasJustFailed = failure?.nodeId === primary && performance.now() - failure.atMs < TAKE_BACK_MS;
     if (hasJustFailed && this.#isUnreachable(primary)) return "failed";
@@ -176,7 +176,7 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   /** Returns the states of the holder's instance of a workload, and of the other users of its volumes there. */
-  #progressOn(primary: string, { id, record }: Workload): Pick<Stranding, "successor" | "group"> {
+  #progressOn(primary: string, { id, record }: Workload): Pick<StrandedState, "successor" | "group"> {
     const { core, apps } = this.#options;
     const key = groupKey(id, record.request.replica, apps);
     const found = core.find(id);

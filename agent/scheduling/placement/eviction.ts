@@ -12,8 +12,8 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { StopOptions } from "../../workloads/stopper.ts";
 import {
   awaitRoute,
-  Departures,
   type Dialogue,
+  DuplicateStopGuard,
   GOSSIP_MARGIN_MS,
   type NoAnswer,
   type Presence,
@@ -51,7 +51,7 @@ export interface Eviction extends StopOptions {
  */
 export class Evictions {
   readonly #options: EvictionsOptions;
-  readonly #departures = new Departures((id) => {
+  readonly #departures = new DuplicateStopGuard((id) => {
     const workload = this.#options.manager.find(id);
     return presenceOf(workload && workloadState(workload, ""));
   });

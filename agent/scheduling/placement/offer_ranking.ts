@@ -129,7 +129,7 @@ interface Offered {
 }
 
 /** A node's values for the ranking criteria, in order of precedence. */
-interface Standing {
+interface RankingValues {
   id: string;
   required: number;
   siblings: number;
@@ -332,7 +332,7 @@ export class OfferRanking {
   /** Returns the nodes with a valid offer, best first. */
   order(): string[] {
     const candidates = Array.from(this.#offers.values(), ({ candidate }) => candidate);
-    const turnOf = ({ id }: Standing) => this.#offers.get(id)!.turn;
+    const turnOf = ({ id }: RankingValues) => this.#offers.get(id)!.turn;
     return this.#standings(candidates, (candidate) => this.#loadOf(candidate))
       .sort((a, b) => compareStandings(a, b) || turnOf(a) - turnOf(b)).map(({ id }) => id);
   }
@@ -397,7 +397,7 @@ export class OfferRanking {
    * Returns the expected ranking values of all eligible nodes, based on gossip. Gossip does not say which
    * nodes have the image, so all count as having it.
    */
-  #expectedStandings(): Standing[] {
+  #expectedStandings(): RankingValues[] {
     const candidates = this.#fit.filter(({ id }) => !this.#refusals.has(id));
     const standings = this.#standings(
       candidates,
@@ -417,7 +417,7 @@ export class OfferRanking {
   #standings(
     candidates: readonly PlacementCandidate[],
     loadOf: (candidate: PlacementCandidate) => Load,
-  ): Standing[] {
+  ): RankingValues[] {
     const siblings = this.#options.siblings?.();
     const loads = candidates.map(loadOf);
     return this.#scores(candidates, loads).map((score, at) => {
@@ -537,7 +537,7 @@ export class OfferRanking {
 }
 
 /** Compares two nodes by the ranking criteria. Returns a negative number if `a` is better. */
-function compareStandings(a: Standing, b: Standing): number {
+function compareStandings(a: RankingValues, b: RankingValues): number {
   return b.required - a.required || a.siblings - b.siblings || b.score - a.score || a.workloads - b.workloads;
 }
 

@@ -314,7 +314,7 @@ export class Placer {
         response = await this.#start(nodeId, request, { ...options, ...round.conditions });
       } catch (error) {
         options.signal?.throwIfAborted();
-        if (round.wasCrowded(nodeId, error)) continue;
+        if (round.handleLimitRejection(nodeId, error)) continue;
         // If the node may have started the workload, do not try another node: a job must not run twice, and
         // pinned directories may already have data.
         const isOnce = request.job !== undefined || use !== undefined;

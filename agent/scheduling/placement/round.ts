@@ -191,7 +191,7 @@ export class Round {
    * Handles a start that a node rejected because it exceeded the limits in `conditions`, by ranking that node
    * again. Returns false for other errors.
    */
-  wasCrowded(nodeId: string, error: unknown): boolean {
+  handleLimitRejection(nodeId: string, error: unknown): boolean {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
     if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {

@@ -232,7 +232,7 @@ function keep(
   for (const { id } of rollout.halted) {
     if (!isDesired.has(id) && !instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
-  const stopped = partedOwners(situation, desired);
+  const stopped = separatedNetworkOwners(situation, desired);
   const unstarted = isPartial(rollout.serving)
     ? desired.map(({ id }) => id).filter((id) => !rollout.servingIds.includes(id))
     : [];
@@ -323,7 +323,10 @@ function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: 
  * Returns the ids of replicas that have failed over without a replica that joins their network namespace.
  * They must be replaced, so that their successors start on the node with the joining replica's data.
  */
-function partedOwners({ instances, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
+function separatedNetworkOwners(
+  { instances, memory, nowMs }: Situation,
+  desired: readonly DesiredReplica[],
+): string[] {
   return desired.flatMap(({ id, release }) => {
     const own = instances.get(id);
     const owner = instances.get(joinedWorkload(release.service!.template!) ?? "");

@@ -152,7 +152,7 @@ export function failureOf(situation: Situation, replica: DesiredReplica): string
   if (instance === undefined || isReady(situation, replica)) return undefined;
   const { status, restarts, health, healthReason } = instance.workload;
   if (status === "failed") return endOf(instance.workload);
-  const loneRestarts = mayNeedAnother(situation, service!.name)
+  const loneRestarts = isOtherServiceStarting(situation, service!.name)
     ? 0
     : restarts - memory.first(`alone ${id}`, restarts);
   const hasEndedAgain = status === "backing-off" && loneRestarts >= MAX_LONE_RESTARTS;
@@ -184,7 +184,7 @@ export function lossOf(situation: Situation, { id }: DesiredReplica): string | u
 }
 
 /** Reports whether another service is still starting, which can explain crashes of replicas of `service`. */
-function mayNeedAnother(situation: Situation, service: string): boolean {
+function isOtherServiceStarting(situation: Situation, service: string): boolean {
   const { target, instances, memory, nowMs, rollout } = situation;
   return desiredReplicas(target).some((replica) => {
     const { id, release } = replica;

@@ -46,7 +46,7 @@ export interface RevisionSummary extends StoredPart {
 }
 
 /** The stored revisions and contents of an application. */
-export interface Holdings {
+export interface StoredRevisions {
   /** The stored revisions, newest first. */
   revisions: readonly RevisionSummary[];
   /** The stored file contents, by record key. */
@@ -73,7 +73,7 @@ export interface Garbage {
  * - file contents that no remaining revision uses
  */
 export function garbageOf(
-  { revisions, contents, desired, serving, complete }: Holdings,
+  { revisions, contents, desired, serving, complete }: StoredRevisions,
   nowMs: number,
 ): Garbage {
   const lineage = revisions.find(({ key }) => key === desired)?.lineage;
@@ -110,7 +110,10 @@ export interface EvictionOptions {
  * still missing afterwards. Never returns the desired or the serving revision, a recent revision that may be
  * about to become the desired one, or the file contents of any of these.
  */
-export function evictionOf(holdings: Holdings, options: EvictionOptions): Garbage & { lack: QuotaSpace } {
+export function evictionOf(
+  holdings: StoredRevisions,
+  options: EvictionOptions,
+): Garbage & { lack: QuotaSpace } {
   const { revisions, contents, desired, serving, failed } = holdings;
   const { needed, nowMs } = options;
   const previous = revisions.filter(({ key, isIncidental }) =>

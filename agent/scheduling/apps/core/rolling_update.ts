@@ -80,7 +80,7 @@ export class RollingUpdate {
    * Returns the replicas that must stop before a wanted replica starts, or undefined if its service has no
    * rolling update.
    */
-  inTheWay(id: string): ListedInstance[] | undefined {
+  blockingReplicas(id: string): ListedInstance[] | undefined {
     const lane = this.#lanes.get(id);
     return lane?.obsolete.filter((instance) => lane.stopFirst || !lane.receiving.includes(instance));
   }

@@ -171,8 +171,8 @@ export class StartPlan {
     const { id, release } = replica;
     const step = `start ${id}`;
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
-    const lane = this.rolling.inTheWay(id);
-    const conflicting = this.#inTheWay(replica, lane !== undefined);
+    const lane = this.rolling.blockingReplicas(id);
+    const conflicting = this.#blockingReplicas(replica, lane !== undefined);
     const others = [...new Set([...conflicting, ...lane ?? []])];
     const halted = rollout.halted.find((each) => each.id === id);
     const dataOn = this.#nodeWithData(replica);
@@ -279,10 +279,16 @@ export class StartPlan {
     return false;
   }
 
-  #inTheWay(replica: DesiredReplica, isRolled: boolean): ListedInstance[] {
+  #blockingReplicas(replica: DesiredReplica, isRolled: boolean): ListedInstance[] {
     const { application, instances, target: { sharedData } } = this.#situation;
     const others = [...instances.values()].filter(({ workload }) => !this.#desired.has(workload.id));
-    return inTheWay(replica, { application, others, templates: this.#templates, sharedData, isRolled });
+    return blockingReplicas(replica, {
+      application,
+      others,
+      templates: this.#templates,
+      sharedData,
+      isRolled,
+    });
   }
 
   /**
@@ -462,7 +468,7 @@ export function replicaRequest(
  * `templates` has the templates of `others` by workload id, because a published spawn request may omit
  * mounts.
  */
-export function inTheWay(
+export function blockingReplicas(
   replica: DesiredReplica,
   { application, others, templates, sharedData = [], isRolled }: {
     application: string;

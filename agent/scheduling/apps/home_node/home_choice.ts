@@ -32,7 +32,7 @@ export interface HomeNodeChange extends Pick<HomeNode, "node" | "nodeId"> {
 /** Returns the home node of an application after a change, or undefined if it has none. */
 export function homeNodeAfter(before: HomeNode | undefined, change: HomeNodeChange): HomeNode | undefined {
   const kept = change.leavesPlace ? undefined : before;
-  const chosen = settlesHere(kept, change) ? homeNodeAt(kept, change) : kept;
+  const chosen = becomesHomeNode(kept, change) ? homeNodeAt(kept, change) : kept;
   if (chosen === undefined) return undefined;
   const home = { ...chosen, isMovedIn: chosen.isMovedIn || change.takeOver?.isLocal === true };
   const counts = stayingServices(change.services, home).map((each) => [each.name, replicaCount(each)]);
@@ -53,7 +53,7 @@ export function homeNodeAt(
  * Returns whether a change makes this node the home node. Running `up` on a different node does not move the
  * services or their data to it, unless the services mount that node's paths.
  */
-function settlesHere(before: HomeNode | undefined, change: HomeNodeChange): boolean {
+function becomesHomeNode(before: HomeNode | undefined, change: HomeNodeChange): boolean {
   const { node, deployed, takeOver, isNew, folders, services } = change;
   if (takeOver?.isLocal) return true;
   if (deployed?.home === undefined) return false;

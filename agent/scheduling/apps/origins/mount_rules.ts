@@ -62,7 +62,7 @@ function isSwitched(place: MountKey, { choices }: MountSources): boolean {
 export function withChosenSources(proposal: Proposal, present: readonly Service[]): Service[] {
   const { services, scope, action } = proposal;
   const changes = services.map((service) => guardedChanges(service, { ...proposal, present }));
-  requireRestingDirectories(changes.flat(), { ...proposal, present });
+  requireUnwrittenSeedPaths(changes.flat(), { ...proposal, present });
   const open = changes.flat().filter(({ choice }) => choice === undefined);
   if (open.length > 0) {
     throw refusal(
@@ -220,7 +220,7 @@ function guardedChanges(
  * Throws if a volume would be seeded from a host path that a deployed service writes to. The user cannot
  * override this, because the copy would be inconsistent and lack the last writes.
  */
-function requireRestingDirectories(
+function requireUnwrittenSeedPaths(
   changes: readonly SourceChange[],
   { application, folders, sources, present, action }: Change,
 ): void {

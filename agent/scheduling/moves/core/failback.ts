@@ -22,7 +22,7 @@ export const MAX_PLANNED_SHUTDOWNS = 3;
 export const SHUTDOWN_WINDOW_MS = 3_600_000;
 
 /** The state of a group of replicas and volumes, as observed by its home node. */
-export interface Whereabouts {
+export interface GroupObservation {
   isHome: boolean;
   /** Whether an operator has moved the group off its home node. */
   isMovedAway: boolean;
@@ -41,7 +41,7 @@ export interface Whereabouts {
  * Returns the home node's record of a group, updated with the observation `seen`. `nowMs` is in milliseconds
  * since the epoch.
  */
-export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): HomeGroup {
+export function observed(group: HomeGroup, seen: GroupObservation, nowMs: number): HomeGroup {
   if (!seen.isHome) {
     const isIntended = seen.isMovedAway || seen.isCordoned || seen.isPlanned;
     const hasFailed = group.arrivedAtMs > 0 && !group.isAway && !isIntended;
@@ -57,7 +57,7 @@ export function observed(group: HomeGroup, seen: Whereabouts, nowMs: number): Ho
  * Returns the condition that a group is waiting for before its failback delay can begin, or undefined if
  * there is none.
  */
-export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: Whereabouts): string | undefined {
+export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: GroupObservation): string | undefined {
   if (seen.isMovedAway) return "it is moved back";
   if (seen.isCordoned) return "the home node is no longer cordoned";
   if (!seen.isWell) return "both nodes are healthy";

@@ -5,17 +5,17 @@ import {
   afterFailedMove,
   awaitedBy,
   DAY_MS,
+  type GroupObservation,
   observed,
   recentShutdowns,
   RETRY_MS,
   SHUTDOWN_WINDOW_MS,
   shutsDownTooOften,
   waitMs,
-  type Whereabouts,
 } from "./failback.ts";
 
 const FIRST_MS = 300_000;
-const AWAY: Whereabouts = {
+const AWAY: GroupObservation = {
   isHome: false,
   isMovedAway: false,
   isIdle: false,
@@ -26,7 +26,7 @@ const AWAY: Whereabouts = {
 };
 const HOME = { ...AWAY, isHome: true };
 
-function after(...views: Whereabouts[]): HomeGroup {
+function after(...views: GroupObservation[]): HomeGroup {
   return views.reduce((group, seen, at) => observed(group, seen, at + 1), create(HomeGroupSchema));
 }
 

@@ -13,7 +13,7 @@
 export const TAKE_BACK_MS = 10_000;
 
 /** What the old node knows about a workload that an interrupted move has stranded. */
-export interface Stranding {
+export interface StrandedState {
   /**
    * The state of the volumes' new primary:
    * - `answers`: it has just sent its state
@@ -36,13 +36,15 @@ export interface Stranding {
 }
 
 /** The next step for a stranded workload. `fail-over` starts it on a third node that has in-sync copies. */
-export type Rescue = "wait" | "remove" | "start-on-holder" | "take-back" | "fail-over";
+export type RecoveryStep = "wait" | "remove" | "start-on-holder" | "take-back" | "fail-over";
 
 /**
  * Returns the old node's next step for a stranded workload. The old node removes its instance only after
  * another instance has started.
  */
-export function nextRescue({ holder, successor, group, canTakeBack, strandedMs }: Stranding): Rescue {
+export function nextRecoveryStep(
+  { holder, successor, group, canTakeBack, strandedMs }: StrandedState,
+): RecoveryStep {
   if (holder === "silent") return "wait";
   // Once the new instance has started, a failure of its node is handled by the ordinary failover.
   if (successor === "started") return "remove";

@@ -51,7 +51,7 @@ export function* awaitRoute(nowMs: number): Dialogue<RouteAnswer, boolean> {
  * node marks its instance as leaving before it asks the other node. So if both ask at once, at least one is
  * rejected.
  */
-export class Departures {
+export class DuplicateStopGuard {
   /** Number of pending requests to other nodes for permission to stop the local instance, by workload id. */
   readonly #asking = new Map<string, number>();
   readonly #local: (id: string) => Presence;

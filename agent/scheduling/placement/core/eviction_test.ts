@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { awaitRoute, Departures, PATIENCE_MS } from "./eviction.ts";
+import { awaitRoute, DuplicateStopGuard, PATIENCE_MS } from "./eviction.ts";
 
 Deno.test("two instances that want to end in favor of each other both stay", () => {
-  const nodes = [new Departures(() => "serving"), new Departures(() => "serving")];
+  const nodes = [new DuplicateStopGuard(() => "serving"), new DuplicateStopGuard(() => "serving")];
   const dialogues = nodes.map((node) => node.depart("web", { nowMs: 0, stop: () => assert.fail("it ends") }));
   for (const dialogue of dialogues) assert.equal(dialogue.next().value, "ask");
   const answers = nodes.map((node) => node.presenceOf("web"));
