@@ -203,7 +203,7 @@ function followGossip(
  * If this node has created a cluster with encrypted gossip, logs the command that creates join tokens. If gossip is not encrypted,
  * logs a warning, except on loopback.
  */
-export function sayHowToJoin(
+export function logJoinHint(
   { isEncrypted, self: { address } }: SerfMember,
   { isNew, log }: { isNew: boolean; log: Log },
 ): void {

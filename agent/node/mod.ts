@@ -39,7 +39,7 @@ import { openLocalTrust, openTrust, recordUsage, resumeTrust } from "../trust/mo
 import { FeatureStack, type NodeContext } from "../subsystem.ts";
 import { adoptWorkloads, openWorkloads } from "../workloads/mod.ts";
 import { NodeAddresses } from "./addresses.ts";
-import { connectGossip, sayHowToJoin } from "./cluster_gossip.ts";
+import { connectGossip, logJoinHint } from "./cluster_gossip.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
 import { LaterSubsystems } from "./later_subsystems.ts";
 import { AgentMetrics } from "./metrics.ts";
@@ -232,7 +232,7 @@ export async function startNode(
     ...enrolledBy ? [formatHostPort(enrolledBy)] : [],
     ...config.cluster.joins,
   ]);
-  sayHowToJoin(cluster.membership, { isNew: machine.keys.ring.isNew, log });
+  logJoinHint(cluster.membership, { isNew: machine.keys.ring.isNew, log });
   const allowMounts = await storage.prepareJoin();
   // Waits for the routes of other nodes. Without them, requests for their workloads would get 404.
   await cluster.joined(signal);

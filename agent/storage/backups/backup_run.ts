@@ -6,7 +6,7 @@ import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, newestBackup } from "./catalog.ts";
 import { backUpConsistently, type BackupNode, type ConsistentBackup } from "./consistent_backup.ts";
 import { PauseTooLong } from "./directory_backup.ts";
-import { corrections, type Dating, FutureTimes, type FutureTimesOptions } from "./future_times.ts";
+import { corrections, FutureTimes, type FutureTimesOptions, type TimeCorrections } from "./future_times.ts";
 import type { Participant } from "./lockstep.ts";
 import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
@@ -124,7 +124,7 @@ export class BackupRuns {
   /** Writes the snapshots, and agrees with the other participating nodes on the restore point's time. */
   #copy(
     open: readonly OpenRepository[],
-    { task, participant, dating }: { task: BackupTask; participant: Participant; dating: Dating },
+    { task, participant, dating }: { task: BackupTask; participant: Participant; dating: TimeCorrections },
   ): Promise<ConsistentBackup> {
     const requests = open.map(({ catalog, ...repository }) => ({
       ...repository,
@@ -146,7 +146,7 @@ export class BackupRuns {
       task: BackupTask;
       participant: Participant;
       ids: readonly string[];
-      dating: Dating;
+      dating: TimeCorrections;
     },
   ): Promise<void> {
     const { repositories } = this.#options;

@@ -36,7 +36,7 @@ export interface FutureTimesOptions {
 type Run = Pick<Retention, "volumes" | "isWhole"> & Participant;
 
 /** The corrections of future times on which the nodes taking part in a backup have agreed. */
-export interface Dating {
+export interface TimeCorrections {
   /** The times to correct, oldest first. */
   future: number[];
   /**
@@ -65,7 +65,7 @@ export class FutureTimes {
    * of the clocks of all nodes that have the volumes or store their backups, because to a clock that is
    * behind, correct times also look future-dated.
    */
-  async agree(open: readonly OpenRepository[], run: Run): Promise<Dating> {
+  async agree(open: readonly OpenRepository[], run: Run): Promise<TimeCorrections> {
     const known = open.flatMap(({ volume, catalog }) => [
       ...catalog.backups.map(({ atMs }) => Number(atMs)),
       ...this.#historyOf(volume.id),
@@ -150,7 +150,7 @@ export class FutureTimes {
 }
 
 /** Maps each future time to its replacement, given the time of the new backup. */
-export function corrections({ future }: Dating, atMs: number): Map<number, number> {
+export function corrections({ future }: TimeCorrections, atMs: number): Map<number, number> {
   return new Map(future.map((wrongMs, i) => [wrongMs, atMs - future.length + i]));
 }
 

@@ -10,7 +10,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { hasTag } from "../../../runtime/lib/error_tags.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
-import { keepersOf, type SpareImagesOptions } from "./spare_images.ts";
+import { spareImageNodes, type SpareImagesOptions } from "./spare_images.ts";
 import { conditionsOf } from "../../cluster/state/core/liveness/conditions.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
 
@@ -57,7 +57,7 @@ export async function awaitImages(
       if (!isMirrored && !isProtected && imageRecords.get(imageRef) === undefined) return [];
       const ids = isMirrored
         ? copies.map((copy) => copy.nodeId)
-        : keepersOf(nodes)({ digest: imageDigest, nodeId });
+        : spareImageNodes(nodes)({ digest: imageDigest, nodeId });
       const others = nodes.filter(({ id, life }) => id !== nodeId && life === "live" && ids.includes(id))
         .filter((node) => conditionsOf(node).length === 0);
       const failures = await Promise.all(others.map((node) => {

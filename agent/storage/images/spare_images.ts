@@ -151,7 +151,7 @@ export class SpareImages {
     const { nodeId: selfId, core, signatureRules } = this.#options;
     const needed = this.#needed();
     if (needed.size === 0) return needed;
-    const keepers = keepersOf(core.nodes());
+    const keepers = spareImageNodes(core.nodes());
     return new Map([...needed].filter(([, image]) => {
       const needsSignature = image.startsHere && signatureRules(image.imageRef).length > 0;
       return keepers(image, { fallbackId: selfId, isEverywhere: needsSignature }).includes(selfId);
@@ -215,7 +215,7 @@ function addMounted(
  * with the same CPU architecture as the node that runs the image qualify. If that node is unknown, the
  * architecture of the node `fallbackId` is used. With `isEverywhere`, all qualifying nodes are returned.
  */
-export function keepersOf(
+export function spareImageNodes(
   all: readonly NodeSummary[],
 ): (
   image: Pick<Needed, "digest" | "nodeId">,

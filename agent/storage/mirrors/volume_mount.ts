@@ -38,7 +38,7 @@ import {
   unmount,
 } from "./core/protocol.ts";
 import { amend, isPrimary, type Primary, recordError, removeCopy } from "./core/steps.ts";
-import { Suspicion, witnessesOf } from "./core/verdict.ts";
+import { StallVerdicts, witnessesOf } from "./core/verdict.ts";
 import { Fetch, makeBlank, NoSpaceError } from "./fetch.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
@@ -107,7 +107,7 @@ export class VolumeMount {
    */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /** The state of the witnesses' verdicts. Set while in-sync mirrors are not responding. */
-  #suspicion: Suspicion | undefined;
+  #suspicion: StallVerdicts | undefined;
   /** Earliest time of the next search for the faulty mirror, in monotonic milliseconds. */
   #reopenAtMs = 0;
 
@@ -443,7 +443,7 @@ export class VolumeMount {
    * witness responds.
    */
   async #mayDropMirrors({ needsGrace }: { needsGrace: boolean }): Promise<boolean> {
-    const suspicion = this.#suspicion ??= new Suspicion();
+    const suspicion = this.#suspicion ??= new StallVerdicts();
     const verdict = await askWitnesses(this.#context, this.value);
     if (verdict === undefined) {
       throw this.#unavailable("its mirror does not respond, and no majority is reachable");

@@ -22,7 +22,7 @@ import { blobsInHeader, blobsInIndex, type MasterKey, type PackedBlob, salvagedP
 const MISSING_BLOB = /blob \S+ not found|id \S+ not found in repository/;
 
 /** A backup repository on one node that is being checked or repaired. */
-export interface Examined extends Pick<ResticRun, "repository" | "password" | "files"> {
+export interface CheckedRepository extends Pick<ResticRun, "repository" | "password" | "files"> {
   restic: Pick<Restic, "run" | "forgetAll">;
   signal: AbortSignal;
 }
@@ -31,7 +31,10 @@ export interface Examined extends Pick<ResticRun, "repository" | "password" | "f
  * Returns whether these snapshots exist, and all their data is in the index and in files of the right size. A
  * result of false does not prove damage, because restic fails in the same way after a network error.
  */
-export async function passesCheck(examined: Examined, snapshots: readonly string[]): Promise<boolean> {
+export async function passesCheck(
+  examined: CheckedRepository,
+  snapshots: readonly string[],
+): Promise<boolean> {
   if (!(await namesOf(examined, "snapshots")).isSupersetOf(new Set(snapshots))) return false;
   const files = without(
     examined.files,
@@ -51,7 +54,7 @@ export async function passesCheck(examined: Examined, snapshots: readonly string
  * the mirror has them.
  */
 export async function fetchIntact(
-  examined: Examined,
+  examined: CheckedRepository,
   { mirror, damaged, snapshots }: {
     mirror: RepositoryFiles;
     damaged: readonly string[];
@@ -76,7 +79,7 @@ export async function fetchIntact(
  * Deletes the files named in `suspects` if they are damaged, after saving their intact blobs. Then rebuilds
  * the index so that it lists only existing data, which makes the next backup store the rest again.
  */
-export async function removeDamage(examined: Examined, suspects: readonly string[]): Promise<void> {
+export async function removeDamage(examined: CheckedRepository, suspects: readonly string[]): Promise<void> {
   const { restic, repository, files, signal } = examined;
   // Clear restic's cache, which may itself be damaged, or may hide what the repository has lost.
   await restic.forgetAll(repository);
@@ -106,7 +109,10 @@ export async function removeDamage(examined: Examined, suspects: readonly string
  * Returns the snapshots that are missing, or that need data that the index does not list. Throws if that
  * cannot be determined.
  */
-export async function lostSnapshots(examined: Examined, snapshots: readonly string[]): Promise<string[]> {
+export async function lostSnapshots(
+  examined: CheckedRepository,
+  snapshots: readonly string[],
+): Promise<string[]> {
   const present = await namesOf(examined, "snapshots");
   return [
     ...snapshots.filter((name) => !present.has(name)),
@@ -114,7 +120,10 @@ export async function lostSnapshots(examined: Examined, snapshots: readonly stri
   ];
 }
 
-async function incomplete(examined: Examined, snapshots: readonly string[]): Promise<readonly string[]> {
+async function incomplete(
+  examined: CheckedRepository,
+  snapshots: readonly string[],
+): Promise<readonly string[]> {
   if (snapshots.length === 0) return [];
   try {
     // `--mode=raw-data` looks up every blob. `restic check` would not say which snapshots need a missing one.
@@ -134,7 +143,7 @@ async function incomplete(examined: Examined, snapshots: readonly string[]): Pro
 }
 
 async function indexedBlobs(
-  examined: Examined,
+  examined: CheckedRepository,
   pack: { name: string; key: MasterKey },
 ): Promise<PackedBlob[]> {
   for (const name of await namesOf(examined, "index")) {
@@ -154,7 +163,7 @@ function without(files: RepositoryFiles, isHidden: (file: FileName) => boolean):
   };
 }
 
-type FileAccess = Pick<Examined, "files" | "signal">;
+type FileAccess = Pick<CheckedRepository, "files" | "signal">;
 
 async function namesOf({ files, signal }: FileAccess, type: FileType): Promise<Set<string>> {
   return new Set(await Array.fromAsync(files.list(type, signal), ({ name }) => name));

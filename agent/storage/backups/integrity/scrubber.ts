@@ -9,7 +9,7 @@ import type { BackupPlace, BackupRecords } from "../backup_records.ts";
 import type { Backups } from "../backups.ts";
 import type { RepositoryNodes } from "../repository_nodes.ts";
 import { ResticError } from "../restic.ts";
-import { type Examined, fetchIntact, lostSnapshots, passesCheck, removeDamage } from "./repair.ts";
+import { type CheckedRepository, fetchIntact, lostSnapshots, passesCheck, removeDamage } from "./repair.ts";
 import { READ_EVERY_MS } from "./schedule.ts";
 
 /** How often the scrubber checks whether a round is due, in milliseconds. */
@@ -26,7 +26,7 @@ const MAX_PROBLEM_LENGTH = 200;
 /** Codes of transient errors, which say nothing about the state of a repository. */
 const PASSING: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled", "conflict"];
 
-export interface ScrubberOptions extends Pick<Examined, "restic"> {
+export interface ScrubberOptions extends Pick<CheckedRepository, "restic"> {
   nodeId: string;
   core: Pick<ClusterCore, "nodes">;
   backupRecords: Pick<BackupRecords, "key" | "places" | "setDamage">;
@@ -252,7 +252,7 @@ export class Scrubber implements AsyncDisposable {
     });
   }
 
-  #examined({ volume, nodeId }: BackupPlace, signal: AbortSignal): Examined {
+  #examined({ volume, nodeId }: BackupPlace, signal: AbortSignal): CheckedRepository {
     const { backupRecords, repositoryNodes, restic } = this.#options;
     const key = backupRecords.key(volume);
     if (key === undefined) throw new RuntimeError("conflict", "Cannot scrub the backups: they were deleted");
@@ -277,7 +277,7 @@ export class Scrubber implements AsyncDisposable {
 
 /** A repository that is locked against backups, and its catalog. */
 interface Locked {
-  examined: Examined;
+  examined: CheckedRepository;
   catalog: BackupCatalog;
 }
 

@@ -96,7 +96,7 @@ export function witnessesOf(value: Register): string[] {
  * Decides from the witnesses' verdicts whether a primary may drop its stalled mirrors. One instance covers
  * one stall. Without a verdict, nothing is dropped.
  */
-export class Suspicion {
+export class StallVerdicts {
   #firstMs: number | undefined;
   /** Time since which all verdicts were `neither`. */
   #clearedMs: number | undefined;

@@ -5,7 +5,7 @@ import {
   judgeBriefly,
   PATIENCE_MS,
   type Reach,
-  Suspicion,
+  StallVerdicts,
   type Verdict,
 } from "./verdict.ts";
 
@@ -37,7 +37,7 @@ Deno.test("a witness blames a holder only if it reaches a mirror well", () => {
 
 Deno.test("a holder drops its last mirror once it is cleared, or none takes over", () => {
   const firstDropMs = (verdicts: Record<number, Verdict>, needsGrace = true) => {
-    const suspicion = new Suspicion();
+    const suspicion = new StallVerdicts();
     return Object.keys(verdicts).map(Number).find((nowMs) =>
       suspicion.allowsDrop(verdicts[nowMs], { nowMs, needsGrace })
     );
