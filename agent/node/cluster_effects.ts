@@ -258,13 +258,13 @@ export class ClusterEffects {
     { hasVolumes }: { hasVolumes: boolean },
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options;
-    const primary = "it is already failing over";
+    const lockReason = "it is already failing over";
     // A mirror can take over before the primary's node is declared failed. So use the short default timeout,
     // in case that node is the lock manager.
-    if (hasVolumes) return locks.take(`takeover/${id}`, primary);
+    if (hasVolumes) return locks.take(`takeover/${id}`, lockReason);
     // With the workload id as the lock key, the first candidate node is also the lock manager. So it needs no
     // remote call, and the lock is released if it dies.
-    return locks.take(id, primary, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
+    return locks.take(id, lockReason, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 
   /** Returns whether a workload of the group `key` runs on a node other than the failed one. */

@@ -156,7 +156,7 @@ export class Failback implements AsyncDisposable {
     const key = keyOf(before, home);
     const { failed, move } = this.#returns.get(key) ?? {};
     if (failed !== undefined) this.#planned.delete(key);
-    const seen = this.#whereabouts({ home, group: before }, away);
+    const seen = this.#observeGroup({ home, group: before }, away);
     const upMs = performance.now() - this.#startedMs;
     if (seen.isHome && move === undefined && upMs >= STALE_MS) this.#planned.delete(key);
     const group = observed(failed ?? before, seen, Date.now());
@@ -191,7 +191,7 @@ export class Failback implements AsyncDisposable {
     return this.#returns.values().filter(({ move }) => move !== undefined).toArray().length;
   }
 
-  #whereabouts({ home, group }: GroupOfHome, { volumes, replicas }: Away): GroupObservation {
+  #observeGroup({ home, group }: GroupOfHome, { volumes, replicas }: Away): GroupObservation {
     const { nodeId, core, local, volumeRecords: { homes } } = this.#options;
     const unreachable = core.unreachable(volumes.map(({ holder }) => holder));
     return {

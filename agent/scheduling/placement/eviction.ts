@@ -51,7 +51,7 @@ export interface Eviction extends StopOptions {
  */
 export class Evictions {
   readonly #options: EvictionsOptions;
-  readonly #departures = new DuplicateStopGuard((id) => {
+  readonly #stopGuard = new DuplicateStopGuard((id) => {
     const workload = this.#options.manager.find(id);
     return presenceOf(workload && workloadState(workload, ""));
   });
@@ -92,7 +92,7 @@ export class Evictions {
 
   /** Returns the state of the local instance of a workload. See {@linkcode Departures.presenceOf}. */
   presenceOf(id: string): Presence {
-    return this.#departures.presenceOf(id);
+    return this.#stopGuard.presenceOf(id);
   }
 
   /**
@@ -110,7 +110,7 @@ export class Evictions {
     };
     const endsAnyway = () => remainingNodeId === "" || workload.phase === "stopping" || core.isStopped(id);
     if (!endsAnyway()) {
-      const refusal = await converse(this.#departures.depart(id, { nowMs: performance.now(), stop }), {
+      const refusal = await converse(this.#stopGuard.depart(id, { nowMs: performance.now(), stop }), {
         ask: () => this.#askForPresence(remainingNodeId, id),
         signal,
       });

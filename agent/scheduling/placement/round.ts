@@ -282,13 +282,16 @@ export class Round {
     const known = asked.filter((id) => offers.has(id));
     for (const id of known) this.#offered(id, offers.get(id));
     if (known.length > 0 && this.#ranking.isGoodEnough) return;
-    await this.#ask(new Set(asked.filter((id) => !offers.has(id) && !this.#isEvicted(id))), OFFER_WAIT_MS);
+    await this.#ask(
+      new Set(asked.filter((id) => !offers.has(id) && !this.#isUnresponsive(id))),
+      OFFER_WAIT_MS,
+    );
   }
 
   /**
    * Returns whether a node has failed to respond to all retries, for this workload or an identical replica.
    */
-  #isEvicted(nodeId: string): boolean {
+  #isUnresponsive(nodeId: string): boolean {
     return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;
   }
 
@@ -303,7 +306,7 @@ export class Round {
   }
 
   #mayAskAgain(silent: readonly string[]): boolean {
-    return silent.some((id) => !this.#isEvicted(id)) && this.#timesAgain < ASK_AGAIN_MS.length;
+    return silent.some((id) => !this.#isUnresponsive(id)) && this.#timesAgain < ASK_AGAIN_MS.length;
   }
 
   async #askAgain(silent: readonly string[]): Promise<void> {
