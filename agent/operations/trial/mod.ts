@@ -1,4 +1,7 @@
-/** Checks whether this node can run containers, by running a trial container. */
+/**
+ * Checks whether this node can run containers, by running a trial container. `hypercore install` and
+ * `hypercore check` request the trial, and report its result to the operator.
+ */
 
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
