@@ -60,6 +60,15 @@ Deno.test("a last pass is durable without a sync of a whole file system", async 
   });
 });
 
+Deno.test("on an ext4 without a journal, only a changed symbolic link needs a sync of the file system", async () => {
+  await using disk = await TestDisk.create({ sizeBytes: 32 << 20, hasJournal: false });
+  const unsynced = new UnsyncedChanges(disk.path);
+  await Deno.writeTextFile(`${disk.path}/file`, "data");
+  assert.equal(await countWholeSyncs(() => unsynced.sync(signal)), 0);
+  await Deno.symlink("file", `${disk.path}/link`);
+  assert.equal(await countWholeSyncs(() => unsynced.sync(signal)), 1);
+});
+
 /** Returns how often `work` runs the program `sync`, which does nothing meanwhile. */
 async function countWholeSyncs(work: () => Promise<unknown>): Promise<number> {
   await using stack = new AsyncDisposableStack();

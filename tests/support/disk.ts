@@ -31,7 +31,7 @@ export class TestDisk implements AsyncDisposable {
   }
 
   /** Creates and mounts an empty file system. Only what is written to it takes space. */
-  static async create({ sizeBytes = 1 << 30 } = {}): Promise<TestDisk> {
+  static async create({ sizeBytes = 1 << 30, hasJournal = true } = {}): Promise<TestDisk> {
     const disk = new TestDisk(await makeStateDir("hc-disk-"));
     try {
       await Deno.mkdir(disk.path);
@@ -45,6 +45,7 @@ export class TestDisk implements AsyncDisposable {
         "default",
         "-m",
         "0",
+        ...hasJournal ? [] : ["-O", "^has_journal"],
         disk.#image,
         `${sizeBytes / 1024}k`,
       );
