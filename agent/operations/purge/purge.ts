@@ -227,12 +227,13 @@ export class Purge {
     const hasHome = remaining.managedDirectories.some(({ isOnFormerHome }) => !isOnFormerHome);
     const hasDocker = remaining.docker?.isMigratedBack === false;
     const migration = inventory.migration(application);
+    const existingIds = new Set(registers.records.holders().map(({ id }) => id));
     await store.putDirectories(application, {
       ...withoutDeployment(stored),
       // Only root may clear the home node. Otherwise, a token could take over root's application with a purge
       // that deletes nothing, followed by a deploy.
       home: isRoot(this.#options.client) ? undefined : stored.home,
-      ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared }),
+      ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared, existingIds }),
       // Keep this field set, because without it the home node's record would be mistaken for a migration made
       // by version 0.4.0.
       dockerMigration: hasDocker
@@ -284,7 +285,12 @@ function withoutDeployment(stored: AppFolders): AppFolders {
  */
 function describing(
   { volumes: remaining, convertedPaths, docker, calledNode, hasOffsiteTarget }: Inventory,
-  { stored, isNodeCleared }: { stored: AppFolders; isNodeCleared: boolean },
+  { stored, isNodeCleared, existingIds }: {
+    stored: AppFolders;
+    isNodeCleared: boolean;
+    /** The ids of all volumes in the cluster. */
+    existingIds: ReadonlySet<string>;
+  },
 ) {
   const own = remaining.filter(({ isOwned }) => isOwned);
   const isOwn = (volume: string) => own.some(({ name }) => name === volume);
@@ -303,7 +309,11 @@ function describing(
   return {
     volumes,
     origins: stored.origins.filter(({ volume }) => hasDocker || isDescribed(volume)),
-    outdated: Object.fromEntries(Object.entries(stored.outdated).filter(([name]) => isDescribed(name))),
+    // The mark on another application's volume keeps that application from running on the outdated data, and
+    // from copying that data over Docker's.
+    outdated: Object.fromEntries(
+      Object.entries(stored.outdated).filter(([name, id]) => isDescribed(name) || existingIds.has(id)),
+    ),
     claims: declaredVolumeIds.length + externalVolumes.length + uncleared.length > 0
       ? create(AppClaimsSchema, { declaredVolumeIds, externalVolumes, convertedPaths: uncleared })
       : undefined,

@@ -65,9 +65,14 @@ export async function purge(given: readonly string[], options: PurgeOptions, io:
     ? `The application "${application}" is only partly deleted.`
     : hasWork
     ? `The application "${application}" is deleted.`
-    : `Nothing was deleted: the cluster has no application "${application}", and no data of it.`;
+    : describeAbsence(application, plan);
   await io.out(formatLines([result, ...unfinished, ...new Set([...plan.kept, ...offsite])]));
   return unfinished.length > 0 ? exitCode.failed : exitCode.ok;
+}
+
+function describeAbsence(application: string, { kept }: PurgePlan): string {
+  const absence = `Nothing was deleted: the cluster has no application "${application}"`;
+  return kept.length > 0 ? `${absence}. Only the following remains.` : `${absence}, and no data of it.`;
 }
 
 async function findApplicationName(given: readonly string[], options: PurgeOptions, io: Io): Promise<string> {
@@ -107,14 +112,24 @@ async function survey(command: PurgeCommand): Promise<Survey> {
   return { inventory, plan: planPurge(application, { inventory, local, lastUsers }) };
 }
 
-/** Returns the application that last mounted each volume of the inventory, by the volume's id. Omits volumes that no replica has mounted. */
+/**
+ * Returns the application that last mounted each volume of the inventory, by the volume's id. Omits volumes
+ * that no replica has mounted, and volumes on nodes that are known to be down. Throws if any other volume's
+ * node does not respond.
+ */
 async function findLastUsers(
   inventory: Inventory,
   { action, api }: PurgeCommand,
 ): Promise<Map<string, string>> {
   const lastUsers = new Map<string, string>();
-  for (const { name } of inventory.volumes.filter(({ node }) => node?.isReachable)) {
-    const { volumes } = await api.client(VolumeService).list({ name }).catch(api.failure(action));
+  for (const { name, node } of inventory.volumes) {
+    if (!node?.isReachable) continue;
+    const { volumes, missing } = await api.client(VolumeService).list({ name }).catch(api.failure(action));
+    if (Object.hasOwn(missing, node.name)) {
+      throw new CommandError(
+        `${action}: node ${node.name} did not respond, so the last user of the volume ${name} is unknown; run this command again`,
+      );
+    }
     for (const { id, workload } of volumes) {
       const replica = parseServiceName(workload);
       if (replica !== undefined) lastUsers.set(id, replica.application);
