@@ -85,7 +85,14 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
       await run("remove --purge --yes wiki");
       await run("remove --purge --yes shop");
       assert.deepEqual(await volumeNames(), ["shop_external"]);
-      assert.match(await run("remove --purge shop"), /^Nothing was deleted: the cluster has no application/);
+      assert.match(
+        await run("remove --purge shop"),
+        /^Nothing was deleted: the cluster has no application "shop"\. Only the following remains\.\nThe volume shop_external stays/,
+      );
+      assert.equal(
+        await run("remove --purge wiki"),
+        'Nothing was deleted: the cluster has no application "wiki", and no data of it.\n',
+      );
       assert.deepEqual(
         n2.running.records.list("").map(({ key }) => key).filter((key) => /wiki|^folder/.test(key)),
         [],
@@ -116,6 +123,27 @@ Deno.test("remove --purge deletes all that an application owns, and nothing else
     assert.deepEqual(await volumeNames(), ["shop_external", setAside]);
     await run("remove --purge --yes gallery");
     assert.deepEqual(await volumeNames(), ["shop_external"]);
+  });
+
+  await t.step("another application's volume stays outdated after a migration back to Docker", async () => {
+    await deploy("viewer", ["photos_files"], ["photos_files"]);
+    await run("down viewer");
+    await deploy("photos", ["photos_files"]);
+    await run("stop photos");
+    await clientOf(n1, AppService).markOutdated({ application: "viewer", volumes: ["photos_files"] });
+    // The second purge no longer finds the volume in the inventory.
+    for (let round = 0; round < 2; round++) await run("remove --purge --yes viewer");
+    const reason = /"viewer" has migrated this volume back/;
+    for (const line of ["start photos", "restart photos", "scale photos/web=2"]) {
+      assert.match(await run(line, { code: 1 }), reason);
+    }
+    await run("down photos");
+    await assert.rejects(deploy("photos", ["photos_files"]), reason);
+    await run("volume remove photos_files");
+    for (const name of ["viewer", "photos"]) {
+      await run(`remove --purge --yes ${name}`);
+      assert(!new AppStore(n1.running.records).isKnown(name));
+    }
   });
 
   await t.step("nothing is left once root has cleared each node", async () => {

@@ -4,6 +4,7 @@ import { setsLockKey } from "../moves/set_moves.ts";
 import { type Locks, waitForLock } from "../../cluster/state/locks.ts";
 import { preferredHome } from "../../spec/home/home_paths.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
@@ -12,6 +13,7 @@ import { findService } from "./changes/current.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { DataImages } from "./backups/data_images.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
+import { requireCurrentVolumes } from "./managed_directories/app_directories.ts";
 import { checkEntry } from "./managed_directories/token_mounts.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
 import type { DesiredReplica } from "./core/situation.ts";
@@ -28,7 +30,7 @@ export interface RestartsOptions extends RolloutSources {
   dataImages: Pick<DataImages, "requireNamed">;
   locks: Pick<Locks, "take">;
   appLocks: Pick<AppLocks, "take">;
-  volumeRecords: Pick<VolumeRecords, "declaredBy">;
+  volumeRecords: Pick<VolumeRecords, "declaredBy" | "holders">;
 }
 
 export interface RestartOptions extends ChangeOptions {
@@ -121,6 +123,8 @@ export class Restarts {
     for (const { replica } of inPlace) {
       checkHostRole(replica.release.service!.template!, run.client);
       checkEntry(replica.release.service!.template!, { ...run, store });
+      const volumes = requestedVolumes(replica.release.service!.template!);
+      requireCurrentVolumes(volumes, { store, volumeRecords, own: run.application });
       const absence = absenceOf(observed.instances.get(replica.id));
       if (absence === undefined) continue;
       const advice = "wait until it is back, or name the other services or replicas";

@@ -10,7 +10,7 @@ import { isRoot } from "../../../rpc/principal.ts";
 import { withDirectoryVolumes } from "../../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { AppCopies } from "../app_copies.ts";
-import { AppDirectories } from "../managed_directories/app_directories.ts";
+import { AppDirectories, requireCurrentVolumes } from "../managed_directories/app_directories.ts";
 import { refusal } from "../check_application.ts";
 import type { InheritedNames } from "../core/host_names.ts";
 import { MAX_APPLICATIONS } from "../core/limits.ts";
@@ -160,7 +160,8 @@ export class Drafter {
 
   /**
    * Returns the services of a change, with their mounts pointed at the volumes that currently hold their
-   * data. Only deployments and rollbacks are checked for data loss and can be rejected.
+   * data. Every change is rejected if a volume is outdated. Only deployments and rollbacks get the other
+   * checks for data loss.
    */
   async #guard(
     application: string,
@@ -172,7 +173,11 @@ export class Drafter {
     // If a host directory has been converted to a volume, every change must mount the volume instead of the
     // outdated directory.
     const all = services.map((each) => withDirectoryVolumes(each, folders.volumes));
-    if (sources === undefined) return { services: all, folders, warnings: [] };
+    if (sources === undefined) {
+      const volumes = all.flatMap(({ template }) => requestedVolumes(template!));
+      requireCurrentVolumes(volumes, { ...this.#options, own: application });
+      return { services: all, folders, warnings: [] };
+    }
     const chosen = all.filter(({ name }) => isChosen(name));
     const guarded = await this.#options.dataGuard.check(
       { application, services: chosen, sources, folders, action, scope, isDryRun },
