@@ -112,6 +112,10 @@ export class Owner {
           `docker compose -p ${this.#name} ${name === "compose-up" ? "" : "--profile mail "}up --detach`,
         );
       case "from-docker":
+        // The migration back may have started `mail`, but the model expects that it stays in Docker now.
+        if (this.model.services.mail === "unknown") {
+          await this.#must(`docker compose -p ${this.#name} --profile mail stop --timeout 0 mail`);
+        }
         return await this.#up(
           `--from-docker${this.model.services.mail === "running" ? " --profile mail" : ""}`,
         );
