@@ -39,12 +39,12 @@ Deno.test("a machine notices who has an address, and gives up only a floating on
   await lan.hosts[0].run("ip", "address", "add", "10.77.0.9/32", "dev", "lan0");
   const script = `import { checkIngress } from "${import.meta.resolve("./first_use.ts")}";
     import { LanAddress } from "${import.meta.resolve("../../../runtime/network/floating/mod.ts")}";
-    import { findFloatingTraces } from "${import.meta.resolve("../../../runtime/host_leftovers.ts")}";
+    import { findFloatingLeftovers } from "${import.meta.resolve("../../../runtime/host_leftovers.ts")}";
     const unused = ["10.77.0.100", "fd77::100"], all = ["10.77.0.2", "fd77::2", "10.77.0.9", ...unused];
     const check = (address) => checkIngress({ addresses: [address] }, { mayBeHeld: () => false });
     const results = await Promise.all(all.map((each) => check(each).then(() => "unused", (error) => error.message)));
     for (const lan of unused.map((each) => new LanAddress(each))) await (lan.locate(), lan.assign(600));
-    for (const { name, remove } of await findFloatingTraces(all)) results.push((await remove(), name));
+    for (const { name, remove } of await findFloatingLeftovers(all)) results.push((await remove(), name));
     console.log(JSON.stringify(results.map((text) => text.replace(/^Cannot.*": |;.*/g, ""))));`;
   const { stdout } = await lan.hosts[0].run(Deno.execPath(), "eval", "--config", CONFIG, script);
   assert.deepEqual(JSON.parse(stdout), [
