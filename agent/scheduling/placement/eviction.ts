@@ -90,7 +90,7 @@ export class Evictions {
     await Promise.all([manager.syncRoutes(), discovery.settled()]);
   }
 
-  /** Returns the state of the local instance of a workload. See {@linkcode Departures.presenceOf}. */
+  /** Returns the state of the local instance of a workload. See {@linkcode DuplicateStopGuard.presenceOf}. */
   presenceOf(id: string): Presence {
     return this.#stopGuard.presenceOf(id);
   }
