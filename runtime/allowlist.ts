@@ -31,6 +31,10 @@ export interface AllowlistOptions {
 /** Name of the allowlist's file in the data directory. */
 export const ALLOWLIST_FILE = "allowed";
 
+/** The entry that grants the read-only Docker API to an application. */
+export const DOCKER_SOCKET = "docker-socket";
+
+const SHARE = "share:";
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";
 /**
@@ -56,9 +60,18 @@ export class Allowlist {
     this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
   }
 
-  /** Returns the requested privileges that this node does not allow. */
-  refused(privileges: readonly HostPrivilege[]): HostPrivilege[] {
-    return privileges.filter((each) => !this.#entries().includes(each));
+  /**
+   * Returns the entries for privileges and devices, among `wanted`, that this node does not allow for the
+   * workloads of `application`. An allowed directory includes the devices in it, and an allowed Container
+   * Device Interface (CDI) kind includes the names of that kind.
+   */
+  refused(wanted: readonly string[], application?: string): string[] {
+    return refusedBy(this.#entries(), { wanted, application });
+  }
+
+  /** Like {@linkcode refused}, for a caller that does not know the agent's flags. */
+  recordedRefusals(wanted: readonly string[], application?: string): string[] {
+    return refusedBy(Object.values(this.list()).flat(), { wanted, application });
   }
 
   /** Returns whether Docker and other programs may create bind mounts of managed directories. */
@@ -77,14 +90,6 @@ export class Allowlist {
    */
   paths(application?: string): AllowedPath[] {
     return pathsFor(application, this.#entries());
-  }
-
-  /**
-   * Returns the allowed devices. Each is a device path, a directory of devices, or a Container Device
-   * Interface (CDI) name or kind.
-   */
-  devices(): string[] {
-    return this.#entries().flatMap((entry) => entry.startsWith(DEVICE) ? entry.slice(DEVICE.length) : []);
   }
 
   /**
@@ -146,9 +151,10 @@ export class Allowlist {
 }
 
 /**
- * Parses an allowlist entry and returns its shortest form: `[app:NAME:]/PATH[:ro|:suid]`, `device:NAME`,
- * `port:NUMBER`, `[written-]project:/PATH`, `docker-mounts` or a privilege. Throws an Error with the reason
- * if the entry is invalid.
+ * Parses an allowlist entry and returns its shortest form: `/PATH[:ro|:suid]`, `device:NAME` or a privilege,
+ * each with an optional `app:NAME:` before it, or `app:NAME:docker-socket`, `app:NAME:share:ADDRESS`,
+ * `port:NUMBER`, `[written-]project:/PATH` or `docker-mounts`. Throws an Error with the reason if the entry is
+ * invalid.
  */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
@@ -156,16 +162,17 @@ export function parseAllowance(text: string): string {
   const path = allowedPath(what);
   if (path !== undefined) return entryFor(application, pathEntry(path));
   if (allowedPort(text) !== undefined || text === DOCKER_MOUNTS || PROJECT.test(text)) return text;
-  if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
+  if (/^device:./.test(what) || HOST_PRIVILEGES.some((each) => each === what)) return text;
+  if (isClusterGrant(what) && application !== undefined) return text;
+  if (isClusterGrant(what)) throw new Error(`it can only be granted to one application, as app:NAME:${what}`);
   throw new Error(
-    `it is not one of /PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH, device:NAME, port:NUMBER, ${
-      [...HOST_PRIVILEGES, DOCKER_MOUNTS].join(", ")
-    }`,
+    `it is not one of /PATH, /PATH:ro, /PATH:suid, device:NAME, ${HOST_PRIVILEGES.join(", ")} ` +
+      `(each also after app:NAME:), app:NAME:${DOCKER_SOCKET}, app:NAME:share:ADDRESS, port:NUMBER, ${DOCKER_MOUNTS}`,
   );
 }
 
 /**
- * Restricts the path entry `what` to one application. Returns the entry unchanged if there is no application.
+ * Restricts the entry `what` to one application. Returns the entry unchanged if there is no application.
  */
 export function entryFor(application: string | undefined, what: string): string {
   return application ? `app:${application}:${what}` : what;
@@ -176,7 +183,7 @@ export function entryFor(application: string | undefined, what: string): string 
  * {@linkcode entryFor}.
  */
 export function splitEntry(entry: string): { application?: string; what: string } {
-  const [, application, what = entry] = /^app:([a-z0-9][a-z0-9-]{0,62}):(\/.*)$/.exec(entry) ?? [];
+  const [, application, what = entry] = /^app:([a-z0-9][a-z0-9-]{0,62}):(.+)$/.exec(entry) ?? [];
   return { application, what };
 }
 
@@ -215,6 +222,19 @@ export function opensDirectory(entry: string, directory: string): boolean {
   return path !== undefined && (isWithin(path, directory) || isWithin(directory, path));
 }
 
+/** Returns the entry that grants a network share, whose `address` names the server and the exported path. */
+export function shareEntry(address: string): string {
+  return `${SHARE}${address}`;
+}
+
+/**
+ * Returns whether an entry, without its `app:NAME:`, applies to all nodes. Such entries are stored in the
+ * cluster's records instead of the allowlist's file.
+ */
+export function isClusterGrant(what: string): boolean {
+  return what === DOCKER_SOCKET || (what.startsWith(SHARE) && what !== SHARE);
+}
+
 /** Returns the entry that allows a device. */
 export function deviceEntry(name: string): string {
   return `${DEVICE}${name}`;
@@ -247,6 +267,19 @@ export function allowCommand(...entries: string[]): string {
     /^[\w/.:=@+-]+$/.test(each) ? each : `'${each.replaceAll("'", "'\\''")}'`
   );
   return `sudo hypercore node allow ${words.join(" ")}`;
+}
+
+function refusedBy(
+  entries: readonly string[],
+  { wanted, application }: { wanted: readonly string[]; application: string | undefined },
+): string[] {
+  const allowed = entries.map(splitEntry).filter((each) =>
+    [undefined, application].includes(each.application)
+  );
+  return wanted.filter((entry) => {
+    const separator = entry.startsWith(deviceEntry("/")) ? "/" : "=";
+    return !allowed.some(({ what }) => entry === what || entry.startsWith(`${what}${separator}`));
+  });
 }
 
 function pathsFor(user: string | undefined, entries: readonly string[]): AllowedPath[] {

@@ -97,7 +97,7 @@ export function unprivilegedWorkload(
   throw denied(
     "enter workload",
     id,
-    "you cannot run commands in workloads that have host privileges; use a token with the role admin",
+    "you cannot run commands in workloads that have host privileges or Docker's socket; use a token with the role admin",
   );
 }
 

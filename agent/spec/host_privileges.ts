@@ -1,5 +1,5 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
+import { deviceEntry, HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import {
@@ -9,6 +9,7 @@ import {
   needsUserNamespace,
 } from "../../runtime/oci/capabilities.ts";
 import { hasRole, type Principal } from "../rpc/principal.ts";
+import { clusterGrants, DOCKER_SOCKET } from "./grants.ts";
 
 /**
  * Returns the host privileges that a node must allow in order to run a request. Only administrators may
@@ -41,6 +42,14 @@ export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
 }
 
 /**
+ * Returns the grants other than host paths that a request needs on each node that runs it, such as
+ * `host-network` or `device:/dev/dri`. The request need not be validated yet.
+ */
+export function nodeGrants(request: VmSpawnRequest): string[] {
+  return [...hostPrivileges(request), ...request.devices.map((each) => deviceEntry(each.split(":")[0]))];
+}
+
+/**
  * Whether a workload runs without a user namespace. Host privileges imply this, because they would have no
  * effect inside one.
  */
@@ -55,13 +64,24 @@ export function idleCapabilities(request: VmSpawnRequest): string[] {
     : request.capAdd.filter(needsHostUsers);
 }
 
-/** Throws `denied` if a client that is not an administrator requests host privileges. */
+/**
+ * Returns whether only administrators may start, change or enter a workload. That applies to host privileges,
+ * and to Docker's socket, which shows the logs and the secret labels of all applications.
+ */
+export function needsAdmin(request: VmSpawnRequest): boolean {
+  return hostPrivileges(request).length > 0 || clusterGrants(request).includes(DOCKER_SOCKET);
+}
+
+/** Throws `denied` if a client that is not an administrator requests host privileges or Docker's socket. */
 export function checkHostRole(request: VmSpawnRequest, client: Principal | undefined): void {
-  const [privilege] = hostPrivileges(request);
-  if (privilege === undefined || client === undefined || hasRole(client, "admin")) return;
+  if (!needsAdmin(request) || client === undefined || hasRole(client, "admin")) return;
+  const [privilege = DOCKER_SOCKET] = hostPrivileges(request);
+  const effect = privilege === DOCKER_SOCKET
+    ? "shows the labels and logs of all applications"
+    : "gives access to the node";
   throw new RuntimeError(
     "denied",
-    `Cannot use "${privilege}": it gives access to the node, which needs a token with the role admin`,
+    `Cannot use "${privilege}": it ${effect}, which needs a token with the role admin`,
   );
 }
 

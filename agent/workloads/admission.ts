@@ -12,8 +12,9 @@ import { allocatedBytes, askedMemoryText, claimedBytes } from "../spec/resources
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
-import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
+import { type Allowlist, deviceEntry, entryFor, notAllowed } from "../../runtime/allowlist.ts";
 import type { FreeMemory } from "./free_memory.ts";
+import { owningApplication } from "../spec/replica_name.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 
@@ -344,15 +345,22 @@ export class NodeDevices {
     this.#cdiDirs = cdiDirs;
   }
 
-  /** Checks that this node has the requested devices and allows their use. Otherwise throws `precondition` with the reason. */
-  async check({ devices, hasHostUsers }: Pick<WorkloadSpec, "devices" | "hasHostUsers">): Promise<void> {
+  /**
+   * Checks that this node has the requested devices and allows their use. Otherwise throws `precondition` with
+   * the reason. `pendingGrants` lists allowlist entries that count as present.
+   */
+  async check(
+    spec: Pick<WorkloadSpec, "devices" | "hasHostUsers" | "replica" | "job">,
+    pendingGrants: readonly string[] = [],
+  ): Promise<void> {
+    const { devices, hasHostUsers } = spec;
+    const application = owningApplication(spec);
     const refused = devices.map(({ source }) => source).filter((source) =>
-      !this.#allowlist.devices().some((each) =>
-        source === each || source.startsWith(`${each}${isCdiName(source) ? "=" : "/"}`)
-      )
+      !pendingGrants.includes(deviceEntry(source)) &&
+      this.#allowlist.refused([deviceEntry(source)], application).length > 0
     );
     if (refused.length > 0) {
-      const reason = notAllowed(...refused.map(deviceEntry));
+      const reason = notAllowed(...refused.map((source) => entryFor(application, deviceEntry(source))));
       throw new RuntimeError("precondition", `Cannot use device "${refused[0]}": ${reason}`);
     }
     await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), this.#cdiDirs);

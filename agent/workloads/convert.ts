@@ -2,7 +2,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ImageSchema, PullProgressSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Image, PullProgress } from "../../runtime/image/mod.ts";
-import { hostPrivileges } from "../spec/host_privileges.ts";
+import { needsAdmin } from "../spec/host_privileges.ts";
 import { redactRequest } from "../spec/redaction.ts";
 import type { Workload } from "./workload.ts";
 
@@ -24,7 +24,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     url,
     address: workload.address,
     memoryShareBytes: BigInt(workload.memoryShareBytes ?? 0),
-    hasHostPrivileges: hostPrivileges(record.request).length > 0,
+    hasHostPrivileges: needsAdmin(record.request),
     createdAtMs: BigInt(record.createdAtMs),
     startedAtMs: BigInt(record.startedAtMs),
     exitCode: record.exitCode,

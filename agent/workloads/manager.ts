@@ -106,8 +106,8 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Checks several spawn requests at once; see {@linkcode preview}. */
-  preview(request: PreviewRequest): Promise<PreviewResponse> {
-    return preview(this.#context, request);
+  preview(request: PreviewRequest, pendingGrants?: readonly string[]): Promise<PreviewResponse> {
+    return preview(this.#context, request, pendingGrants);
   }
 
   /**

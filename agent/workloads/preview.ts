@@ -14,11 +14,12 @@ import { checkAdmission, reservePorts } from "./spawner.ts";
 
 /**
  * Returns which of several workloads this node would admit, using the same checks as a spawn, and how much
- * capacity it has left. Creates nothing.
+ * capacity it has left. Creates nothing. `pendingGrants` lists allowlist entries that count as present.
  */
 export async function preview(
   context: WorkloadContext,
   { requests, replacedIds, endingIds, skipsPorts, comparesMounts }: PreviewRequest,
+  pendingGrants?: readonly string[],
 ): Promise<PreviewResponse> {
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
     id
@@ -28,7 +29,9 @@ export async function preview(
   const without = [...replacedIds, ...stopping];
   const admitted: WorkloadSpec[] = [];
   // Run the admission checks concurrently, because each may wait for a registry.
-  const checks = requests.map((request) => checkAdmission(context, request, without));
+  const checks = requests.map((request) =>
+    checkAdmission(context, request, { replacedIds: without, pendingGrants })
+  );
   await Promise.allSettled(checks);
   const admit = (spec: WorkloadSpec) => {
     // Check the port limit on the combined set. Replicas share their ports, so ports cannot be summed like

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { notAllowed } from "../../runtime/allowlist.ts";
+import { entryFor, notAllowed } from "../../runtime/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { allowedDirectory, missingEntries } from "../../runtime/volumes/node_paths.ts";
@@ -18,23 +18,27 @@ const FILTERED = { [FILTER_LABEL]: "true" };
 /**
  * Throws `precondition` if this node does not allow a request's host privileges, or if a policy's network
  * rules could not be enforced on the workload. Called before each start, because both can change. The `node
- * allow` command suggested in the error also covers the `mounts`.
+ * allow` command suggested in the error also covers the `mounts`. `pendingGrants` lists allowlist entries
+ * that count as present.
  */
 export async function checkSharing(
   context: WorkloadContext,
   request: VmSpawnRequest,
-  mounts: readonly ContainerMount[],
+  { mounts, pendingGrants = [] }: { mounts: readonly ContainerMount[]; pendingGrants?: readonly string[] },
 ): Promise<void> {
   const { allowlist, policies } = context.options;
-  const refused = allowlist.refused(hostPrivileges(request));
+  const application = owningApplication(request);
+  const refused = allowlist.refused(hostPrivileges(request), application)
+    .filter((privilege) => !pendingGrants.includes(privilege));
   if (refused.length > 0) {
     const paths = await missingEntries(
       mounts.filter((mount) => mount.type === "bind"),
-      allowlist.paths(owningApplication(request)),
+      allowlist.paths(application),
     );
+    const entries = [...refused, ...paths].map((entry) => entryFor(application, entry));
     throw new RuntimeError(
       "precondition",
-      `Cannot use "${refused.join(" ")}": ${notAllowed(...refused, ...paths)}`,
+      `Cannot use "${refused.join(" ")}": ${notAllowed(...entries)}`,
     );
   }
   const owner = context.workloads.get(joinedWorkload(request) ?? "");

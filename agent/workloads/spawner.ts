@@ -100,14 +100,17 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
 export async function checkAdmission(
   context: WorkloadContext,
   request: VmSpawnRequest,
-  replacedIds: readonly string[] = [],
+  { replacedIds = [], pendingGrants }: {
+    replacedIds?: readonly string[];
+    pendingGrants?: readonly string[];
+  } = {},
 ): Promise<WorkloadSpec> {
   const { node, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
-  await checkSharing(context, request, spec.mounts);
+  await checkSharing(context, request, { mounts: spec.mounts, pendingGrants });
   const chosen = await policies.choose(request);
-  await Promise.all([checkMounts(context, spec), devices.check(spec)]);
+  await Promise.all([checkMounts(context, spec), devices.check(spec, pendingGrants)]);
   await context.options.volumes.readDirectories?.require(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
@@ -147,7 +150,7 @@ async function admit(
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
-  await checkSharing(context, request, spec.mounts);
+  await checkSharing(context, request, spec);
   await devices.check(spec);
   await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
   await context.options.volumes.readDirectories?.require(request);

@@ -315,7 +315,7 @@ export class Supervisor {
       if (workload.container?.status === "suspended") {
         await engine.end(workload.id, { graceMs: workload.spec.stopGraceMs, signal });
       }
-      await checkSharing(this.#context, record.request, workload.spec.mounts);
+      await checkSharing(this.#context, record.request, workload.spec);
       const secrets = await this.#context.openSecrets(workload, signal);
       using permit = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };

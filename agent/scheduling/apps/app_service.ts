@@ -37,6 +37,7 @@ import {
 } from "./rollout_stream.ts";
 import type { ServiceJobs } from "./service_jobs.ts";
 import type { ReplicaStops } from "./replica_stops.ts";
+import { changeGrants, type GrantsContext } from "./app_grants.ts";
 
 export interface AppServiceOptions {
   changes: Pick<
@@ -70,6 +71,7 @@ export interface AppServiceOptions {
   replicaStops: ReplicaStops;
   restarts: Restarts;
   sources: SourceChangesOptions;
+  grants: Omit<GrantsContext, "core">;
   jobs: ServiceJobs;
   originCopies: OriginCopies;
   copies: FirstCopiesOptions;
@@ -109,6 +111,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         recreated,
         takeOver,
         pendingPaths,
+        pendingGrants,
       },
       context,
     ) {
@@ -124,6 +127,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         recreated,
         takeOver,
         pendingPaths,
+        pendingGrants,
         pullPolicy,
         keepsBuilds,
         backup,
@@ -146,6 +150,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       await changes.reservePaths(application, { ...optionsOf(context), isReserved });
       return {};
     },
+    changeGrants: async (request, context) => ({
+      grants: await changeGrants(request, { ...options.grants, ...optionsOf(context) }),
+    }),
     async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       const known = await changes.folders(application, optionsOf(context));

@@ -652,6 +652,11 @@ export class AppStore
     return this.#committed(name, fromBinary(AppFoldersSchema, value));
   }
 
+  /** Returns whether root has given an application a cluster-wide grant; see agent/spec/grants.ts. */
+  isGranted(name: string, grant: string): boolean {
+    return this.folders(name).grants.includes(grant);
+  }
+
   /** Returns the stored directory records of all applications, by application name. */
   allDirectories(): Map<string, AppFolders> {
     return new Map(

@@ -346,6 +346,7 @@ export function openApps(options: AppsOptions): Apps {
       volumeRecords,
     }),
     sources: { nodeId, store, locks: appLocks, garbage, core, manager },
+    grants: { nodeId, store, locks: appLocks },
     originCopies: new OriginCopies({
       nodeId,
       store,
@@ -428,6 +429,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       beginCopy: { ...CHANGE, stores: "deploy" },
       cancelCopy: { ...CHANGE, recorded: { fields: ["application"] }, freesSpace: true },
       reservePaths: changes("admin", "application"),
+      changeGrants: changes("admin", "added", "removed"),
       changeSources: changes("admin", "application"),
       markOutdated: { role: "admin", recorded: { fields: ["application"] } },
       listServiceImages: { role: "admin" },
@@ -462,7 +464,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "application backup"),
         ...all("free", "dryRun onlyConverts services recreated copies keepsBuilds"),
         pullPolicy: "free",
-        ...all("refused", "takeOver pendingPaths"),
+        ...all("refused", "takeOver pendingPaths pendingGrants"),
       }),
       rules(ApplicationSchema, {
         merge: "nested",

@@ -72,6 +72,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   takeOver?: TakeOver;
   /** See the field of the same name in the protobuf message `DeployRequest`. */
   pendingPaths?: readonly string[];
+  /** See `DeployRequest.pending_grants`. */
+  pendingGrants?: readonly string[];
   /** The name of the node on which each service should start, by service name. */
   sourceNodes?: ReadonlyMap<string, string>;
   /** Set if the deployed project's directory is a managed directory with mirrors. */
@@ -159,6 +161,7 @@ export class Preflight {
             ...turnover,
             vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
             pendingPaths: nodeId === this.#options.nodeId && subject.isDryRun ? subject.pendingPaths : [],
+            pendingGrants: subject.isDryRun ? subject.pendingGrants : [],
             signal: subject.signal,
           });
           if (capacity !== undefined) freeCapacities.set(nodeId, capacity);
@@ -374,7 +377,9 @@ export class Preflight {
    */
   async #survey(
     nodeId: string,
-    options: RolloutChanges & Pick<Subject, "pendingPaths" | "signal"> & { vacatedPorts: readonly number[] },
+    options: RolloutChanges & Pick<Subject, "pendingPaths" | "pendingGrants" | "signal"> & {
+      vacatedPorts: readonly number[];
+    },
   ): Promise<
     {
       capacity?: FreeCapacity;
@@ -436,10 +441,12 @@ export class Preflight {
 
   #ask(
     nodeId: string,
-    { requests, replaced, ending, yielding, signal }: RolloutChanges & {
-      requests: VmSpawnRequest[];
-      signal?: AbortSignal;
-    },
+    { requests, replaced, ending, yielding, pendingGrants, signal }:
+      & RolloutChanges
+      & Pick<Subject, "pendingGrants" | "signal">
+      & {
+        requests: VmSpawnRequest[];
+      },
   ): Promise<PreviewResponse> {
     const { manager, network } = this.#options;
     const idsOf = (instances: ListedInstance[]) =>
@@ -455,7 +462,7 @@ export class Preflight {
       endingIds: idsOf(ending),
       comparesMounts: true,
     });
-    if (nodeId === this.#options.nodeId) return manager.preview(question);
+    if (nodeId === this.#options.nodeId) return manager.preview(question, pendingGrants);
     return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });
   }
 }

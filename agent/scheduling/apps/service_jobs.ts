@@ -45,6 +45,7 @@ import { checkAuthor, checkTokenSources } from "./home_node/token_changes.ts";
 import { jobName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { withHomeTies } from "./home_node/staying_services.ts";
+import { checkGrants } from "./app_grants.ts";
 
 export interface ServiceJobsOptions extends AppDirectoriesOptions {
   nodeId: string;
@@ -53,7 +54,7 @@ export interface ServiceJobsOptions extends AppDirectoriesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "homes">;
   locks: Pick<AppLocks, "take">;
   dataGuard: Pick<DataGuard, "check">;
-  core: Pick<ClusterCore, "replicas" | "list">;
+  core: Pick<ClusterCore, "replicas" | "list" | "nodes">;
   calls: Pick<WorkloadCalls, "stopReplica">;
   states: Pick<Cluster["states"], "catchUp">;
   placer: Pick<Placer, "place">;
@@ -103,6 +104,7 @@ export class ServiceJobs {
       services: [...before.filter((each) => each.name !== given.name), lasting],
     }, action);
     checkImages(application, action);
+    checkGrants(given.template!, { store, core, application: name, action });
     checkTokenSources(application.sources, { client: options.client, action });
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     const guarded = await this.#guard(application, { ...options, action });

@@ -8,7 +8,7 @@ import { request, startManager } from "../../workloads/testing.ts";
 import { Eligibility, type EligibilityOptions } from "./eligibility.ts";
 
 Deno.test("a node is fit only with the devices, files and room of a whole group", async () => {
-  const devices = new NodeDevices({ allowlist: fake<Allowlist>({ devices: () => [] }) });
+  const devices = new NodeDevices({ allowlist: fake<Allowlist>({ refused: (wanted) => [...wanted] }) });
   await using mirror = (await startManager({ devices })).manager;
   const eligibility = new Eligibility(fake<EligibilityOptions>({
     nodeId: "holder",

@@ -32,7 +32,7 @@ import type { Workload } from "../../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
 import { withoutVolumes } from "./volume_nodes.ts";
 import { MORE_WORKLOADS } from "./workload_counts.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { FEATURE_LEVEL, TAG } from "../../cluster/state/core/tags.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
 export interface LocalNodeOptions {
@@ -389,6 +389,7 @@ export class LocalNode {
         ...config.tags,
         ...this.#options.entry.tags,
         ...this.#options.logTag(),
+        [TAG.featureLevel]: String(FEATURE_LEVEL),
         ...(settings !== "" && { [TAG.settings]: settings }),
         ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }),
       },

@@ -48,6 +48,7 @@ import { addressesOf, type Uniqueness } from "./uniqueness.ts";
 import { type VolumeNodes, withoutVolumes } from "./volume_nodes.ts";
 import { WorkloadCounts } from "./workload_counts.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
+import { requireClusterGrants } from "../../spec/grants.ts";
 
 /** Codes of non-retryable errors: they would occur on any node. */
 const FINAL: readonly RuntimeError["code"][] = [
@@ -155,6 +156,7 @@ export class Placer {
     if (given.job?.application) {
       throw invalid("job", given.job.application, "only AppService.Run sets its application");
     }
+    requireClusterGrants(given);
     // Errors of the request itself are reported immediately.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     if (isScheduled) checkPinnedImage(given);

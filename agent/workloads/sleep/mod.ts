@@ -369,7 +369,7 @@ export class Sleeper implements WorkloadSleeper {
     const { options: { engine, volumes, nowMs } } = this.#context;
     const startedAtMs = nowMs();
     const { id, container } = workload;
-    await checkSharing(this.#context, workload.record.request, workload.spec.mounts);
+    await checkSharing(this.#context, workload.record.request, workload.spec);
     await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     if (await resumeVm(this.#context, workload, { ...secrets, signal })) return;

@@ -50,7 +50,18 @@ export const TAG = {
    * none. Published only in the node's signed state.
    */
   settings: "hc.settings",
+  /**
+   * The agent's {@linkcode FEATURE_LEVEL}; absent for release 0.4.0. Published only in the node's signed
+   * state.
+   */
+  featureLevel: "hc.features",
 } as const;
+
+/**
+ * Rises with each release that adds a feature that all members must support before it can be used. Level 1
+ * added Docker's socket and network shares.
+ */
+export const FEATURE_LEVEL = 1;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
 export const PROTOCOL_VERSION = String(FORMATS.protocol);

@@ -22,6 +22,7 @@ import { checkEntry } from "../managed_directories/token_mounts.ts";
 import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current } from "./current.ts";
 import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
+import { checkGrants } from "../app_grants.ts";
 
 /** A revision with the file contents that must be stored for it. */
 export interface NextRevision {
@@ -38,7 +39,7 @@ export interface NextRevision {
 export function nextRevision(
   name: string,
   next: Next & { current: Current | undefined; inherited: InheritedNames; author: Author },
-  { context, by, client, isDryRun, takeOver }: ChangeOptions & { context: AppChangesOptions },
+  { context, by, client, isDryRun, takeOver, pendingGrants }: ChangeOptions & { context: AppChangesOptions },
 ): NextRevision {
   const { store, core, newId, nowMs } = context;
   const { current, cause, isRenewed, followsNodes, isRerun, inherited } = next;
@@ -100,6 +101,11 @@ export function nextRevision(
     if (isStarted || changesTemplate(release, earlier)) {
       checkHostRole(template, client);
       checkEntry(template, { store, application: name, client });
+      // A repair only replaces replicas that had the grants, so it must not fail after a withdrawal.
+      if (client !== undefined) {
+        const pending = isDryRun ? pendingGrants : [];
+        checkGrants(template, { store, core, application: name, action: next.author.action, pending });
+      }
     }
     // Reject an unpinned image early. The placer would also reject it, but only after the rollout has
     // stopped other replicas.

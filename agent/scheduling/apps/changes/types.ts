@@ -37,7 +37,7 @@ export interface AppChangesOptions extends Pick<AppCopiesOptions, "defaultCopies
   view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   garbage: Pick<AppGarbage, "reserve">;
-  core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
+  core: Pick<ClusterCore, "isStopped" | "nodes" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of" | "used">;
   folders: Pick<DirectoryRecords, "uses">;
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers" | "homes">;
@@ -69,6 +69,8 @@ export interface ChangeOptions extends OnBehalf {
   takeOver?: TakeOver;
   /** See the field of the same name in the protobuf message `DeployRequest`. */
   pendingPaths?: readonly string[];
+  /** See `DeployRequest.pending_grants`. */
+  pendingGrants?: readonly string[];
   /**
    * If true, a change that requires volume conversions changes nothing and only returns them in
    * `Change.conversions`. Conversions can take hours, so the caller runs them without holding the

@@ -1972,7 +1972,7 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   memoryShareBytes: bigint;
 
   /**
-   * Whether the workload has host privileges, in which case only administrators may access the inside of the
+   * Whether the workload has host privileges or Docker's socket, in which case only administrators may access the inside of the
    * container.
    *
    * @generated from field: bool has_host_privileges = 171;

@@ -1,0 +1,41 @@
+/**
+ * A grant is root's permission for one application to use something outside its containers. Each grant is an
+ * allowlist entry; see runtime/allowlist.ts. Grants of devices and host privileges are stored on the node that
+ * they apply to. Grants of Docker's socket and of network shares apply to all nodes, and are stored in
+ * `AppFolders.grants`.
+ */
+
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { allowCommand, DOCKER_SOCKET, entryFor, shareEntry } from "../../runtime/allowlist.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+
+export { DOCKER_SOCKET };
+
+/**
+ * Returns the cluster-wide grants that a request needs, such as `docker-socket` or
+ * `share:nfs://10.0.0.5/media`. The request need not be validated yet.
+ */
+export function clusterGrants({ mounts }: Pick<VmSpawnRequest, "mounts">): string[] {
+  const grants = mounts.flatMap(({ type, source }) => {
+    if (type === "docker-socket") return DOCKER_SOCKET;
+    return type === "share" ? shareEntry(source) : [];
+  });
+  return [...new Set(grants)];
+}
+
+/**
+ * Throws `precondition` if a request needs a cluster-wide grant that is not in `granted`. A workload without
+ * an application can have no grants.
+ */
+export function requireClusterGrants(
+  request: Pick<VmSpawnRequest, "mounts">,
+  { application, granted = [] }: { application?: string; granted?: readonly string[] } = {},
+): void {
+  const missing = clusterGrants(request).filter((grant) => !granted.includes(grant));
+  if (missing.length === 0) return;
+  const reason = application === undefined
+    ? 'only the services of an application can use it; deploy a Compose file with "hypercore up"'
+    : `root has not granted it to "${application}"; run "hypercore up" as root on a node, or run this on any node: ` +
+      allowCommand(...missing.map((grant) => entryFor(application, grant)));
+  throw new RuntimeError("precondition", `Cannot use "${missing.join(" ")}": ${reason}`);
+}
