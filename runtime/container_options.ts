@@ -1,5 +1,5 @@
 /** A volume, host path, tmpfs or image that is mounted into a container at the path `target`. */
-export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount;
+export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount | ShareMount;
 
 interface MountPoint {
   target: string;
@@ -49,6 +49,15 @@ export interface BindMount extends MountPoint {
   createsSource?: boolean;
   /** Mount propagation; see mount_namespaces(7). By default, mounts do not propagate. */
   propagation?: "rslave" | "rshared";
+}
+
+/** Mount of an NFS or CIFS share. A {@linkcode RamFile} with the same target contains the mount options. */
+export interface ShareMount extends MountPoint {
+  type: "share";
+  /** Address of the share, such as `nfs://10.0.0.5/export`. */
+  source: string;
+  /** Whether an empty share stays empty, instead of being seeded with the image's files at the mount target. */
+  isNoCopy?: boolean;
 }
 
 /** Mount of a tmpfs. Its files count as the container's memory. */

@@ -15,6 +15,7 @@ import { type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
+import { Shares } from "./volumes/shares.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { decodeRecord } from "./container/record.ts";
@@ -255,6 +256,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       ownDisks,
       dataDir,
       userNamespaces,
+      shares: new Shares(stateDir),
       ramFiles: new RamFiles(stateDir, mountCalls),
       timeSlices: new TimeSlices(),
       log,

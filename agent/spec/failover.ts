@@ -8,6 +8,7 @@ import { MAX_HEARTBEAT_GAP_MS } from "../../runtime/mirror/contract.ts";
 import { namedNode, pinnedDirectories } from "./directories.ts";
 import { requestedVolumes } from "./mounts.ts";
 import { usesHttp } from "./routing.ts";
+import { exclusiveShares } from "./shares.ts";
 
 /**
  * How long a mirrored workload may keep running without its agent while a majority is up, in milliseconds.
@@ -49,6 +50,11 @@ export type FailoverBlocker =
   | { reason: "home-tie" }
   | { reason: "named-node"; node: string }
   | { reason: "restart-no" }
+  /**
+   * The workload writes to a network share, whose server would still accept writes from the old instance.
+   * Only `node lost` starts the workload on another node.
+   */
+  | { reason: "writes-share"; share: string }
   /** The workload's volumes are not mirrored. Only `node lost` can restore their backups. */
   | { reason: "no-mirror" }
   /** The workload belongs to no application, and the agents run without `--respawn-on-node-failure`. */
@@ -117,6 +123,8 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   if (request.homeTie !== undefined) return { failsOver: false, reason: "home-tie" };
   if (request.node !== "") return { failsOver: false, reason: "named-node", node: request.node };
   if (request.restart === "no") return { failsOver: false, reason: "restart-no" };
+  const [share] = exclusiveShares(request);
+  if (share !== undefined) return { failsOver: false, reason: "writes-share", share };
   if (hasVolumes && !isMirrored) return { failsOver: false, reason: "no-mirror" };
   if (request.replica === undefined && !respawns) return { failsOver: false, reason: "respawn-off" };
   if (!hasVolumes && absence.agent === "stopped") return { failsOver: false, reason: "agent-stopped" };

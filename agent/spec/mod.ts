@@ -470,12 +470,14 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
     throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
   }
   // An application's file may share its target with a volume mount, as the initial content of a file in that
-  // volume. A secret may not, because it must never be written to disk.
+  // volume, or with a share, as its mount options. A secret may not, because it must never be written to disk.
   const seeded = files.filter(({ record, isDirectory }) => CONTENT.test(record) && !isDirectory).map((
     { target },
   ) => target);
   const targets = new Set(
-    mounts.filter((mount) => !(/^[^/]+$/.test(mount.subpath) && seeded.includes(mount.target)))
+    mounts.filter((mount) =>
+      !((mount.type === "share" || /^[^/]+$/.test(mount.subpath)) && seeded.includes(mount.target))
+    )
       .map(({ target }) => target),
   );
   const variables = Object.keys(secretEnv);

@@ -11,6 +11,7 @@ import {
   targetProblem,
   VOLUME_NAME_RULE,
 } from "../../runtime/volumes/names.ts";
+import { parseShareAddress } from "../../runtime/volumes/share_address.ts";
 import { invalid } from "./invalid.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import { isVm } from "./vm.ts";
@@ -64,13 +65,13 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     if (type !== "tmpfs" && mount.tmpfsOptions?.length) throw new Error("only a tmpfs has a mode");
     if (type === "bind" && mount.sizeBytes !== 0n) throw new Error("only a tmpfs or a volume has a size");
     if (type !== "volume" && mount.snapshots) throw new Error("only a volume has snapshots");
-    if (type !== "bind" && mount.pinned !== undefined) {
-      throw new Error("only a bind mount has the option pinned");
+    if (type !== "bind" && type !== "share" && mount.pinned !== undefined) {
+      throw new Error("only a bind mount or a share has the option pinned");
     }
     if (type !== "bind" && (mount.propagation || mount.createSource)) {
       throw new Error("only a bind mount has a propagation, or creates its source");
     }
-    if (type !== "volume" && (mount.subpath || mount.noCopy)) {
+    if (type !== "volume" && (mount.subpath || (mount.noCopy && type !== "share"))) {
       throw new Error("only a volume has the options subpath and nocopy");
     }
     if (type === "image" && senderOf(source) !== undefined) return imageMount(mount);
@@ -79,6 +80,8 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
         return volumeMount(mount);
       case "bind":
         return bindMount(mount);
+      case "share":
+        return shareMount(mount);
       case "tmpfs":
         return tmpfsMount(mount);
       default:
@@ -125,6 +128,11 @@ function bindMount(
     ...createSource && { createsSource: true },
     ...propagation && { propagation },
   };
+}
+
+function shareMount({ source, target, readOnly, noCopy }: MountFields): ContainerMount {
+  parseShareAddress(source);
+  return { type: "share", source, target, isReadOnly: readOnly, ...noCopy && { isNoCopy: true } };
 }
 
 function imageMount({ source, target, readOnly }: MountFields): ContainerMount {

@@ -41,6 +41,8 @@ export function checkVm(
       "a microVM has its own kernel, which sees neither the node's /proc, /sys and /dev nor its later mounts; use a container";
     throw invalid("mounts", mount.source, reason);
   }
+  const share = mounts.find((each) => each.type === "share");
+  if (share) throw invalid("mounts", share.source, "a microVM cannot mount a network share; use a container");
   checkVmNeeds(parseVmSelection(runtime.options).provider, {
     memoryBytes,
     directories: mounts.filter(({ type }) => type !== "tmpfs").map(({ target }) => target),

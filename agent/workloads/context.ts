@@ -157,6 +157,8 @@ export class WorkloadContext {
    * waiting.
    */
   readonly boots = new Semaphore(MAX_CONCURRENT_STARTS);
+  /** Limits concurrent starts that mount a share, so that an unresponsive file server delays no other start. */
+  readonly #startsWithShares = new Semaphore(MAX_CONCURRENT_STARTS);
   readonly events = new EventFanout<WorkloadEvent>();
   readonly closing = new AbortController();
   readonly startFailures = new StartFailures();
@@ -316,6 +318,7 @@ export class WorkloadContext {
 
   /** Returns the semaphore that limits concurrent starts for this kind of workload. */
   startsOf(spec: Workload["spec"]): Semaphore {
+    if (spec.mounts.some(({ type }) => type === "share")) return this.#startsWithShares;
     return isVm(spec) ? this.boots : this.starts;
   }
 

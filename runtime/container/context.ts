@@ -5,6 +5,7 @@ import type { RuntimeCatalog } from "../catalog/mod.ts";
 import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
+import type { Shares } from "../volumes/shares.ts";
 import type { RamFiles } from "../files/ram_files.ts";
 import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
 import type { ContainerIo } from "../io/mod.ts";
@@ -68,6 +69,7 @@ export interface EngineContext {
     UserNamespaces,
     "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"
   >;
+  shares: Pick<Shares, "pathOf" | "mount" | "release" | "owners">;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;
   client: ContainerdClient;

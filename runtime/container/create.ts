@@ -72,6 +72,7 @@ export class Creation {
   #syncing: Promise<void> | undefined;
   #ownMounts: PreparedMounts | undefined;
   #files: MountedFiles | undefined;
+  #shares: AsyncDisposable | undefined;
   #attaching!: Promise<unknown>;
   #network!: Reachable;
   #inherited: Partial<ContainerSpec> = {};
@@ -134,6 +135,11 @@ export class Creation {
       },
       // The rollback is safe while the attach still runs in the background, because `detach` waits for it.
       { name: "network", run: (signal) => this.#attachNetwork(signal), undo: () => network.detach(id) },
+      {
+        name: "shares",
+        run: (signal) => this.#mountShares(signal),
+        undo: async () => void await this.#shares?.[Symbol.asyncDispose](),
+      },
       { name: "spec", run: () => this.#buildSpec(), undo: () => this.#releaseSpec() },
       {
         name: "container",
@@ -260,6 +266,11 @@ export class Creation {
     this.#network = await Promise.race([complete, reachable.promise]);
   }
 
+  async #mountShares(signal: AbortSignal): Promise<void> {
+    const { firstHostId } = this.#network;
+    this.#shares = await this.#context.shares.mount(this.#spec, { firstHostId, signal });
+  }
+
   async #buildSpec(): Promise<void> {
     const { netnsPath, address, gateway, firstHostId } = this.#network;
     this.#namespace = new TaskNamespace(this.#context, this.#spec.id, this.#network);
@@ -271,6 +282,7 @@ export class Creation {
       mountDeclared: this.#options.mountDeclared,
       snapshot: mounts,
       imagePaths: this.#views.paths,
+      sharePath: (share) => this.#context.shares.pathOf(this.#spec.id, share),
       signal: this.#options.signal,
     });
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
@@ -376,6 +388,7 @@ export class Creation {
       this.#storeReady(),
       this.#namespace![Symbol.asyncDispose](),
       this.#files![Symbol.asyncDispose](),
+      this.#shares![Symbol.asyncDispose](),
       deleteLease(this.#context, this.#leaseId),
     ]);
   }

@@ -65,8 +65,8 @@ export async function collectGarbage(
     for (const id of await context.userNamespaces.owners()) {
       await exclusively(id, () => Promise.resolve(context.userNamespaces.release(id)));
     }
-    for (const id of await context.ramFiles.owners()) {
-      await exclusively(id, () => context.ramFiles.release(id));
+    for (const mounts of [context.ramFiles, context.shares]) {
+      for (const id of await mounts.owners()) await exclusively(id, () => mounts.release(id));
     }
   });
   if (signal?.aborted) return report;

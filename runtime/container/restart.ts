@@ -80,6 +80,7 @@ class Restart {
   #network!: ContainerNetwork;
   #namespace: TaskNamespace | undefined;
   #files: MountedFiles | undefined;
+  #shares: AsyncDisposable | undefined;
   #stdio!: Awaited<ReturnType<EngineContext["io"]["prepare"]>>;
 
   constructor(
@@ -140,6 +141,11 @@ class Restart {
         name: "network",
         run: (signal) => this.#attachNetwork(signal),
         undo: async () => void await this.#namespace?.[Symbol.asyncDispose](),
+      },
+      {
+        name: "shares",
+        run: (signal) => this.#mountShares(signal),
+        undo: async () => void await this.#shares?.[Symbol.asyncDispose](),
       },
       { name: "streams", run: () => this.#openStreams() },
       {
@@ -232,6 +238,18 @@ class Restart {
     this.#namespace = new TaskNamespace(this.#context, id, this.#network);
   }
 
+  async #mountShares(signal: AbortSignal): Promise<void> {
+    const { mounts } = this.#record.options;
+    this.#shares = await this.#context.shares.mount({
+      id: this.#container.id,
+      mounts,
+      files: this.#options.files,
+    }, {
+      firstHostId: this.#network.firstHostId,
+      signal,
+    });
+  }
+
   async #openStreams(): Promise<void> {
     const { tty, stdin } = this.#record.options;
     this.#stdio = await this.#context.io.prepare(this.#container.id, { tty, stdin });
@@ -302,6 +320,7 @@ class Restart {
       this.#namespace!.isAdapted && setPhase(this.#context, id, { phase: "ready", spec: this.#spec }),
       this.#namespace![Symbol.asyncDispose](),
       this.#files![Symbol.asyncDispose](),
+      this.#shares![Symbol.asyncDispose](),
     ]);
   }
 }

@@ -9,6 +9,7 @@ import { anyMessage } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
 import type { ContainerEngine, ContainerSpec } from "../engine.ts";
+import { Shares } from "../volumes/shares.ts";
 import { RamFiles } from "../files/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -156,6 +157,7 @@ export class EngineBench implements AsyncDisposable {
       userNamespaces,
       ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),
       dataDir: scratch,
+      shares: new Shares(scratch),
       ramFiles: new RamFiles(scratch, mountCalls),
       timeSlices: new TimeSlices(),
       client: this.client,

@@ -10,6 +10,8 @@
  * Numbers of the system calls. Perl's modules for these calls are slow to load, or not installed by default.
  */
 const [SYS_FSYNC, SYS_UTIMENSAT, SYS_STATX] = Deno.build.arch === "aarch64" ? [82, 88, 291] : [74, 280, 332];
+const [SYS_MOUNT, SYS_UMOUNT2] = Deno.build.arch === "aarch64" ? [40, 39] : [165, 166];
+const MNT_DETACH = 2;
 const [AT_FDCWD, AT_SYMLINK_NOFOLLOW, AT_STATX_FORCE_SYNC, AT_STATX_DONT_SYNC] = [
   -100,
   0x100,
@@ -52,6 +54,21 @@ sub size {
 until (size(${AT_STATX_DONT_SYNC}) == $wanted) { size(${AT_STATX_FORCE_SYNC}); select undef, undef, undef, 0.001 }`;
   return [...perl(script), path, String(sizeBytes)];
 }
+
+/**
+ * Returns a command that calls mount(2) with the options from its standard input, where other users cannot see
+ * a password. After a failure, the command's exit code is the errno.
+ */
+export function mountCommand(
+  { type, device, path, flags }: { type: string; device: string; path: string; flags: number },
+): string[] {
+  const script = String.raw`($type, $device, $path, $flags) = @ARGV; $data = join "", <STDIN>;
+syscall(${SYS_MOUNT}, $device, $path, $type, $flags + 0, $data) == 0 or die "$!\n"`;
+  return [...perl(script), type, device, path, String(flags)];
+}
+
+/** Command that detaches the mounts at the paths in its arguments, and removes the empty mount points. */
+export const UNMOUNT_LAZILY = perl(`for (@ARGV) { syscall(${SYS_UMOUNT2}, $_, ${MNT_DETACH}); rmdir }`);
 
 function perl(script: string): string[] {
   return ["perl", "-e", script, "--"];

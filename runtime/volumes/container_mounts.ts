@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import type { ContainerMount, ContainerSpec, CreateOptions } from "../engine.ts";
-import type { RamFile, VolumeMount } from "../container_options.ts";
+import type { RamFile, ShareMount, VolumeMount } from "../container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, makeDirectory } from "../lib/files.ts";
 import { KeyedLock } from "../lib/locks.ts";
@@ -29,6 +29,8 @@ export interface MountRequest {
   snapshot: readonly SnapshotMount[];
   /** Host paths of the content of the mounted images, by image digest. */
   imagePaths?: ReadonlyMap<string, string>;
+  /** Returns the host path at which a share is mounted while the container starts. */
+  sharePath?: (share: ShareMount) => string;
   signal?: AbortSignal;
 }
 
@@ -125,6 +127,11 @@ export class ContainerMounts {
       const source = request.imagePaths!.get(mount.digest)!;
       const options = ["rbind", "rprivate", ...FLAGS, "ro"];
       return { destination: mount.target, type: "bind", source, options, isOfImage: true };
+    }
+    if (mount.type === "share") {
+      // Not `rbind`, which marks the mounts whose files the agent opens; see `isDirectoryMount`.
+      const options = ["bind", "rprivate", ...FLAGS, ...mount.isReadOnly ? ["ro"] : []];
+      return { destination: mount.target, type: "bind", source: request.sharePath!(mount), options };
     }
     if (mount.type === "bind" && mount.createsSource && !await exists(mount.source)) {
       this.#directories.create(mount.source, applicationByLabels(request.container.labels));
@@ -229,7 +236,7 @@ async function allMounts(
 
 /** Returns a mount for the OCI spec. `volumePath` returns the directory of a volume's data. */
 async function resolveMount(
-  mount: Exclude<ContainerMount, { type: "image" }>,
+  mount: Exclude<ContainerMount, { type: "image" | "share" }>,
   volumePath: (volume: VolumeMount) => Promise<string>,
 ): Promise<SpecMount> {
   const specMount = (type: string, source: string, options: readonly string[]) => (

@@ -80,7 +80,7 @@ Deno.test("network_mode can name a network, which then needs consent", async () 
 Deno.test("a volume that Docker would mount is refused with the way out", async () => {
   const errorFor = (options: string) =>
     errorOf(fileOf("volumes: [db:/a]", `volumes: {db: {driver_opts: {${options}}}}`));
-  assert.match(await errorFor('type: nfs4, device: ":/db"'), /on each node.*shared_folders$/);
+  assert.match(await errorFor('type: nfs4, device: ":/db"'), /it names no valid server; .*addr=/);
   assert.match(await errorFor("type: ext4, device: /dev/sdb1"), /mount the file system on a node/);
 });
 

@@ -3,18 +3,26 @@ import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../.
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
+import { volumeEntry } from "./volume_entry.ts";
 import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
 
 /**
- * Reads `x-hypercore.shared_folders`: host directories that several replicas may write to at once, on any
- * node.
+ * Reads `x-hypercore.shared_folders`: host directories and network shares that several replicas may write
+ * to at once, on any node.
  */
-export function readSharedDirectories(value: Value, { template }: ServiceDraft): void {
+export function readSharedDirectories(value: Value, { template, section }: ServiceDraft): void {
+  const entries = itemsOf(entryOf(section, "volumes")).map(volumeEntry);
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
-    const mounts = template.mounts.filter(({ type, source }) => type === "bind" && source === path);
+    const targets = entries.filter(({ source }) => source === textOf(item)).map(({ target }) => target);
+    const mounts = template.mounts.filter(({ type, source, target }) =>
+      type === "share" ? targets.includes(target) : type === "bind" && source === path
+    );
     if (mounts.length === 0) {
-      throw invalid(item, `the service mounts no directory "${printable(textOf(item))}" of its node`);
+      throw invalid(
+        item,
+        `the service mounts no directory "${printable(textOf(item))}" of its node, and no share of that name`,
+      );
     }
     for (const mount of mounts) mount.pinned = false;
   }

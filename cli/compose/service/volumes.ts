@@ -20,6 +20,8 @@ import {
 } from "../value.ts";
 import { isTraefik, WITHOUT_TRAEFIK } from "../routes/traefik_service.ts";
 import { readVolumeCopies } from "../volume_copies.ts";
+import { SHARE_TYPES } from "../../../runtime/volumes/share_address.ts";
+import { mountShare } from "./shares.ts";
 import { externalName } from "./external.ts";
 import type { Project, ServiceDraft } from "./service_draft.ts";
 import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
@@ -101,6 +103,10 @@ function mountVolume(
   const options = entryOf(definition, "driver_opts");
   const type = entryOf(options, "type");
   if (type !== undefined && textOf(type) === "tmpfs") return mountMemory(entry, { draft, options: options! });
+  if (type !== undefined && SHARE_TYPES.includes(textOf(type))) {
+    const texts = [...entriesOf(options)].map(([key, value]) => [key, isNull(value) ? "" : textOf(value)]);
+    return mountShare(entry, { draft, definition, options: Object.fromEntries(texts) });
+  }
   const volume = volumeName(definition, source, draft.project);
   if (externalName(definition, source) !== undefined) draft.service.externalVolumes.push(volume);
   addMount(draft, entry, { type: "volume", source: volume, ...entry.volume });
@@ -120,24 +126,17 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
     options !== undefined &&
     [...entriesOf(options).values()].some((value) => !isNull(value) && textOf(value) !== "")
   ) {
-    const type = entryOf(options, "type");
-    throw invalid(options, insteadOfMounting(type && textOf(type)));
+    throw invalid(options, INSTEAD_OF_MOUNTING);
   }
   const labels = entryOf(definition, "labels");
   if (labels !== undefined) notes.detail(labels, "they have no effect");
   return externalName(definition, key) ?? (given && textOf(given) || `${name}_${key}`);
 }
 
-/**
- * Returns the error message for a volume with unsupported `driver_opts` of the given `type`, including a
- * remedy.
- */
-export function insteadOfMounting(type = ""): string {
-  return /^(nfs|cifs|smb)/.test(type)
-    ? "nodes do not mount network file systems; mount the share on each node, such as at /mnt/share, give the service that path " +
-      "instead of the volume, and list it in x-hypercore.shared_folders"
-    : "only those of a bind mount or a tmpfs are supported; mount the file system on a node, and give the service its path";
-}
+/** The error message for a volume with unsupported `driver_opts`, including a remedy. */
+export const INSTEAD_OF_MOUNTING =
+  "only those of a bind mount, a tmpfs, or an NFS or CIFS share are supported; " +
+  "mount the file system on a node, and give the service its path";
 
 /**
  * Mounts a volume with `driver_opts: {type: tmpfs}`. A tmpfs belongs to one container, so a volume that is

@@ -132,6 +132,7 @@ function failureText(first: StoredIncident, parts: readonly StoredIncident[]): s
 /** Why a service does not fail over, as the end of a sentence. */
 const BLOCKERS: Partial<Record<Outcome, string>> = {
   "pinned-folder": "its data is in a bind mount on that node",
+  "writes-share": "it writes to a network share, and may still be running on that node",
   "no-mirror": "its data is on that node and has no mirror",
   "global-service": "each node has its own replica",
   "home-tie": "it depends on that machine",

@@ -498,6 +498,12 @@ function ownBlocker(
       return onlyOn(failover.node);
     case "restart-no":
       return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
+    case "writes-share":
+      return {
+        reason: `it writes to the share ${failover.share}, whose server would not reject an old writer`,
+        remedy: "if two replicas may write there at once, list the volume in x-hypercore.shared_folders; " +
+          `otherwise, if a node is ever lost for good, ${adviseNodeLost()}`,
+      };
     case "no-mirror": {
       // Report a restriction to one node first, because then even `node lost` would not start the workload
       // elsewhere.

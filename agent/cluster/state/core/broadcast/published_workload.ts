@@ -5,6 +5,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { exclusiveShares } from "../../../../spec/shares.ts";
 import { isPinned } from "../../../../spec/directories.ts";
 import { isOfManagedDirectory } from "../../../../../runtime/volumes/generated_names.ts";
 import { isPublicPath } from "../../../../../runtime/volumes/names.ts";
@@ -114,12 +115,13 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     // Included, so that every node can refuse to remove a secret that the workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
-    // Keep at most two mounts. One volume and one pinned directory are enough to keep the workload on the
+    // Keep at most three mounts. One volume, one pinned directory and one share are enough to keep the workload on the
     // node with its data. Prefer a managed directory and include a host path, because either one tells other
     // nodes that API tokens may not enter the workload.
     mounts: [
       volumes.find(({ source }) => isOfManagedDirectory(source)) ?? volumes.at(0),
       mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),
+      mounts.find((mount) => exclusiveShares({ mounts: [mount] }).length > 0),
     ]
       .filter((mount) => mount !== undefined).map((mount) => ({ ...mount, target: "" })),
   };

@@ -10,7 +10,7 @@ import {
   networkOptionProblem,
   normalizedNetworkName,
 } from "../../../../compose/service/network_keys.ts";
-import { insteadOfMounting } from "../../../../compose/service/volumes.ts";
+import { INSTEAD_OF_MOUNTING } from "../../../../compose/service/volumes.ts";
 import type { Move } from "../choices.ts";
 import type { DockerNetwork, DockerVolume } from "../../docker/engine.ts";
 import { labelOf } from "../../docker/project.ts";
@@ -90,5 +90,5 @@ function volumeProblem({ Name, Driver, Options }: DockerVolume): string | undefi
   if (type === "tmpfs") {
     return `the external volume ${Name} is a tmpfs, and would be on the disk; give the services a tmpfs instead of the volume`;
   }
-  return `the external volume ${Name} has driver options: ${insteadOfMounting(type)}`;
+  return `the external volume ${Name} has driver options: ${INSTEAD_OF_MOUNTING}`;
 }

@@ -79,7 +79,7 @@ Deno.test("a service in an internal external network gets no access to the outsi
 Deno.test("an external volume with driver options is rejected, without its password", async () => {
   const problem = (Options: DockerVolume["Options"]) =>
     problemOf(`${WITH_VOLUME}volumes: {share: {external: true}}`, { volume: { Options } });
-  for (const type of ["nfs", "cifs", "ext4"]) {
+  for (const type of ["ext4", "ceph"]) {
     const text = await problem({ type, o: "password=secret", device: "nas" });
     assert.ok(
       text.endsWith(await remedyOf(`${WITH_VOLUME}volumes: {share: {driver_opts: {type: ${type}}}}`)),

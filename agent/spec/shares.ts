@@ -1,0 +1,16 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+
+type Mounting = Pick<VmSpawnRequest, "mounts">;
+
+/** Returns the addresses of the network shares that a workload mounts, such as `nfs://10.0.0.5/media`. */
+export function mountedShares({ mounts }: Mounting): string[] {
+  return [...new Set(mounts.flatMap(({ type, source }) => type === "share" ? source : []))];
+}
+
+/**
+ * Returns the shares that a workload writes to, except those in `shared_folders`. A file server does not reject
+ * an old writer, so a replacement for the workload must not start until the workload is known to have stopped.
+ */
+export function exclusiveShares({ mounts }: Mounting): string[] {
+  return mountedShares({ mounts: mounts.filter(({ readOnly, pinned }) => !readOnly && pinned !== false) });
+}

@@ -1,0 +1,135 @@
+import { lookup } from "node:dns/promises";
+import type { RamFile, ShareMount } from "../container_options.ts";
+import type { ContainerSpec } from "../engine.ts";
+import { mountCommand, UNMOUNT_LAZILY } from "../files/perl_calls.ts";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { runCommand } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { directories, ignoreMissing } from "../lib/files.ts";
+import { fnv1a } from "../lib/text.ts";
+import { deviceOf, parseShareAddress } from "./share_address.ts";
+
+/** Time after which an attempt to mount or unmount a share is given up, in milliseconds. */
+const TIMEOUT_MS = 30_000;
+
+/** Flags of mount(2) for the options that are not specific to a file system. Zero drops the option. */
+const FLAGS = new Map([
+  ...Object.entries({ ro: 1, noexec: 8, sync: 16, dirsync: 128, noatime: 1024, nodiratime: 2048 }),
+  ...Object.entries({ relatime: 1 << 21, strictatime: 1 << 24 }),
+  ..."defaults rw suid nosuid dev nodev exec async atime diratime norelatime nostrictatime _netdev nofail"
+    .split(" ").map((option) => [option, 0] as const),
+]);
+const NOSUID_AND_NODEV = 2 | 4;
+
+/** Matches the options that could make the kernel use another server or path than the one that root granted. */
+const REDIRECTING_OPTION = /^(addr|ip|mountaddr|mounthost|unc|path|target|source|prefixpath)=/i;
+
+/** Advice for a failed mount, by the errno of mount(2). */
+const ADVICE: Readonly<Record<number, string>> = {
+  1: "check that the server exports it to this node",
+  2: "check the path on the server",
+  13: "check the user name and password, and that the server exports it to this node",
+  19: "install this node's kernel module for the file system",
+  22: 'check the options in "o"; "dmesg" on the node names the invalid one',
+  93: 'set a protocol version that the server supports, such as "vers=4" in "o"',
+};
+
+/**
+ * Mounts NFS and CIFS shares for each start of a container. A share stays mounted on the host only until the
+ * container's task is created, because the task has its own mount. Only child processes access a share, so
+ * that an unresponsive server cannot block a thread of the agent.
+ */
+export class Shares {
+  readonly #dir: string;
+
+  constructor(stateDir: string) {
+    this.#dir = `${stateDir}/shares`;
+  }
+
+  /**
+   * Returns the host path at which {@linkcode mount} provides a share. The path exists only while the share
+   * is mounted, so a container cannot start on an empty directory instead.
+   */
+  pathOf(id: string, { target }: Pick<ShareMount, "target">): string {
+    return `${this.#dir}/${id}/${fnv1a(target)}`;
+  }
+
+  /**
+   * Mounts a container's shares until the result is disposed. A file with the same target as a share contains
+   * the share's mount options. `firstHostId` is the host uid of the container's root; absent without a user
+   * namespace. Throws `unavailable`.
+   */
+  async mount(
+    { id, mounts = [], files = [] }: Pick<ContainerSpec, "id" | "mounts" | "files">,
+    { firstHostId = 0, signal }: { firstHostId?: number; signal: AbortSignal },
+  ): Promise<AsyncDisposable> {
+    const shares = mounts.filter((mount) => mount.type === "share");
+    await using stack = new AsyncDisposableStack();
+    if (shares.length === 0) return stack.move();
+    await this.release(id);
+    stack.defer(() => this.release(id));
+    await Deno.mkdir(this.#dir, { recursive: true, mode: 0o711 });
+    await Deno.mkdir(`${this.#dir}/${id}`, { mode: 0o700 });
+    await Deno.chown(`${this.#dir}/${id}`, firstHostId, firstHostId);
+    for (const share of shares) {
+      const file = files.find(({ target }) => target === share.target);
+      await mountShare(share, { path: this.pathOf(id, share), file, signal });
+    }
+    return stack.move();
+  }
+
+  /** Unmounts a container's shares on the host, also after a crash of the agent. Idempotent. */
+  async release(id: string): Promise<void> {
+    const dir = `${this.#dir}/${id}`;
+    const paths = (await directories(dir)).map((name) => `${dir}/${name}`);
+    const [program, ...args] = [...UNMOUNT_LAZILY, ...paths];
+    if (paths.length > 0) await runCommand({ program, args, timeoutMs: TIMEOUT_MS });
+    // Not recursive: if a share is still mounted, the removal must fail instead of deleting the share's files.
+    await Deno.remove(dir).catch(ignoreMissing);
+  }
+
+  /** Returns the ids of containers whose shares are still mounted on the host, e.g. after a crash of the agent. */
+  owners(): Promise<string[]> {
+    return directories(this.#dir);
+  }
+}
+
+async function mountShare(
+  { source }: ShareMount,
+  { path, file, signal }: { path: string; file?: RamFile; signal: AbortSignal },
+): Promise<void> {
+  using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
+  const share = parseShareAddress(source);
+  try {
+    // The kernel does not resolve host names.
+    const { address } = await untilAborted(lookup(share.host, { order: "ipv4first" }), scope.signal);
+    const { flags, data } = kernelOptions(new TextDecoder().decode(file?.data), address);
+    await Deno.mkdir(path);
+    const [program, ...args] = mountCommand({ type: share.type, device: deviceOf(share), path, flags });
+    const request = { program, args, stdin: data, timeoutMs: Infinity, signal: scope.signal };
+    const { code, stderr } = await untilAborted(runCommand(request), scope.signal);
+    if (code !== 0) {
+      throw new Error(`${stderr.trim()}; ${ADVICE[code] ?? "check that this node reaches the server"}`);
+    }
+  } catch (cause) {
+    signal.throwIfAborted();
+    const reason = scope.signal.aborted
+      ? `the server has not responded within ${TIMEOUT_MS / 1000} s`
+      : reasonOf(cause);
+    throw new RuntimeError("unavailable", `Cannot mount share "${source}": ${reason}`, { cause });
+  }
+}
+
+/**
+ * Converts comma-separated mount options to the arguments `flags` and `data` of mount(2). `address` is the IP
+ * address of the server, and replaces any address in the options.
+ */
+export function kernelOptions(text: string, address: string): { flags: number; data: string } {
+  // Keep empty parts, because CIFS reads two commas as one comma in a password.
+  const options = text === "" ? [] : text.split(",");
+  const others = options.filter((option) => !FLAGS.has(option) && !REDIRECTING_OPTION.test(option));
+  return {
+    flags: options.reduce((flags, option) => flags | (FLAGS.get(option) ?? 0), NOSUID_AND_NODEV),
+    data: [`addr=${address}`, ...others].join(","),
+  };
+}
