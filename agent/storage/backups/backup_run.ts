@@ -82,11 +82,12 @@ export class BackupRuns {
       isWhole: task.isWhole,
     });
     const made = await this.#copy(open, { task, participant, dating }).catch(async (error) => {
-      // If a move has removed the volume meanwhile, report that instead.
+      // If the volume has moved to another node during the backup, throw `not-found` instead of the backup's
+      // own error.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
       if (error instanceof PauseTooLong) {
-        // Prune now. Each attempt leaves draft snapshots, and there may never be a complete backup that would
-        // remove them.
+        // Prune the repositories after this failed backup. Each attempt leaves preliminary snapshots, and
+        // there may never be a successful backup that would remove them.
         await confirmAll();
         for (const repository of open) await repositories.prune(repository, signal);
       }
@@ -179,7 +180,8 @@ export class BackupRuns {
     const own = commonTimes(retained.map((backups) => backups.map((each) => Number(each.atMs))));
     // Wait until all volumes have the new backup before any volume deletes an older one.
     const reports = await participant.barrier({ times: own.map(BigInt) });
-    // The other nodes will keep their part of the restore point, so a retry must not replace this part.
+    // In a backup that spans several nodes, the other nodes now keep their snapshots of this restore point.
+    // So stop listing this node's snapshots as incomplete, or a retry would replace them.
     if (task.hasOthers) forget();
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));

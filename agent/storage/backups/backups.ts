@@ -47,8 +47,9 @@ export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
   backupRecords: Pick<BackupRecords, "key" | "places" | "hasOffsiteTarget">;
   core: Pick<ClusterCore, "nodes" | "headcount">;
   /**
-   * Returns the volumes of a workload's group (`group`), and those plus the application's other volumes that
-   * are backed up at the same time (`joint`).
+   * Returns two sets of volumes to back up together. `group` has the volumes of the workload and of the
+   * workloads that must run on the same node. `joint` adds the application's other volumes that are backed up
+   * at the same time.
    */
   scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
   connect: Connect;
@@ -236,8 +237,8 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Schedules an immediate backup of restored volumes. Until that backup is done, `node lost` would restore
-   * the same restore point again.
+   * Schedules an immediate backup of volumes that were just restored. If their node is lost before that
+   * backup is done, the command `node lost` can only restore the same old restore point again.
    */
   restored(names: readonly string[]): void {
     this.expedite(names);
@@ -309,9 +310,11 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Adds a workload to the backup schedule, based on the newest restore point of its group, which may come
-   * from another node or an earlier run of the agent. A backup is due at once if a volume was restored, if a
-   * node with its backups was lost, or if the volume has moved to a node that stores its backups.
+   * Adds a workload to the backup schedule. The due time is based on the newest existing restore point of its
+   * volumes, even if another node or an earlier run of the agent made it.
+   *
+   * A backup is due at once if a volume was restored, if a node with its backups was lost, or if the volume
+   * has moved to a node that stores its backups.
    */
   async #learn(scheduled: ScheduledWorkload): Promise<void> {
     const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#options;
@@ -385,8 +388,8 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Backs up a workload together with the rest of its application. If that fails, backs up only the
-   * workload's group, and still throws.
+   * Backs up a workload together with the rest of its application. If that fails, backs up only the volumes
+   * of the workload and of the workloads that must run on the same node, and then throws the original error.
    */
   async #backUpWithOthers(workload: Workload): Promise<void> {
     const { signal } = this.#closing;
@@ -531,7 +534,8 @@ export class LostPlaces {
     const revoked = [...this.#known].filter(([key, { isRevoked }]) =>
       isRevoked && !before.get(key)?.isRevoked
     );
-    // If the node is still live, it is not lost. Its backups were only removed because other nodes have them.
+    // A node can also drop out of a volume's list of backup nodes because its backups were moved to other
+    // nodes. If that node is still live, no backup was lost.
     const isLive = (nodeId: string) => core.nodes().some(({ id, life }) => id === nodeId && life === "live");
     const removed = [...before].filter(([key, place]) =>
       !this.#known.has(key) && !place.isRevoked && isHeld(place) && !isLive(place.nodeId)

@@ -139,10 +139,11 @@ export interface OffsiteBackup {
 }
 
 /**
- * Returns the offsite backups that are restore points of an application, in the order in which they were
- * made. `backups` must list only the application's volumes. `used` lists the volumes that it mounts now,
- * which must all have the same backup time unless they were created later. Other volumes with a different
- * time are left out.
+ * Selects the offsite backups to which an application can be restored, in the order in which they were made.
+ *
+ * `backups` must list only the application's volumes. `used` lists the volumes that the application mounts
+ * now. A backup qualifies if it has all of those with the same time, not counting volumes that were created
+ * later. Other volumes whose data has a different time are left out of the restore point.
  */
 export function offsiteRestorePoints(
   used: readonly Pick<VolumeHistory, "name" | "createdAtMs">[],

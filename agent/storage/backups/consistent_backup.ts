@@ -58,8 +58,8 @@ export interface ConsistentBackupOptions extends BackupNode, Participant {
   restic: Pick<Restic, "run" | "forgetSnapshots">;
   destination: Destination;
   /**
-   * Whether it is certain that no other node takes part in the backup. Plain directories that no workload
-   * uses then need only one pass.
+   * Whether it is certain that no other node takes part in the backup. If so, volumes that are plain
+   * directories and that no workload uses are read only once, without a preliminary backup.
    */
   isAlone?: boolean;
   /** The earliest time that the restore point may have, in milliseconds since the epoch. */
@@ -105,8 +105,9 @@ export async function backUpConsistently(
   const images: VolumeSource[] = [];
   const folders: VolumeSource[] = [];
   for (const [i, { volume: { name, path }, previous, ...repository }] of requests.entries()) {
-    // Use the previous snapshot as the parent only within the same mount. A crash can keep a synced write but
-    // lose its timestamp, so restic would miss the change.
+    // Let restic skip the files that look unchanged since the previous snapshot only if the file system has
+    // not been remounted since. A crash can keep a synced write but lose its timestamp, so restic would miss
+    // the change.
     const parent = previous?.mount === mounts[i] ? previous.snapshot : undefined;
     const kind = await volumes.copies.mirrors?.hasSnapshots(name) ? images : folders;
     kind.push({ ...repository, volume: name, dir: dirname(path!), parent, operations });
@@ -115,8 +116,9 @@ export async function backUpConsistently(
   // Wait for the other nodes, which can take hours longer or fail.
   await untilAborted(options.barrier(), signal);
   for (const [i, { volume }] of requests.entries()) {
-    // Verify that the copy is still current, because a backup of an outdated copy would count as the newest
-    // one. After an in-place restore, only some volumes might have the restored data.
+    // Verify that this node's copy of the volume is still the current one, because a backup of an outdated
+    // copy would count as the newest backup. After an in-place restore, only some volumes might have the
+    // restored data.
     await volumes.confirm(volume.name, signal);
     if (mountOf(volume, volumeRecords) === mounts[i]) continue;
     throw new RuntimeError(
@@ -141,7 +143,10 @@ class Capture {
   readonly #options: ConsistentBackupOptions;
   /** The snapshots of the volumes that are disk images. Absent if there are no such volumes. */
   #snapshots: VolumeSnapshots | undefined;
-  /** Names of the plain volumes that were written to during the pause. */
+  /**
+   * Names of the volumes (plain directories, not disk images) that a program on the host wrote to while the
+   * workloads were paused for the backup.
+   */
   #disturbed = Promise.resolve<string[]>([]);
   #contexts: ConsistentBackup["contexts"] = new Map();
   #clockMs = 0;
@@ -204,8 +209,8 @@ class Capture {
 
   async #pauseUntilFlushed(readDirectories: PauseWork): Promise<void> {
     for (let attempt = 1;; attempt++) {
-      // This synchronization barrier also keeps another node's preparations from counting towards the pause's
-      // time limit.
+      // Agree with the other nodes on whether the workloads' pause may be repeated. This call waits for all
+      // nodes, so their preparations are finished before the time limit of the pause starts.
       const mayRetry = await this.#anyRetries(this.#images.length > 0 && attempt < MAX_SNAPSHOT_ATTEMPTS);
       if (await this.#pause(readDirectories, { mayRetry })) return;
       await this.#prepareSnapshots();
@@ -213,9 +218,10 @@ class Capture {
   }
 
   /**
-   * Pauses the workloads and captures the volumes. Returns false if the pause must be repeated. That happens
-   * only with `mayRetry`, if any participant could not flush a disk image. No plain directory is read in that
-   * case.
+   * Pauses the workloads and captures the state of the volumes.
+   *
+   * Returns false if the pause must be repeated, because `mayRetry` is set and a participating node could not
+   * flush a disk image. Volumes that are plain directories have then not been read.
    */
   async #pause(readDirectories: PauseWork, { mayRetry }: { mayRetry: boolean }): Promise<boolean> {
     const { manager, signal } = this.#options;
@@ -228,8 +234,8 @@ class Capture {
       await this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal });
       if (mayRetry) {
         await inTime(allPaused, pause.signal);
-        // Limit the wait only if there are plain directories. Otherwise no workload is paused any more, and
-        // the other nodes may take their time.
+        // The workloads of disk images were resumed after their snapshots. Only those of plain directories
+        // are still paused, so without such directories the wait for the other nodes needs no time limit.
         const wait = this.#directories.length > 0 ? inTime : untilAborted;
         counts = !await wait(this.#anyRetries(Boolean(this.#snapshots?.unflushed.length)), pause.signal);
         if (!counts) return;
@@ -257,11 +263,11 @@ class Capture {
       watch: stack.use(new ChangeWatch(`${dir}/data`)),
     }));
     await read();
-    // Stop the watches now, but evaluate them in the background. They have collected the changes of the whole
-    // disk, which take too long to filter during the pause.
+    // Stop watching for file changes now, but filter the recorded changes in the background. They cover the
+    // whole disk, and filtering them would keep the workloads paused for too long.
     const held = stack.move();
     this.#disturbed = Promise.all(watched.map(async ({ volume, watch }) => {
-      const changes = await watch.end().catch(() => undefined); // for example on a disk that cannot be watched
+      const changes = await watch.end().catch(() => undefined); // Ignore a failure to list the changes, for example on a disk that cannot be watched.
       return changes !== undefined && changes.files.size + changes.replaced.size > 0 ? [volume] : [];
     })).then((names) => names.flat()).finally(() => held.dispose());
   }
@@ -273,7 +279,10 @@ class Capture {
     return this.#directories.filter((_, at) => paths[at]?.length);
   }
 
-  /** Takes the snapshots of the disk images, and resumes the paused `users` that mount no plain directory. */
+  /**
+   * Takes the snapshots of the volumes that are disk images. Then resumes the paused workloads (`users`),
+   * except those with a plain directory volume, which has yet to be read.
+   */
   async #takeSnapshots(
     users: readonly string[],
     { allPaused, resume, signal }: { allPaused: Promise<void>; resume?: ResumeEarly; signal: AbortSignal },

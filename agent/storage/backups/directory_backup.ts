@@ -15,10 +15,13 @@ import type { Restic } from "./restic.ts";
 const TIME_STEP_MS = 1_000;
 /** How often the nodes with the repositories are probed while the workload is paused, in milliseconds. */
 const PROBE_MS = 250;
-/** If a draft pass takes at most this many milliseconds, the final pass is expected to fit into the pause. */
+/**
+ * A directory is first backed up while its workloads run. If that preliminary backup takes at most this many
+ * milliseconds, the final backup is expected to fit into the time for which the workloads may be paused.
+ */
 const SHORT_PASS_MS = MAX_PAUSE_MS / 2;
 
-/** Where a backup is stored. This affects how long a pass takes. */
+/** Where a backup is stored. This affects how long it takes to back up a directory. */
 export type Destination = "nodes" | "offsite";
 
 export interface DirectoryBackupOptions {
@@ -26,16 +29,25 @@ export interface DirectoryBackupOptions {
   destination: Destination;
   /** Runs `work` while the workloads that use the volumes are paused. Throws `timeout` after `MAX_PAUSE_MS`. */
   whilePaused: (work: (signal: AbortSignal) => Promise<void>) => Promise<void>;
-  /** Whether there are workloads to pause. If not, the final pass has no time limit. */
+  /**
+   * Whether workloads use the volumes, and must be paused for the final backup pass. If not, that pass has no
+   * time limit.
+   */
   isUsed: boolean;
-  /** Called and awaited after the draft passes, before the final pass. */
+  /**
+   * Called and awaited after the preliminary backups (made while the workloads run), and before the final one
+   * (made while they are paused).
+   */
   onDrafted?: () => Promise<unknown>;
   /** Returns the current time, in milliseconds since the epoch. */
   nowMs: () => number;
   signal: AbortSignal;
 }
 
-/** Thrown if the changes in a plain directory cannot be read within the maximum pause. */
+/**
+ * Thrown if a backup cannot read the changed files of a directory volume within the time for which its
+ * workloads may be paused.
+ */
 export class PauseTooLong extends RuntimeError {
   constructor(readonly volume: string, options?: ErrorOptions) {
     const reason =
@@ -82,8 +94,8 @@ export async function backUpDirectories(
   await options.onDrafted?.();
   const snapshots = await lastPass(drafts, options);
   for (const draft of drafts) {
-    // Mark these files for the next backup too, because pages that were dirty during the pause can change
-    // again without updating the timestamps.
+    // Update the ctime of the recently changed files, so that the next backup reads them again. Memory-mapped
+    // pages that were dirty during this backup can change again without updating the timestamps.
     await markChanged(draft.dir, { sinceMs: draft.beganMs, signal, isLive: true });
     await removeDraft(draft, signal);
     const mark = overrunMark(draft, destination);
@@ -93,8 +105,9 @@ export async function backUpDirectories(
 }
 
 /**
- * Repeats the draft passes until they are short, or until their duration no longer halves. The changes made
- * during a long pass may be too many to copy in a pause.
+ * Repeats the preliminary backups of running workloads until they are short, or until their duration no
+ * longer halves. During a long backup, more files may change than the final backup could copy while the
+ * workloads are paused.
  */
 async function draftUntilShort(
   sources: readonly VolumeSource[],
@@ -105,8 +118,8 @@ async function draftUntilShort(
   while (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
     const before = drafts;
     for (const { dir, beganMs } of before) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
-    // Wait for the timestamps to advance. Otherwise the marked files would count as changed during the next
-    // draft too.
+    // Wait for the file timestamps to advance. Otherwise the files whose ctime was just updated would count
+    // as changed during the next preliminary backup too.
     await sleep(TIME_STEP_MS, signal);
     drafts = await draftAll(before, options);
     for (const draft of before) await removeDraft(draft, signal);
@@ -133,9 +146,11 @@ async function draftAll(
 }
 
 /**
- * Copies the changes since the drafts while the workloads are paused. To shorten the pause, restic is started
- * before it. restic blocks when it requests the draft's snapshot, because that response is delayed until the
- * workloads are paused.
+ * Makes the final backup: copies the changes since the preliminary backups (`drafts`) while the workloads are
+ * paused.
+ *
+ * To shorten the pause, restic is started in advance. Its request for the parent snapshot is answered only
+ * once the workloads are paused, so it reads no file before that.
  */
 async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOptions): Promise<string[]> {
   const { restic, destination, whilePaused, nowMs } = options;
@@ -143,7 +158,7 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
   using scope = new AbortScope([options.signal, failed.signal]);
   const { signal } = scope;
   const paused = Promise.withResolvers<void>();
-  paused.promise.catch(() => {}); // the passes report this error
+  paused.promise.catch(() => {}); // Avoid an unhandled rejection. The restic runs report this error.
   const unfinished = new Set(drafts.toSorted((a, b) => b.tookMs - a.tookMs));
   const passes = drafts.map((draft) => {
     const started = Promise.withResolvers<void>();
@@ -175,8 +190,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
     });
     return await all;
   } catch (cause) {
-    // Mark the slow directories regardless of what ended the pause, because another node may have reached its
-    // time limit first.
+    // Record which directories were too slow to back up while the workloads were paused. Do so for any kind
+    // of error, because another node may have reached its time limit first and aborted the backup.
     const slow = nowMs() - pausedAtMs > SHORT_PASS_MS ? [...unfinished] : [];
     paused.reject(cause);
     failed.abort(cause);
@@ -190,8 +205,8 @@ async function lastPass(drafts: readonly Draft[], options: DirectoryBackupOption
 }
 
 /**
- * Returns a {@linkcode PauseTooLong} error if the latest backup to nodes of the plain directory at `path`
- * exceeded the maximum pause.
+ * Returns a {@linkcode PauseTooLong} error if the latest backup of the directory at `path` needed a longer
+ * pause of its workloads than is allowed. Offsite backups do not count.
  */
 export async function earlierOverrun(volume: string, path: string): Promise<PauseTooLong | undefined> {
   return await exists(overrunMark({ dir: dirname(path) }, "nodes")) ? new PauseTooLong(volume) : undefined;
@@ -205,7 +220,7 @@ function overrunMark({ dir }: { dir: string }, destination: Destination): string
   return `${dir}/pause-exceeded-${destination}`;
 }
 
-/** Returns the total duration of the draft passes, in milliseconds. */
+/** Returns the total duration of the preliminary backups, in milliseconds. */
 function durationOf(drafts: readonly Draft[]): number {
   return drafts.reduce((sum, { tookMs }) => sum + tookMs, 0);
 }

@@ -40,15 +40,15 @@ export interface TimeCorrections {
   /** The times to correct, oldest first. */
   future: number[];
   /**
-   * The earliest time for the new backup. It leaves space for the corrected times between the newest correct
-   * time and the new backup.
+   * The earliest time for the new backup. Future-dated backups get new times between the newest correctly
+   * dated backup and the new one, so there must be a gap for them.
    */
   earliestMs: number;
 }
 
 /**
- * The report of a participant that cannot correct its times now. It makes all other participants postpone
- * their corrections too.
+ * The report of a node that cannot correct its future-dated backup times now. It makes all other nodes in the
+ * backup postpone their corrections too.
  */
 const POSTPONED = { times: [], clockMs: MAX_DATE_MS };
 
@@ -83,8 +83,9 @@ export class FutureTimes {
   }
 
   /**
-   * Replaces times in all catalogs of a volume, and in its history of restores. Call this only after all
-   * volumes have the new backup, because an interruption splits the affected restore points.
+   * Replaces future-dated backup times in all catalogs of a volume, and in its history of restores. Call this
+   * only after all volumes have the new backup: an interruption leaves the volumes of an affected restore
+   * point with different times, which makes it unusable.
    */
   async correct(
     { volume, repository }: OpenRepository,
@@ -136,8 +137,8 @@ export class FutureTimes {
     );
     if (!backups.every((backup) => isManaged(backup, run))) return POSTPONED;
     const history = open.flatMap(({ volume }) => this.#historyOf(volume.id)).filter(isAhead);
-    // Do not change the restore history while a node is down. A node that died during a restore identifies
-    // the outcome by these times.
+    // Do not correct the times in a volume's restore history while a node is down. If that node died during a
+    // restore, it looks up these times after its restart to find out whether the restore was committed.
     const isAnyAway = core.nodes().some(({ life }) => life === "stale" || life === "failed");
     if (history.length > 0 && isAnyAway) return POSTPONED;
     return { times: [...new Set([...backups.map(({ atMs }) => Number(atMs)), ...history])], clockMs };

@@ -18,14 +18,14 @@ import type { Offer } from "../volumes/core/restore_steps.ts";
 /** Initial and maximum delay before a volume's primary retries a failed restore step, in milliseconds. */
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
 /**
- * How long a step is retried before the client is told that the restore continues in the background, in
- * milliseconds.
+ * How long a failed step of a restore is retried before the client is told that the restore continues in the
+ * background, in milliseconds.
  */
 const PATIENCE_MS = 60_000;
 /**
- * Numbers of three lockstep rounds: in `COPIED_ROUND`, the primaries have copied all data. After
- * `STAGED_ROUND`, they stop the workloads. In `OFFERED_ROUND`, they receive each other's offers to switch to
- * the restored data.
+ * Numbers of the rounds in which the volumes' primaries synchronize during a restore. In `COPIED_ROUND`, they
+ * have copied all data from the backups. After `STAGED_ROUND`, they stop the workloads. In `OFFERED_ROUND`,
+ * they tell each other that they are ready to switch to the restored data.
  */
 const [COPIED_ROUND, STAGED_ROUND, OFFERED_ROUND] = [3, 4, 5];
 
@@ -74,9 +74,12 @@ export interface RestoredInPlace {
  * running while the data is copied. They are then stopped until the primary knows the outcome, even across
  * restarts of its agent.
  *
- * One transaction over all registers commits the restore. A primary that loses contact with the others voids
- * its offer unless that transaction was faster, so it needs only a majority to proceed. A failover does the
- * same for a primary that has died.
+ * As in a two-phase commit, each primary first makes an offer to switch to the restored data. One transaction
+ * over the registers of all volumes then commits the restore.
+ *
+ * A primary that loses contact with the other primaries voids its offer, unless the transaction has already
+ * committed. For that it needs only a majority of the register's voters. If a primary dies, the failover
+ * voids its offer in the same way.
  */
 export class InPlaceRestores implements AsyncDisposable {
   readonly #options: InPlaceRestoresOptions;
@@ -89,8 +92,9 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /**
-   * Reserves the volumes of restores that a previous agent left unfinished. Must run before any volume can be
-   * mounted. Returns a function that resumes the restores.
+   * Loads the restores that were unfinished when the agent last stopped, and reserves their volumes so that
+   * no workload starts on them. Must run before any volume can be mounted. Returns a function that resumes
+   * the restores.
    */
   async load(): Promise<() => void> {
     const { replacements } = this.#options;
@@ -205,7 +209,8 @@ export class InPlaceRestores implements AsyncDisposable {
     let reason = "a volume has changed its node or its copies meanwhile";
     const explain = (error: unknown) => void (reason = reasonOf(error));
     await barrier({ offers }).then(async (reports) => {
-      // Only one node commits, because concurrent transactions would undo each other.
+      // Only the primary with the lowest node id commits the restore, because concurrent transactions would
+      // undo each other.
       if (nodeId === Object.values(holders).sort()[0]) {
         await replacements.commit(offersIn(reports)).catch(explain);
       }
@@ -229,8 +234,8 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /**
-   * Stops the workloads, and returns their volumes' offers to switch to the restored data. If that fails,
-   * restarts the workloads.
+   * Stops the workloads, and returns for each volume the offer to switch to the restored data (the prepare
+   * phase of the restore's commit). If that fails, restarts the workloads.
    */
   async #offer(replacement: Replacement): Promise<Offer[]> {
     const { replacements } = this.#options;
@@ -307,7 +312,10 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 }
 
-/** Returns the offers in the reports of all primaries. Throws `invalid` for a malformed one. */
+/**
+ * Extracts from the reports of all primaries their offers to switch a volume to its restored data. Throws
+ * `invalid` for a malformed offer.
+ */
 function offersIn(reports: readonly JointReport[]): Offer[] {
   return reports.flatMap(({ offers }) => offers.map(plain)).map(({ register, ...offer }) => {
     if (isRegister(register)) return { ...offer, register };

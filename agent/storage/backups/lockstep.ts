@@ -18,14 +18,23 @@ import { Channel } from "../../../runtime/lib/channel.ts";
 /** The message that a participating node sends to all others at a barrier. */
 export type Report = MessageInitShape<typeof JointReportSchema>;
 
-/** A participating node's handle on a lockstep run. */
+/**
+ * The handle with which a node synchronizes with the other nodes of a task that runs in lockstep, such as a
+ * backup.
+ */
 export interface Participant {
-  /** Waits until all participants have reached this barrier. Returns their reports. Throws if the run has ended. */
+  /**
+   * Waits until all participating nodes have reached this barrier. Returns their reports. Throws if the
+   * shared task has ended.
+   */
   barrier(report?: Report): Promise<JointReport[]>;
   signal: AbortSignal;
 }
 
-/** Opens the stream to the participant on a node. */
+/**
+ * Opens the coordinator's RPC stream to a node that takes part in a lockstep run (a task that several nodes
+ * perform in synchronized rounds).
+ */
 export type Connect = (
   nodeId: string,
   call: { orders: AsyncIterable<JointOrder>; signal: AbortSignal },
@@ -77,8 +86,8 @@ export async function runInLockstep(
 }
 
 /**
- * Performs a node's part of a lockstep run, and yields its reports. `work` receives the first order, and
- * returns the last report.
+ * Performs this node's part of a task that several nodes run in lockstep, and yields its reports to the
+ * coordinator. `work` receives the coordinator's first message, and returns the last report.
  */
 export async function* takePart(
   orders: AsyncIterable<JointOrder>,

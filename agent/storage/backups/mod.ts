@@ -95,7 +95,7 @@ export interface NodeBackups extends Feature {
   list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;
 }
 
-/** Opens backups and restores. */
+/** Creates this node's components for backing up and restoring volumes. */
 export function openBackups(options: NodeBackupsOptions): NodeBackups {
   const {
     nodeId,

@@ -19,7 +19,7 @@ export const CHUNK_BYTES = 262_144;
 
 export interface ByteRange {
   offset: number;
-  /** Number of bytes; absent to read until the end of the file. */
+  /** Number of bytes to read. If absent, the file is read to its end. */
   length?: number;
 }
 

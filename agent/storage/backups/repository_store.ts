@@ -127,8 +127,8 @@ export class RepositoryStore {
       );
       left.sort((a, b) => Number(a.atMs - b.atMs));
       const reading = catalog.reading ?? firstReading();
-      // Do not verify everything at once while files are unreadable. An I/O error gets one day to clear
-      // before it counts as damage.
+      // If the repository is suspected of damage, verify all files now, unless some were unreadable last
+      // time. A second I/O error counts as damage, and the first one should get a day to clear.
       const isAllDue = isSuspect && reading.unreadable.length === 0;
       const contexts = Object.entries({
         ...catalog.contexts,
@@ -306,8 +306,8 @@ export async function mirrorRepository(
   const { repository } = catalog;
   const own = store.files(repository);
   const isPruned = catalog.prunedAtMs !== (await store.catalog(repository)).prunedAtMs;
-  // Keep data that the other node lacks, unless it has pruned. Without a prune, that node may have lost the
-  // file and will need it back.
+  // Keep the data files that the source node lacks, unless it has pruned its repository. If it has not, it
+  // may have lost those files, and will need this node's copies for a repair.
   const isNeeded = ({ type, name }: FileName) =>
     type === "data"
       ? !isPruned

@@ -28,8 +28,8 @@ export interface RestoreOptions {
    */
   atMs?: number;
   /**
-   * Whether the backup must be from exactly `atMs`. An older backup may belong to a discarded timeline, or be
-   * inconsistent with the other volumes.
+   * Whether the backup must be from exactly `atMs`. An older backup may contain data that a restore has since
+   * rolled back, or be inconsistent with the other volumes.
    */
   isExact?: boolean;
   /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
@@ -74,7 +74,8 @@ export class Restorer {
     const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
     const { content, atMs, newestMs } = await this.open(volume, options);
     const known = records.get(volume.id);
-    // Read the register from its voters, because another node may have discarded the volume a moment ago.
+    // Read the volume's register from its voters instead of using the local copy, because another node may
+    // have discarded the volume a moment ago.
     const register = known && (await registers.read(known)).value;
     const isTaken = register === undefined || records.holders(volume.name).length > 0;
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
@@ -120,7 +121,7 @@ export class Restorer {
         await repositoryNodes.change(place.nodeId, { repository: key.repository, isSuspect: true }, {
           signal,
         })
-          .catch(() => {}); // the node has failed, which `error` already reports
+          .catch(() => {}); // Ignore a failure of this call. The node has failed, which `error` already reports.
       }
       throw error;
     };

@@ -22,7 +22,8 @@ my $instructions = pack "(SCCL)*", @filter;
 my $program = pack "S x6 P", @filter / 4, $instructions;
 my $listener_fd = syscall($sys_seccomp, $SET_MODE_FILTER, $NEW_LISTENER, $program);
 my $restic = $$;
-# A node that is itself a container may get no listener. Then restic writes all zeros.
+# On a node that is itself a container, seccomp may return no notification descriptor. Then restic writes all
+# zeros instead of leaving holes.
 if ($listener_fd < 0 || (fork // die "cannot start a process: $!\n")) {
   exec @ARGV or die "cannot run $ARGV[0]: $!\n";
 }

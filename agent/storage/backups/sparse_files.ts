@@ -1,7 +1,8 @@
 /**
- * Restores sparse files without allocating space for their holes. A snapshot does not record holes. But
- * restic cuts each long run of zeros into blobs of its minimum size, which all have the same id. So this
- * works for backups made by any release.
+ * Restores sparse files without allocating space for their holes. A restic snapshot does not record holes.
+ * But restic cuts each long run of zeros into blobs of its minimum size, which all have the same id, and
+ * holes are recognized by that id. Nothing special is needed at backup time, so this works for backups made
+ * by any release.
  *
  * @module
  */

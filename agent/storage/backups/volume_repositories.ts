@@ -216,8 +216,8 @@ export class VolumeRepositories {
       return catalogs.find((each) => each.repository === repository);
     };
     for (const place of others) {
-      // Check again, because a node that has just come back may not have sent its catalog when the nodes were
-      // chosen.
+      // Check again that mirroring would not overwrite backups that only this node has. A node that has just
+      // come back may not have sent its catalog when the backup nodes were chosen.
       const own = await catalogOn(place.nodeId);
       if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
         throw new RuntimeError(
@@ -247,9 +247,11 @@ export class VolumeRepositories {
   }
 
   /**
-   * Moves the backups of the volume with this id from the node `from` to another node. This node, the
-   * volume's primary, takes them only if the other nodes have different backups, including a newer one. No
-   * backup of the volume may run meanwhile. If no node takes them, throws `unavailable` and deletes nothing.
+   * Moves the backups of the volume with this id from the node `from` to another node. No backup of the
+   * volume may run meanwhile. If no node takes them, throws `unavailable` and deletes nothing.
+   *
+   * This node, the volume's primary, is the last resort. It takes them only if the other nodes have different
+   * backups, including a newer one.
    */
   async moveOff(volume: string, { from, signal }: { from: string; signal: AbortSignal }): Promise<void> {
     const { core, nodeId: selfId, repositoryNodes, backupRecords } = this.#options;
@@ -436,8 +438,8 @@ export function choosePlaces(
   const [first] = [...free, ...candidates];
   const isUsable = (id: string) => id === first || isMirror(id, first);
   const kept = free.filter(isUsable).slice(0, stores);
-  // A full node must be replaced now, so unreachable nodes count only towards the copies that no reachable
-  // node has.
+  // Count the unreachable backup nodes that are waited for instead of replaced. Cap the count so that they do
+  // not fill the place of a reachable node with a full disk, which must be replaced now.
   const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
   const missing = Math.max(0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];

@@ -25,9 +25,12 @@ export interface AwaitImagesOptions {
 
 /**
  * Pulls the images of workloads to the nodes that need them for a failover, as `SpareImages` does in the
- * background. These are all live nodes with a copy of the workload's volumes or, for an image that needs
- * spare copies, at least one other node. Returns a warning for each image that a node cannot get. Throws only
- * if `signal` aborts.
+ * background.
+ *
+ * All live nodes with a copy of a workload's volumes get its image. An image that needs spare copies goes to
+ * at least one other node.
+ *
+ * Returns a warning for each image that a node cannot get. Throws only if `signal` aborts.
  */
 export async function awaitImages(
   instances: readonly ListedInstance[],
@@ -48,8 +51,8 @@ export async function awaitImages(
       ) => !isSingleImage(each)).flatMap(
         copiesOf,
       );
-      // Use the registers, because the workload's published state may not show yet that its volumes are
-      // mirrored.
+      // The volumes' copies were read from their registers, because the workload's published state may not
+      // show yet that the volumes are mirrored.
       const isMirrored = copies.length > 0;
       if (!failoverOf(workload, { isMirrored }).failsOver) return [];
       const isProtected = request.replica !== undefined &&

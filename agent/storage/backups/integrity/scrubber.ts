@@ -40,23 +40,26 @@ export interface ScrubberOptions extends Pick<CheckedRepository, "restic"> {
 
 /** The scrubber's in-memory state for a repository on one node. */
 interface Memory {
-  /** Time of the verification pass after which the last check finished, in milliseconds since the epoch. */
+  /**
+   * Time of the last verification of file contents that was followed by a completed check for missing files,
+   * in milliseconds since the epoch.
+   */
   checkedReadingMs?: bigint;
   /**
    * When all files were last read for a repair that has not finished yet, in milliseconds since the epoch.
    */
   fullReadingMs?: number;
   /**
-   * Whether a backup has run since the last repair, which may have healed the lost backups by storing their
-   * data again.
+   * Whether a backup has run since the repository's last repair. Such a backup may have made damaged backups
+   * usable again, by storing their missing data anew.
    */
   isSettled?: boolean;
 }
 
 /**
- * Verifies and repairs the backups of this node's volumes. restic never stores data again that its index
- * already lists, so one corrupted byte would otherwise spoil all later backups. The backups of a removed
- * volume are scrubbed by a node that stores them.
+ * Verifies and repairs the backups of this node's volumes. Without it, one corrupted byte would spoil all
+ * later backups, because restic never stores data again that its index already lists. The backups of a
+ * removed volume are scrubbed by a node that stores them.
  */
 export class Scrubber implements AsyncDisposable {
   readonly #options: ScrubberOptions;
@@ -90,8 +93,8 @@ export class Scrubber implements AsyncDisposable {
   }
 
   /**
-   * After a new backup of the volume with this id, finds out which lost backups it has healed. The caller
-   * must hold the volume's lock.
+   * Finds out which damaged backups of the volume with this id are usable again, because a new backup has
+   * stored their missing data. The caller must hold the volume's lock.
    */
   async afterBackup(volume: string, signal: AbortSignal): Promise<void> {
     const { backupRecords, repositoryNodes } = this.#options;
