@@ -6,6 +6,7 @@
  * - from_docker/: `up --from-docker`. Start with from_docker/migrate.ts.
  * - to_docker/: `down --to-docker`.
  * - coexistence/: what a plain `up` and `run` check on a machine that has Docker.
+ * - label_routes.ts: finds the routes that a reverse proxy loses, in either direction.
  * - recovery.ts: rolls back or completes a migration that has failed or was interrupted.
  * - docker/: calls Docker, and blocks projects in it.
  *

@@ -24,7 +24,6 @@ services:
   web: { ${BOX}, restart: "on-failure:3", ${AFTER_MIGRATE}, command: [sh, -c, "trap 'sleep 2; exit 1' TERM; sleep 1d & wait"] }
   paused: { ${BOX}, restart: unless-stopped }
   stopped: { ${BOX}, restart: always }
-  proxy: { image: traefik, init: true, restart: always, profiles: [traefik] }
 volumes: { data: }
 `;
 
@@ -33,7 +32,6 @@ async function start({ docker, dir }: DockerProject): Promise<void> {
     "compose",
     "--project-directory",
     dir,
-    "--profile=traefik",
     "up",
     "--detach",
   ], {
@@ -46,7 +44,6 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
   await using agent = await LiveAgent.start();
   await using docker = await TestDocker.start(agent.host);
   await docker.load(busyboxImage({ text: "box" }), "test/box:1");
-  await docker.ok("tag", "test/box:1", "traefik");
   const create = (name: string, compose: string, files = {}) =>
     DockerProject.create(name, { agent, docker, files: { "compose.yaml": compose, ...files } });
   const shop = await create("shop", FRAGILE, { "files/a": "a" });
@@ -110,7 +107,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     const { code, err } = await shop.hypercore(MOVE);
     assert.match(
       err,
-      /Cannot deploy "shop".*migrate[^]*Docker runs shop-db-1, shop-paused-1, shop-proxy-1, shop-web-1 again/,
+      /Cannot deploy "shop".*migrate[^]*Docker runs shop-db-1, shop-paused-1, shop-web-1 again/,
     );
     assert.equal(code, 1);
     assert.equal((await removeKeptVolumes(agent, err)).length, 1, err);

@@ -279,31 +279,6 @@ Deno.test("the projects of a machine move in together, or not at all", async (t)
     },
   );
 
-  await t.step("a project with only Traefik stops, and the node serves its routes", async () => {
-    await docker.ok("tag", "test/box:1", "traefik");
-    const labels = JSON.stringify([
-      "traefik.http.routers.shop.rule=Host(`shop.test`)",
-      "traefik.http.services.shop.loadbalancer.server.port=8080",
-    ]);
-    const router = await create("router", {
-      "compose.yaml":
-        `services: { traefik: { image: traefik, init: true, networks: [edge], ports: ["80:8080"] } }\n${EDGE}`,
-    });
-    const shop = await create("shop", {
-      "compose.yaml":
-        `services: { shop: { ${BOX}, networks: [edge], volumes: ["./www:/www"], labels: ${labels} } }\n${EDGE}`,
-      "www/index.html": "shop",
-    });
-    for (const project of [router, shop]) await project.compose("up", "--detach");
-    const { code, err } = await shop.hypercore([...ALONE, "--with", "router"]);
-    assert.equal(code, 0, err);
-    assert.deepEqual(await router.containers(), ["traefik exited no"]);
-    await until(
-      "the route leads to the site",
-      async () => (await agent.request({ port: 80, headers: { host: "shop.test" } })).text === "shop",
-    );
-  });
-
   await t.step("a service runs again after the covering of its folder is killed", async () => {
     const { dir } = await create("pages", { "index.html": "page" });
     const wiki = await create("wiki", {

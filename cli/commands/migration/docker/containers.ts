@@ -95,7 +95,7 @@ async function setPolicies(
 
 /**
  * Groups the running containers into start stages, dependencies first. Containers that no cluster service
- * replaces, such as Traefik, come last.
+ * replaces come last.
  */
 function stagesOf(
   containers: readonly DockerContainer[],

@@ -11,7 +11,6 @@ import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts
 import { slotId, slotVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import type { DockerContainer, DockerState, DockerVolume } from "../docker/engine.ts";
 import { type DockerProject, labelOf, nameOf, serviceOf } from "../docker/project.ts";
 
@@ -118,7 +117,7 @@ export function hostnamesOf(
 }
 
 /** Returns the host ports that the project's running containers hold. */
-export function portsOf({ containers }: DockerProject): number[] {
+export function portsOf({ containers }: Pick<DockerProject, "containers">): number[] {
   const bindings = containers.filter(({ State }) => State.Running)
     .flatMap(({ HostConfig }) => Object.values(HostConfig.PortBindings ?? {}).flatMap((each) => each ?? []));
   // For a port range, Docker and Hypercore both use the first port.
@@ -154,7 +153,6 @@ function containerProblem(
     const service = serviceOf(container);
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
-      if (isTraefikImage(container.Config.Image)) continue; // the nodes' own proxies replace Traefik
       return `Docker runs the service ${service}, which this deployment does not include; add the -f or --profile that defines it, or run "docker stop ${name}"`;
     }
     const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));

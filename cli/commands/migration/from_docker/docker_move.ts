@@ -79,8 +79,7 @@ export async function stopDocker(
     const { move: { application, engine }, journal, io } = moving;
     await prepareBlock(application.name, { engine, journal, io }).catch(failure(moving));
   }
-  const proxies = all.flatMap(({ move }) => move.proxies);
-  afterDowntime.use(await holdRoots([...checked, ...proxies].flatMap(({ containers }) => containers)));
+  afterDowntime.use(await holdRoots(checked.flatMap(({ containers }) => containers)));
   for (const { moving, containers } of checked.reverse()) {
     await stopContainers(moving, { containers, signal: interrupt.signal }).catch(failure(moving));
   }
@@ -147,7 +146,7 @@ async function stopContainers(
   moving: Moving & Attempt,
   { containers, signal }: { containers: DockerContainer[]; signal: AbortSignal },
 ): Promise<void> {
-  const { move: { application: { name, services }, project, proxies, engine }, journal, io } = moving;
+  const { move: { application: { name, services }, project, engine }, journal, io } = moving;
   signal.throwIfAborted();
   if (containers.some(({ State }) => State.Running)) {
     await io.err(formatLines([`stopping Docker's project ${project.name}`]));
@@ -167,5 +166,4 @@ async function stopContainers(
     );
   }
   readSeededFilesAgain(moving.request.application!, moving.mounts.copies);
-  for (const each of proxies) await stopProject(each.containers, { services: [], engine, journal, signal });
 }

@@ -7,7 +7,6 @@ import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { SharedFolderSchema } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
-import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
@@ -18,9 +17,11 @@ import type { Paragraph } from "../../apps/deployment/question.ts";
 import { isRootOnNode } from "../../apps/deployment/root.ts";
 import { forecastDowntime, type MigratingProject } from "./downtime.ts";
 import type { DockerState } from "../docker/engine.ts";
+import { lostRoutes, lostRoutesText } from "../label_routes.ts";
 import { actionOf, describeMove, failureOf, planMove } from "./mod.ts";
 import {
   inStartOrder,
+  labeledContainers,
   type Neighbor,
   neighborsOf,
   type SharedResource,
@@ -59,8 +60,7 @@ export async function planGroupMigration(
   const found = await findDocker(own).catch(failureOf(own));
   const networks = await found.engine.allNetworks().catch(failureOf(own));
   const all = await chooseProjects(found, command);
-  const proxies = all.filter((each) => each !== found.project && isOnlyTraefik(each));
-  const moving = inStartOrder(all.filter((each) => !proxies.includes(each)));
+  const moving = inStartOrder(all);
   const last = moving.at(-1)!;
   const plans: Moving[] = [];
   for (const [at, project] of moving.entries()) {
@@ -74,8 +74,7 @@ export async function planGroupMigration(
       ...found,
       project,
       others: all.filter((each) => each !== project),
-      later: [...later, ...proxies],
-      proxies: project === last ? proxies : [],
+      later,
       opensWith: project === last ? "" : normalizedName(last.name),
     };
     const writtenByOthers = joint.others.flatMap(({ containers }) => writtenPaths(containers)).map(realPath);
@@ -243,7 +242,7 @@ export function sourceOf(
       Infinity,
     ));
   }
-  const running = containers.filter(({ State, Config }) => State.Running && !isTraefikImage(Config.Image));
+  const running = containers.filter(({ State }) => State.Running);
   // Clear the flags that refer to paths and services of the command's own project.
   const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
   return {
@@ -269,12 +268,8 @@ export function inDirectory(cwd: string, io: Deployment["io"]): Deployment["io"]
   return { ...io, cwd: () => cwd, env: (name) => env[name], environment: () => env };
 }
 
-function isOnlyTraefik({ containers }: DockerProject): boolean {
-  return containers.length > 0 && containers.every(({ Config }) => isTraefikImage(Config.Image));
-}
-
 /**
- * Describes the connections that break for projects and containers that stay in Docker. Throws {@linkcode
+ * Describes the connections and routes that break for projects and containers that stay in Docker. Throws {@linkcode
  * UsageError} if any break and the user cannot be asked.
  */
 function planBrokenConnections(
@@ -291,27 +286,32 @@ function planBrokenConnections(
     ties: sharedResourcesOf(moving, neighbor).filter(breaks),
   }))
     .filter(({ ties }) => ties.length > 0);
-  if (cuts.length > 0 && !isDryRun && !canAsk(command)) {
-    const flags = cuts.flatMap(({ kind, name }) => kind === "project" ? `--with ${name}` : []);
-    const lone = cuts.flatMap(({ kind, name }) => kind === "container" ? name : []);
+  const lost = lostRoutes(labeledContainers(all, docker));
+  const losses = [...cuts.map(cutText), ...lost.map((each) => lostRoutesText(each, "Docker"))];
+  if (losses.length > 0 && !isDryRun && !canAsk(command)) {
+    const staying = new Set([...cuts.map(({ name }) => name), ...lost.map(({ staying }) => staying)]);
+    const projects = new Set(projectsOf(docker).map(({ name }) => name));
+    const flags = [...staying.intersection(projects)].map((name) => `--with ${name}`);
+    const lone = [...staying.difference(projects)];
     const ways = [
       ...flags.length > 0 ? [`add ${flags.join(" ")}`] : [],
       ...lone.length > 0 ? [`stop ${lone.join(", ")}, which cannot be migrated without a Compose file`] : [],
     ];
     throw new UsageError(printable(
-      `${action}: ${cuts.map(cutText).join("; ")}; ${
-        ways.join(" and ")
-      }, or confirm in a terminal, without --yes`,
+      `${action}: ${losses.join("; ")}; ${ways.join(" and ")}, or confirm in a terminal, without --yes`,
       Infinity,
     ));
   }
   return {
     paragraph: {
-      text: formatLines(cuts.map((cut) => `! ${cutText(cut)}`)),
-      needsConsent: cuts.length > 0,
+      text: formatLines(losses.map((text) => `! ${text}`)),
+      needsConsent: losses.length > 0,
       isOnce: true,
     },
-    json: cuts.length > 0 ? { cutOff: cuts.map(({ kind, name, ties }) => ({ kind, name, ties })) } : {},
+    json: {
+      ...cuts.length > 0 && { cutOff: cuts.map(({ kind, name, ties }) => ({ kind, name, ties })) },
+      ...lost.length > 0 && { lostRoutes: lost },
+    },
   };
 }
 

@@ -3,6 +3,7 @@
 import { overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import type { LabeledContainer } from "../label_routes.ts";
 import { portsOf } from "./choices.ts";
 import type { DockerContainer, DockerState } from "../docker/engine.ts";
 import { directoriesOf, type DockerProject, labelOf, nameOf, projectsOf } from "../docker/project.ts";
@@ -54,6 +55,30 @@ export function neighborsOf(projects: readonly DockerProject[], docker: DockerSt
   return found;
 }
 
+/** Describes Docker's running containers for `lostRoutes`. */
+export function labeledContainers(
+  migrating: readonly DockerProject[],
+  docker: DockerState,
+): LabeledContainer[] {
+  return docker.containers.filter(({ State }) => State.Running).map((container) => {
+    const own = { containers: [container] };
+    const project = labelOf(container, "oneoff") === "False" ? labelOf(container, "project") : undefined;
+    return {
+      owner: project ?? nameOf(container),
+      isMigrating: migrating.some(({ name }) => name === project),
+      labels: container.Config.Labels ?? {},
+      networks: [...networksOf(own)],
+      hasHostNetwork: container.HostConfig.NetworkMode === "host",
+      mountsSocket: container.Mounts.some(({ Source }) => Source.endsWith("/docker.sock")),
+      hasWebPort: portsOf(own).some(isWebPort),
+    };
+  });
+}
+
+function isWebPort(port: number): boolean {
+  return port === 80 || port === 443;
+}
+
 type Containers = Pick<Neighbor, "containers">;
 
 /** Returns what two sets of containers share. Ignores directories that both only read. */
@@ -81,7 +106,7 @@ export function sharedResourceText({ kind, name }: SharedResource): string {
  */
 export function inStartOrder(projects: readonly DockerProject[]): DockerProject[] {
   const exposure = (project: DockerProject) =>
-    Math.max(0, ...portsOf(project).map((port) => [80, 443].includes(port) ? 2 : 1));
+    Math.max(0, ...portsOf(project).map((port) => isWebPort(port) ? 2 : 1));
   const left = projects.toSorted((a, b) => exposure(a) - exposure(b));
   const ordered = [];
   while (left.length > 0) {

@@ -15,11 +15,6 @@ export interface MovePlan extends Move {
   engine: DockerEngine;
   /** The other Docker projects that the same command stops. */
   others: readonly DockerProject[];
-  /**
-   * The Traefik-only projects among `others` that stop together with this one. No application replaces them,
-   * because the nodes' proxies do their job.
-   */
-  proxies: readonly DockerProject[];
   takeOver: TakeOver;
   copies: (VolumeCopy & { sizeBytes: number })[];
   /** Docker volumes that are not copied, because the cluster already has these external volumes. */

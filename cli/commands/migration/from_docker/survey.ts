@@ -33,7 +33,7 @@ export interface FoundDocker extends Pick<Move, "docker" | "project"> {
 }
 
 /** One project's position in a migration of several projects. */
-export interface GroupMigration extends FoundDocker, Pick<MovePlan, "others" | "proxies"> {
+export interface GroupMigration extends FoundDocker, Pick<MovePlan, "others"> {
   /** The projects among `others` that are deployed after this one, or not at all. */
   later: readonly DockerProject[];
   /**
@@ -99,7 +99,7 @@ export async function requireAllData(
  */
 export async function survey(
   deployment: Deployment,
-  { engine, info, docker, project, others, proxies, kept }: GroupMigration & { kept: readonly string[] },
+  { engine, info, docker, project, others, kept }: GroupMigration & { kept: readonly string[] },
 ): Promise<Omit<MovePlan, "takeOver">> {
   const move: Move = {
     application: deployment.project.application,
@@ -115,7 +115,6 @@ export async function survey(
     ...move,
     engine,
     others,
-    proxies,
     copies: await Promise.all(
       copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
     ),

@@ -8,6 +8,7 @@ import type { Destination } from "../../../../agent/node/root_access.ts";
 import { onNode } from "../../../../agent/scheduling/apps/core/global_services.ts";
 import { adviseNodeLost, checkoutCommand } from "../../../../agent/spec/advice.ts";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { hasWebPort, hostPortsOf } from "../../../../agent/spec/ports.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterAdminService } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -19,6 +20,7 @@ import { hasDockerBlock } from "../docker/docker_block.ts";
 import { DockerEngine } from "../docker/engine.ts";
 import { LABEL } from "../docker/network_block.ts";
 import { mountedVolumes, selectedVolumes } from "../from_docker/present.ts";
+import { lostRoutes, lostRoutesText } from "../label_routes.ts";
 import { hostMountsOf } from "../../apps/mounts/home.ts";
 import { mountsOfOthers, requireNoSharers } from "../../apps/mounts/shared_volumes.ts";
 import { confirmDespiteYes, textOf } from "../../apps/deployment/question.ts";
@@ -263,28 +265,41 @@ function requireReadable(
 
 /**
  * Asks for confirmation, even with `--yes`, if a running application that stays in the cluster shares a
- * network with a migrating one.
+ * network with a migrating one, or if a reverse proxy would lose routes.
  */
 async function confirmBrokenConnections(leaving: ReturningProject): Promise<void> {
   const { together, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return;
   const { states } = await api.client(ClusterService).list({});
-  const members = states.flatMap(({ workloads }) => workloads).flatMap((workload) => {
+  const running = states.flatMap(({ workloads }) => workloads).flatMap((workload) => {
     const { sourceRequest: request, status } = workload;
     const application = request && owningApplication(request);
-    if (!application || hasEnded(workload) || status === "stopped") return [];
-    return request.networks.map((network) => ({ application, network }));
+    return !application || hasEnded(workload) || status === "stopped" ? [] : { application, request };
   });
+  const members = running.flatMap(({ application, request }) =>
+    request.networks.map((network) => ({ application, network }))
+  );
   const own = members.filter(({ application }) => together.includes(application));
   const cuts = members.filter(({ application, network }) =>
     !together.includes(application) && own.some((each) => each.network === network)
   );
-  if (cuts.length === 0) return;
+  const lost = lostRoutes(running.map(({ application, request }) => ({
+    owner: application,
+    isMigrating: together.includes(application),
+    labels: request.labels,
+    networks: request.networks,
+    hasHostNetwork: request.networkMode === "host",
+    mountsSocket: request.mounts.some(({ type }) => type === "docker-socket"),
+    hasWebPort: request.publish.map(hostPortsOf).some(hasWebPort),
+  })));
+  if (cuts.length + lost.length === 0) return;
   const lines = cuts.map(({ application, network }) => {
     const peer = own.find((each) => each.network === network)!.application;
     return `! "${application}" stays in the cluster, and will no longer reach "${peer}" on the network "${network}"`;
   });
-  const flags = new Set(cuts.map(({ application }) => `--with ${application}`));
+  lines.push(...lost.map((each) => `! ${lostRoutesText(each, "the cluster")}`));
+  const staying = [...cuts.map(({ application }) => application), ...lost.map(({ staying }) => staying)];
+  const flags = new Set(staying.map((name) => `--with ${name}`));
   await confirmDespiteYes(formatLines([...new Set(lines)]), {
     ...leaving,
     reason: "--yes does not confirm disconnecting another application",
