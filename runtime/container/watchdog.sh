@@ -11,7 +11,7 @@
 # Times are seconds in /proc/uptime, rounded down. The script wakes at the start of each second. If it woke
 # at any other time, a container could outlive its lease by up to a second.
 # shellcheck shell=sh
-cover_prefix=$5
+managed_prefix=$5
 stall_seconds=$6
 
 # is_renewed RECORD NOW_SECONDS LEASE_SECONDS: succeeds if a heartbeat has renewed the lease. Reads only the
@@ -44,14 +44,14 @@ end_waiting_volumes() {
 # below it. If the volume is mirrored, also kills the front-end daemon, so that nothing waits for a mirror
 # any more, and shuts the file system down without a flush (FS_IOC_SHUTDOWN), so that open files fail too.
 # Does nothing if the directory has no live mount.
-end_cover() {
-  covers=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
+unmount_managed_directory() {
+  live_mounts=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
     grep -a "^[0-9]* $failing " /proc/self/mountinfo
   done)
-  [ -n "$covers" ] || return
+  [ -n "$live_mounts" ] || return
   read -r pid <"$2/front/ready" && [ "/proc/$pid/cwd" -ef "$2/front" ] && kill -9 "$pid"
-  printf '%s\n' "$covers" | sed 's/\\/\\0/g' | while read -r cover _ _ _ path _; do
-    { grep -qx "mnt_id:.$cover" /proc/self/fdinfo/3 && umount -ncil /proc/self/fd/3; } 3<"$(printf %b "$path/.")"
+  printf '%s\n' "$live_mounts" | sed 's/\\/\\0/g' | while read -r mount_id _ _ _ path _; do
+    { grep -qx "mnt_id:.$mount_id" /proc/self/fdinfo/3 && umount -ncil /proc/self/fd/3; } 3<"$(printf %b "$path/.")"
   done
   perl -e 'open(ROOT, "<", "$ARGV[0]/root") && (stat ROOT)[0] != (stat "$ARGV[0]/..")[0] &&
     ioctl(ROOT, 0x8004587D, $flags = pack("L", 2))' "$2"
@@ -64,12 +64,12 @@ while [ -e "$1" ]; do
     [ "$now" -ge "$deadline" ] || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
-    case $id in "$cover_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
+    case $id in "$managed_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
     # Confirm the line by reading it again. The heartbeat record is overwritten in place, and so is the
     # deadline file on a full disk, so a read can return a mix of two versions.
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
-    case $id in "$cover_prefix"*) end_cover "$id" "$3/mirrors/$copy" & continue ;; esac
+    case $id in "$managed_prefix"*) unmount_managed_directory "$id" "$3/mirrors/$copy" & continue ;; esac
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"
