@@ -124,7 +124,7 @@ Deno.test("help and version exit with 0, no command with 2", async () => {
   assert.equal((await runCli([])).code, 2);
 });
 
-Deno.test("every flag of the Go original is accepted", async () => {
+Deno.test("every flag of the upstream program is accepted", async () => {
   const help = async (...command: string[]) => (await runCli([...command, "--help"])).out;
   const agent = await help("cluster");
   for (

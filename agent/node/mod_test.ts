@@ -232,7 +232,7 @@ Deno.test("the API port rejects other requests", async () => {
   assert.match(await raw(agent.node.apiAddress.port, "evil.example"), /^HTTP\/1.1 403/);
 });
 
-Deno.test("the HTTP API is compatible with the original", async () => {
+Deno.test("the HTTP API is compatible with the upstream implementation", async () => {
   await using agent = await start();
   const headers = { authorization: `Bearer ${TOKEN}` };
   const spawned = await (await post(`${agent.http}/spawn`, '{"image_ref":"web:1","ports":{"80":8080}}'))

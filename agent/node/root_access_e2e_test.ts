@@ -3,7 +3,7 @@ import { readdirSync } from "node:fs";
 import { removeAll } from "../../runtime/lib/files.ts";
 import { RootAccess } from "./root_access.ts";
 
-Deno.test("no link around a new folder leads its files elsewhere", async () => {
+Deno.test("no link around a new directory leads its files elsewhere", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), removeAll), root = new RootAccess(dir, "site");
   for (const name of ["open", "other"]) await Deno.mkdir(`${dir}/${name}`);

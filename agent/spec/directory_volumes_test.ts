@@ -5,7 +5,7 @@ import { withManagedMounts } from "./directory_volumes.ts";
 
 const DIRECTORIES = [{ path: "/p/db", volume: "db" }, { path: "/p/up", volume: "up" }];
 
-Deno.test("mounts at, in and around covered folders see the files of their volumes", () => {
+Deno.test("mounts at, in and around managed directories see the files of their volumes", () => {
   const mounts = [["/p/db/conf", "/conf"], ["/p", "/app"], ["/other", "/app/up"]]
     .map(([source, target]) => ({ type: "bind", source, target }));
   const managed = withManagedMounts(

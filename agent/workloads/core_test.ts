@@ -279,7 +279,7 @@ Deno.test("a URL uses port 443 with TLS, else 80, else the lowest one", () => {
   );
 });
 
-Deno.test("a replica and its successor are never admitted to write to one folder", () => {
+Deno.test("a replica and its successor are never admitted to write to one directory", () => {
   const ledger = new AdmissionLedger({ milliCpus: 10_000, memoryBytes: 10_000 });
   const writer = (directory: string, fields: Partial<ReplicaSpec> = {}) => {
     const replica = {

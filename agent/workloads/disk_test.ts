@@ -8,7 +8,7 @@ import { request, settle, startManager } from "./testing.ts";
 
 const MIB = 1 << 20;
 
-/** Starts a manager whose disk is watched. `ballast.isReleased` tells whether room was made for workloads. */
+/** Starts a manager whose disk is watched. `ballast.isReleased` tells whether space was freed for workloads. */
 async function startWatch(engine = new MemoryEngine(), options: Partial<DiskWatchOptions> = {}) {
   const ballast = {
     isReleased: false,

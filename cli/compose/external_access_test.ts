@@ -21,7 +21,7 @@ const AROUND: TestFiles = {
   "src/Dockerfile": { link: "../../out/vars" },
 };
 
-/** Returns the reaches of a project with the files of {@linkcode AROUND}, with paths from the folder above it. */
+/** Returns the external accesses of a project with the files of {@linkcode AROUND}, with paths from the directory above it. */
 async function accessesOf(files: TestFiles, input: Partial<ComposeInput> = {}): Promise<string> {
   const { reaches, folder } = await readFiles({ ...AROUND, ...files }, {
     environment: { KEY: "marker" },
@@ -81,7 +81,7 @@ const OUTSIDE: Record<string, [reaches: string, keys: string, root?: string][]> 
   "volumes": [
     ["file out/vars", "volumes: [./link:/a]"],
     ["file out", "volumes: [./linked:/a]"],
-    // A link in a sent folder stays a link.
+    // A link in a sent directory stays a link.
     ["", "volumes: ['./html:/a:ro']"],
     ["file out", "volumes: [a:/a]", "volumes: {a: {driver_opts: {o: bind, device: ../out}}}"],
     ["folder /srv:ro; folder /mnt:rw", "volumes: ['/srv:/a:ro', /mnt:/b]"],
@@ -220,7 +220,7 @@ Deno.test("variable files and the choice of Compose files cannot lead outside un
   ) assert.equal(await accessesOf(files, input), expected, JSON.stringify(files));
 });
 
-Deno.test("the home directory and shared folders are no project", async () => {
+Deno.test("the home directory and shared directories are no project", async () => {
   const cwd = await Deno.realPath(await Deno.makeTempDir());
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(cwd, { recursive: true }));

@@ -125,7 +125,7 @@ services:
   });
 });
 
-Deno.test("included files have their own folder and variables", async () => {
+Deno.test("included files have their own directory and variables", async () => {
   const files = {
     "compose.yaml": `
 include:

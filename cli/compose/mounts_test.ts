@@ -20,7 +20,7 @@ async function mountsOf(files: TestFiles) {
   };
 }
 
-Deno.test("files and folders that a service only reads are sent with the application", async () => {
+Deno.test("files and directories that a service only reads are sent with the application", async () => {
   const files = {
     "compose.yaml": withVolumes("./nginx.conf:/etc/nginx/nginx.conf:ro", "./html:/html:ro"),
     "nginx.conf": "events {}",
@@ -38,7 +38,7 @@ Deno.test("files and folders that a service only reads are sent with the applica
   assert.equal(again.application.contents[1].digest, archive.digest);
 });
 
-Deno.test("folders that a service writes become volumes with their files", async () => {
+Deno.test("directories that a service writes become volumes with their files", async () => {
   const { mounts, seeded } = await mountsOf({
     "compose.yaml": withVolumes("./data/db:/db", "./new:/new", "../up:/up", "/cache", "/cache"),
     "data/db/rows": "1",
@@ -52,7 +52,7 @@ Deno.test("folders that a service writes become volumes with their files", async
   ]);
 });
 
-Deno.test("a service that only reads a folder sees what another one writes to it", async () => {
+Deno.test("a service that only reads a directory sees what another one writes to it", async () => {
   const { application } = await readFiles({
     "compose.yaml": `
 services:
@@ -69,7 +69,7 @@ volumes: {site: {driver_opts: {type: none, o: bind, device: ./site}}}
   assert.equal(application.services[0].template!.files.length, 1);
 });
 
-Deno.test("a service without an active profile does not turn a folder into a volume", async () => {
+Deno.test("a service without an active profile does not turn a directory into a volume", async () => {
   const { application } = await readFiles({
     "compose.yaml": `
 services:
@@ -81,7 +81,7 @@ services:
   assert.deepEqual(application.services[0].template!.files.length, 1);
 });
 
-Deno.test("what lies in or around a written folder is a part of the same volume", async () => {
+Deno.test("what lies in or around a written directory is a part of the same volume", async () => {
   const { application } = await mountsOf({
     "compose.yaml": withVolumes(
       "./app:/a",
@@ -110,7 +110,7 @@ volumes: {own: , shop_old: {external: true}, old: {external: {name: data}}}
   assert.deepEqual(application.services[0].externalVolumes, ["shop_old", "data"]);
 });
 
-Deno.test("folders of the same name beside different files become different volumes", async () => {
+Deno.test("directories of the same name beside different files become different volumes", async () => {
   const service = (name: string) => `services: {${name}: {image: x, volumes: ["./data:/data"]}}`;
   const { application, copies, folder } = await readFiles({
     "compose.yaml": "include: [one/compose.yaml, two/compose.yaml]",
@@ -254,7 +254,7 @@ configs:
   );
 });
 
-Deno.test("folders of the node are pinned for their writers and readers, unless they are shared", async () => {
+Deno.test("a node's directories are pinned for writers and readers, unless they are shared", async () => {
   const { application, noteTexts: notes } = await readFiles({
     "compose.yaml": `services:
       db: {image: x, volumes: ["/srv/db:/data"], deploy: {update_config: {order: start-first}}}

@@ -66,7 +66,7 @@ Deno.test("a container's secret files are read-only, only in memory, and new wit
   await assertClean(bench, "containers with files in memory are removed");
 });
 
-Deno.test("an archive cannot write outside its folder, or have entries that are no files", async () => {
+Deno.test("an archive cannot write outside its directory, or have entries that are no files", async () => {
   const root = await Deno.makeTempDir();
   try {
     const cases: [string, (Partial<Headers> & { name: string })[]][] = [

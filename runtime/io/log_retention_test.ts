@@ -58,6 +58,6 @@ Deno.test("many services or sandboxes get no more than one application", () => {
   assert.equal(kept.filter(({ name }) => name.startsWith("shop/")).length, 50);
 });
 
-Deno.test("kept logs get less room on a disk that is nearly full", () => {
+Deno.test("kept logs get less space on a disk that is nearly full", () => {
   assert.deepEqual([1e12, 400 * MIB, 0].map(logBudget), [MAX_ENDED_LOG_BYTES, 100 * MIB, 16 * MIB]);
 });

@@ -19,7 +19,7 @@ import { FAILS, OpenShell, shell } from "./testing.ts";
 import { FileHelper } from "../volumes/file_helper.ts";
 import { OLD_DIRECTORIES } from "../volumes/names.ts";
 
-/** A machine on a tmpfs, whose folder `site 1/data` is covered. `prepare` is a script that runs in that folder's parent before. */
+/** A machine on a tmpfs, with the managed directory `site 1/data`. The script `prepare` first runs in its parent. */
 async function managedDirectory(prepare = "") {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await makeStateDir("hc-cover-"), (dir) => Deno.remove(dir));
@@ -51,7 +51,7 @@ async function managedDirectory(prepare = "") {
   return Object.assign(stack.move(), { dir, path, store, mounts, volume, consent, cover, show, end, photo });
 }
 
-Deno.test("a covered path is live or fails, and its original leaves the project", async () => {
+Deno.test("a managed directory is live or fails, and the old directory leaves the project", async () => {
   await using site = await managedDirectory();
   const { dir, path, cover, mounts, store, photo } = site;
   assert.match(await photo(), FAILS);
@@ -77,7 +77,7 @@ Deno.test("a covered path is live or fails, and its original leaves the project"
   assert.match(await photo(), FAILS);
 });
 
-Deno.test("a covered path follows no link in its parents", async () => {
+Deno.test("a managed directory follows no link in its parents", async () => {
   await using site = await managedDirectory();
   const { dir, cover, mounts, volume, store, consent } = site;
   await shell('cd "$1"; mv "site 1" renamed; mkdir -p other/data; ln -s other "site 1"', dir);
@@ -90,7 +90,7 @@ Deno.test("a covered path follows no link in its parents", async () => {
   assert.match((await consent.obstacle(volume))!, /overlaps/);
 });
 
-Deno.test("a covered path is sealed only once no program can write there", async () => {
+Deno.test("a managed directory is sealed only once no program can write there", async () => {
   await using site = await managedDirectory();
   const { path, cover, mounts } = site;
   await site.show();
@@ -111,7 +111,7 @@ Deno.test("a covered path is sealed only once no program can write there", async
   assert.equal(await service.run(`cat '${path}/photo'`), "live");
 });
 
-Deno.test("a covered path is not sealed while its volume cannot be searched", async () => {
+Deno.test("a managed directory is not sealed while its volume cannot be searched", async () => {
   await using site = await managedDirectory();
   const { cover, mounts, volume } = site;
   await shell('rm -r "$1"; ln -s "$1" "$1"', volume);
@@ -129,7 +129,7 @@ Deno.test("a program that writes to a renamed volume prevents the seal", async (
   await assert.rejects(site.mounts.seal(site.cover), /is still writing there/);
 });
 
-Deno.test("a path does not lead to its cover below a renamed or covered parent", async () => {
+Deno.test("a path does not lead to its mount below a renamed or mounted-over parent", async () => {
   await using site = await managedDirectory();
   const { dir, path, cover } = site;
   assert(leadsTo(path, cover));
@@ -142,7 +142,7 @@ Deno.test("a path does not lead to its cover below a renamed or covered parent",
   assert(!leadsTo(`${dir}/old/data`, cover));
 });
 
-Deno.test("a covered path ends with the live files, the original or nothing", async () => {
+Deno.test("a managed directory ends with the live files, the old directory or nothing", async () => {
   const cases: [Remains | "files", RegExp, prepare?: string][] = [
     ["files", /^live$/],
     ["original", /^old$/],
@@ -168,7 +168,7 @@ Deno.test("a covered path ends with the live files, the original or nothing", as
   }
 });
 
-Deno.test("a released folder loses setuid bits and devices, but not setgid folders", async () => {
+Deno.test("a released directory loses setuid bits and devices, but not setgid directories", async () => {
   await using site = await managedDirectory();
   await shell(
     'cd "$1"; chmod 6755 photo; chmod 2775 .; mknod null c 1 3; mknod -m 0 whiteout c 0 0',
@@ -181,7 +181,7 @@ Deno.test("a released folder loses setuid bits and devices, but not setgid folde
   );
 });
 
-Deno.test("no setuid bit or capability leaves a covered folder", async () => {
+Deno.test("no setuid bit or capability leaves a managed directory", async () => {
   await using site = await managedDirectory();
   const tools = (path: string) => shell('find "$1" -name tool -printf "%m "; getcap -r "$1"', path);
   await shell('cd "$1"; : >tool; chmod 6755 tool; setcap cap_wake_alarm=p tool', site.volume);
@@ -190,7 +190,7 @@ Deno.test("no setuid bit or capability leaves a covered folder", async () => {
   assert.equal(await tools(site.path), "755");
 });
 
-Deno.test("the copy that ends a covered path follows no link in its draft", async () => {
+Deno.test("the copy that ends a managed directory follows no link in its draft", async () => {
   await using site = await managedDirectory();
   const draft = `${site.store.dataDir}/${OLD_DIRECTORIES}/draft-${site.cover.id}`,
     other = `${site.dir}/other`;
@@ -199,7 +199,7 @@ Deno.test("the copy that ends a covered path follows no link in its draft", asyn
   assert.equal(await shell('ls "$1"', other), "");
 });
 
-Deno.test("the FUSE mount of a user is no covered path", () => {
+Deno.test("the FUSE mount of a user is no managed directory", () => {
   const managed = {
     id: "cover_1",
     application: "site",
@@ -255,7 +255,7 @@ Deno.test("programs of the machine neither keep a mirror nor write to one that h
   });
 });
 
-Deno.test("copies keep setgid folders, though their programs cannot set that bit", async () => {
+Deno.test("copies keep setgid directories, though their programs cannot set that bit", async () => {
   await using site = await managedDirectory();
   const { signal } = new AbortController(), { volume: root } = site;
   await shell(
@@ -288,7 +288,7 @@ Deno.test("the programs of copies cannot set a setuid bit or a capability", asyn
   assert.equal(await shell('stat -c %a "$1"; getcap "$1"', path), "600");
 });
 
-Deno.test("the root of a user namespace can neither reach nor plant a folder of originals", async () => {
+Deno.test("root in a user namespace can neither reach nor plant a store of old directories", async () => {
   await using site = await managedDirectory(
     "mkdir own planted; mount -t tmpfs tmpfs own; mount -t tmpfs tmpfs planted",
   );

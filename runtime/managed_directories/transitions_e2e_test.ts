@@ -20,7 +20,7 @@ const OWN_DISK = "mount -t tmpfs tmpfs disk/blog";
 const FILES = "cat compose.yaml data/rows; stat -c '%u %a' . data";
 const AS_BEFORE = "file\nrows\n33 2750\n70 700";
 
-/** A machine on a tmpfs, whose folder `disk/blog` has root's consent and a copy in a volume. `prepare` runs before it gets its files. */
+/** A machine on a tmpfs, whose directory `disk/blog` has root's consent and a copy in a volume. `prepare` runs before it gets its files. */
 async function copiedProject(prepare = "") {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await makeStateDir("hc-cover-"), (dir) => Deno.remove(dir));
@@ -28,7 +28,7 @@ async function copiedProject(prepare = "") {
   const mounts = new ManagedMounts(`${dir}/agent`);
   const { store } = mounts;
   const volume = mounts.volumes.dataPath("blog.files");
-  /** Runs a script in the project's folder, in which $1 is the volume's directory and $2 the machine's. */
+  /** Runs a script in the project's directory, in which $1 is the volume's directory and $2 the machine's. */
   const sh = (script: string) => shell(`cd "$2/disk/blog" && { ${script}; }`, volume, dir);
   stack.defer(() => run(["umount", "--lazy", dir]));
   await shell(
@@ -50,7 +50,7 @@ async function copiedProject(prepare = "") {
     await inspectOldDirectory(pending.id, { mounts, log: silentLog, signal });
     return (await store.get(pending.id))!.lateChanges;
   };
-  /** Does what a starting agent does, short of taking the folder. */
+  /** Does what a starting agent does, short of converting the directory. */
   const restart = async () => {
     assert.deepEqual(await blockManagedDirectories(store.dataDir), []);
     const managed = await store.get(pending.id);
@@ -123,7 +123,7 @@ for (const change of ["covering", "undoing", "releasing"]) {
   });
 }
 
-Deno.test("a disk that is really full leaves a folder as it is, plain or covered", async () => {
+Deno.test("a disk that is really full leaves a directory as it is, plain or managed", async () => {
   await using site = await copiedProject();
   await site.sh('cat /dev/zero >"$2/full"');
   await assert.rejects(site.take, /space|full/);
@@ -140,7 +140,7 @@ Deno.test("a disk that is really full leaves a folder as it is, plain or covered
   );
 });
 
-Deno.test("shells in a folder and its subfolders fail until they enter it anew", async () => {
+Deno.test("shells in a directory and its subdirectories fail until they enter it anew", async () => {
   await using site = await copiedProject();
   await using top = new OpenShell();
   await using inner = new OpenShell();
@@ -172,7 +172,7 @@ Deno.test("shells in a folder and its subfolders fail until they enter it anew",
   assert.equal(await site.sh(FILES), AS_BEFORE.replace("file", "file\nlate"));
 });
 
-Deno.test("a shell below a covered mount point cannot write, and its edits are kept", async () => {
+Deno.test("a shell below a managed mount point cannot write, and its edits are kept", async () => {
   await using site = await copiedProject(OWN_DISK);
   const { mounts } = site;
   await using user = new OpenShell();
@@ -230,7 +230,7 @@ Deno.test("all of very many late edits are counted and listed", async () => {
   assert.equal(await exists(list), false);
 });
 
-Deno.test("an original that lacks files after shells were shut out deletes none in the volume", async () => {
+Deno.test("files missing in the old directory after a shell lockout stay in the volume", async () => {
   await using site = await copiedProject();
   await site.lastPass();
   const { original } = await site.take();
@@ -243,7 +243,7 @@ Deno.test("an original that lacks files after shells were shut out deletes none 
   assert.equal(await site.sh(FILES), AS_BEFORE);
 });
 
-Deno.test("a missing bare folder is never created, and other files are never hidden", async () => {
+Deno.test("a missing bare directory is never created, and other files are never hidden", async () => {
   await using site = await copiedProject();
   const { dir, path, store: { dataDir } } = site;
   await shell('cd "$1"; mv disk renamed', dir);
@@ -262,7 +262,7 @@ Deno.test("a missing bare folder is never created, and other files are never hid
   assert.match(await shell('ls "$1"', path), FAILS);
 });
 
-Deno.test("a folder's own disk is covered again if it is mounted late", async () => {
+Deno.test("a managed directory is mounted again if its own disk is mounted late", async () => {
   for (const isAway of [false, true]) {
     await using site = await copiedProject(OWN_DISK);
     const managed = await site.take();

@@ -105,7 +105,7 @@ Deno.test("without an agent, a mirrored workload runs until a mirror closes its 
     assert.equal(await b.copy.mirror.idleMs(), Infinity);
   });
 
-  await step("a holder without a mirror has heartbeats until the unmount", async () => {
+  await step("a primary without a mirror has heartbeats until the unmount", async () => {
     await fence.set(new Map());
     await a.copy.primary.serve([]);
     await nextHeartbeat();

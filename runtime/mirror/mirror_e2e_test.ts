@@ -117,7 +117,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await join(b);
   });
 
-  await step("the holder's hanging disk is noticed", async () => {
+  await step("the primary's hanging disk is noticed", async () => {
     await a.site.disk!.freeze();
     await reaches(a, ({ kind }) => kind === "disk-hangs").finally(() => a.site.disk!.thaw());
     await writer.continues();
@@ -141,7 +141,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     assert.equal((await join(b)).checksums, 0);
   });
 
-  await step("writes wait for a dead back end, and for the holder's full disk", async () => {
+  await step("writes wait for a dead back end, and for the primary's full disk", async () => {
     await a.kill("back");
     await reaches(a, ({ kind }) => kind === "no-back-end");
     await serve(b);
@@ -169,7 +169,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await join(b);
   });
 
-  await step("a mirror takes over, and the waiting holder can be unmounted", async () => {
+  await step("a mirror takes over, and the waiting primary can be unmounted", async () => {
     await b.copy.mirror.close();
     await stalls(b);
     await writer.waits(() => b.mount([]));
@@ -179,7 +179,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     assert.deepEqual([await a.store.active(), existsSync(a.data)], [[], false]);
   });
 
-  await step("the former holder returns, and a clean end leaves equal copies", async () => {
+  await step("the former primary returns, and a clean end leaves equal copies", async () => {
     await b.copy.primary.resync(a, FULL_SPEED);
     await b.copy.primary.serve([a]);
     assert.equal(await b.copy.primary.unmount(), true);
@@ -250,7 +250,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     assert.ok(sentBytes < 1 << 20, `${sentBytes}`);
   });
 
-  await t.step("reads stay on the holder", async () => {
+  await t.step("reads stay on the primary", async () => {
     const packets = async () => {
       const { stdout } = await b.host.run("ip", "-json", "-statistics", "link", "show", b.site.cable!);
       return JSON.parse(stdout)[0].stats64.rx.packets;

@@ -79,7 +79,7 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     await allocate();
   });
 
-  await t.step("a mirror leaves half of the reserve, without an agent and in a catch-up", async () => {
+  await t.step("a mirror leaves half of the reserve, without an agent and in a resync", async () => {
     b.restartAgent({ diskReserve: 0.8 });
     await primary.resync(b, FULL_SPEED);
     await primary.serve([b]);

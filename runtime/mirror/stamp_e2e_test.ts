@@ -56,7 +56,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     assert.ok(await rejoin());
   });
 
-  await step("an interrupted catch-up continues, but not with a snapshot of its target", async () => {
+  await step("an interrupted resync continues, but not with a snapshot of its target", async () => {
     await primary.serve([]);
     await primary.resync(b, FULL_SPEED);
     assert.ok((await stampOf(b))!.isIncomplete);

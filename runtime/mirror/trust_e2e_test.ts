@@ -9,7 +9,7 @@ import { copyNodes } from "./testing/qemu_nodes.ts";
 import { FULL_SPEED } from "./testing/store_node.ts";
 
 const sizeBytes = 16 << 20;
-/** Connects from a stranger's address, and then from the holder's. */
+/** Connects from a stranger's address, and then from the primary's. */
 const CONNECT = `
 import select, socket, sys
 target, port, first, second = sys.argv[1:]
@@ -18,7 +18,7 @@ stranger.bind((first, 0)); stranger.setblocking(False); stranger.connect_ex((tar
 greeting = socket.create_connection((target, port), ${DEADLINE_MS / 1000}, (second, 0)).recv(8).decode()
 print(f"holder: {greeting}, stranger connected: {bool(select.select([], [stranger], [], 0)[1])}")`;
 
-Deno.test("links in a copy's file system lead its holder to no folder of the node", async () => {
+Deno.test("links in a copy's file system lead its primary to no directory of the node", async () => {
   await using nodes = await copyNodes(1, { hasOwnDisks: false });
   const [node] = nodes, { primary } = node.copy, outside = `${node.site.dir}/outside`;
   const edit = (request: string) => run(["debugfs", "-w", "-R", request, node.image]);
@@ -66,7 +66,7 @@ Deno.test("a mirrored volume gets its first files through its opened directory",
   assert.deepEqual(readdirSync(`${dir}/outside`), []);
 });
 
-Deno.test("an export runs without privileges, and answers only its holder", async (t) => {
+Deno.test("an export runs without privileges, and answers only its primary", async (t) => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
   const [a, b] = nodes;
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });

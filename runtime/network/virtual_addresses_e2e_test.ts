@@ -175,7 +175,7 @@ Deno.test("a real host in the network of the virtual addresses is like any other
   ]);
 });
 
-Deno.test("a freed address is used last, and its next holder inherits no access", async () => {
+Deno.test("a freed address is used last, and its next user inherits no access", async () => {
   await using site = await Site.create();
   const networks = site.networks({ subnet: "192.168.127.0/28" });
   await networks.ensureHost();

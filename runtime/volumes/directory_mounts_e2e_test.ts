@@ -32,7 +32,7 @@ for name, way in dict(
     except OSError: pass
 `;
 
-Deno.test("a container gets only allowed folders, and leaves no privileges there", async (t) => {
+Deno.test("a container gets only allowed directories, and leaves no privileges there", async (t) => {
   await using bench = await EngineBench.start();
   const calls = new MountCalls();
   const [allowed, outside] = ["inside", "outside"].map((name) => `${bench.containerd.scratch}/${name}`);
@@ -91,7 +91,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     });
   }
 
-  await t.step("mounts below a read-only folder are read-only, and stay on the node", async () => {
+  await t.step("mounts below a read-only directory are read-only, and stay on the node", async () => {
     await Deno.mkdir(`${source}/below`);
     using mounted = new DisposableStack();
     // As on a machine with systemd.
@@ -125,7 +125,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     });
   };
 
-  await t.step("new folders, files, sockets and the kernel's files can be mounted", async () => {
+  await t.step("new directories, files, sockets and the kernel's files can be mounted", async () => {
     await Deno.writeTextFile(`${allowed}/file`, "1");
     using _socket = Deno.listen({ transport: "unix", path: `${allowed}/s` });
     const allowlist = new Allowlist({ dataDir: bench.containerd.scratch });
@@ -149,7 +149,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     assert.equal((await Deno.stat(`${allowed}/file`)).uid, 5);
   });
 
-  await t.step("with rslave a container keeps the mounts below a folder, and gets later ones", async () => {
+  await t.step("with rslave a container keeps the mounts below its source, and gets later ones", async () => {
     using mounted = new DisposableStack();
     calls.share(mounted.adopt(allowed, (path) => calls.unmount(path)));
     for (const name of ["early", "late"]) await Deno.mkdir(`${source}/${name}`);
@@ -191,7 +191,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     await assert.rejects(bench.engine.restart(second.id), /symbolic link/);
   });
 
-  await t.step("copies and uploads to a folder keep their groups and modes in a user namespace", async () => {
+  await t.step("copies and uploads to a directory keep groups and modes in a user namespace", async () => {
     const id = bench.id(), { files } = bench.engine;
     await bench.engine.create(bench.spec(id, { mounts }));
     const archive = writeTar({ sent: { dir: true, gid: 33 }, "sent/old": { content: "", mode: 0o640 } });
@@ -209,7 +209,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     await bench.engine.remove(id, { graceMs: 0 });
   });
 
-  await t.step("setuid files are possible only while the node mounts the folder nosuid", async () => {
+  await t.step("setuid files are possible only while the node mounts the directory nosuid", async () => {
     const python = ["/usr", "/lib", "/lib64"].filter(existsSync).map((path) =>
       bind(Deno.realPathSync(path), path)
     );

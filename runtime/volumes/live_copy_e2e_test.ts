@@ -57,7 +57,7 @@ Deno.test("a live copy is exact, and its last pass visits only what has changed"
     assert.equal(await copyAround(() => sh("echo two >../outside/other")), "all");
   });
 
-  await step("it does not rely on events while an overlayfs writes to the folder", async () => {
+  await step("it does not rely on events while an overlayfs writes to the directory", async () => {
     const write = `mkdir -p lower upper scratch merged
       unshare --mount sh -ec 'mount -t overlay -o userxattr,lowerdir=lower,upperdir=upper,workdir=scratch none merged; echo >>merged/f'`;
     assert.equal(await copyAround(() => sh(write)), "all");

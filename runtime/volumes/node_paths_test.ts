@@ -16,7 +16,7 @@ Deno.test("the check of a node's paths", async (t) => {
     createsSource: true,
   });
 
-  await t.step("accepts a missing folder only where it can be created, and creates none", async () => {
+  await t.step("accepts a missing directory only where it can be created, and creates none", async () => {
     await resolveSources([mount("open/a/b"), mount("read", true)], allowed);
     assert.equal(existsSync(`${dir}/open/a`), false);
     await assert.rejects(
@@ -36,7 +36,7 @@ Deno.test("the check of a node's paths", async (t) => {
     );
   });
 
-  await t.step("follows links into an allowed folder, but none out of it", async () => {
+  await t.step("follows links into an allowed directory, but none out of it", async () => {
     for (
       const [link, target] of [["way", "open"], ["open/link", "../read"], ["read/link", "../open"], [
         "loop",

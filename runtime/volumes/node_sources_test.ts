@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import { NodeSources } from "./node_sources.ts";
 
-Deno.test("a folder of the node is read completely, and nothing beside it", async (t) => {
+Deno.test("a directory of the node is read completely, and nothing beside it", async (t) => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(
     await Deno.realPath(await Deno.makeTempDir()),

@@ -61,7 +61,7 @@ const BENCHES = {
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
   groups: { title: "Twelve volumes, and a move whose target dies", run: groupsBench },
   large: { title: "Backups, restores and copies of much data", run: largeBench },
-  moving: { title: "Moving in from Docker", run: migrationBench },
+  moving: { title: "Migrating from Docker", run: migrationBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
   entry: { title: "The floating address, beside keepalived", run: ingressBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },

@@ -9,7 +9,7 @@ import { ManagedDirectoryStore } from "../../runtime/managed_directories/store.t
 import { until } from "../support/until.ts";
 import { releaseManagedDirectories } from "../../agent/storage/managed_directories/whole_node.ts";
 
-Deno.test("down --to-docker writes plain folders and files, also without Docker", async ({ step }) => {
+Deno.test("down --to-docker writes plain directories and files, also without Docker", async ({ step }) => {
   await using cluster = await startMountingNodes(["n1", "n2"]);
   const { dir, nodes: [{ running, dataDir, engine }] } = cluster;
 

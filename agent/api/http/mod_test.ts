@@ -178,7 +178,7 @@ const LIST = create(NodesStateResponseSchema, {
   }],
 });
 
-Deno.test("the list has numbers where the original has them, and labels stay text", async () => {
+Deno.test("the list has numbers where upstream has them, and labels stay text", async () => {
   const [{ workloads: [workload], tombstones }] = (await get("/list", LIST)).response.states;
   assert.deepEqual([workload.generation, workload.created_at_ms, tombstones[0].generation], [3, 4, 2]);
   assert.deepEqual(workload.source_request.labels, { generation: "blue" });

@@ -6,7 +6,7 @@ import { type LockAnswer, type LockRequest, Locks, type LocksOptions, LockTable 
 
 const HELD = { granted: false, holder: "other", nodeId: "" };
 
-/** Takes a lock on node "self", which is the second arbiter. `respond` sends the response of the first arbiter. */
+/** Takes a lock on node "self", the second lock manager. `respond` sends the first lock manager's response. */
 function take() {
   const response = Promise.withResolvers<typeof HELD>();
   const lock = (_request: unknown, { signal }: { signal: AbortSignal }) => {
@@ -21,7 +21,7 @@ function take() {
   return { taken: locks.take("name/web", "mine"), respond: response.resolve };
 }
 
-Deno.test("a stalled node waits for the response of its arbiter", async () => {
+Deno.test("a stalled node waits for the response of its lock manager", async () => {
   using time = new FakeTime();
   const { taken, respond } = take();
   await time.stall(5_000);
@@ -29,7 +29,7 @@ Deno.test("a stalled node waits for the response of its arbiter", async () => {
   assert.deepEqual(await taken, { kind: "held", holder: "other" });
 });
 
-Deno.test("the next arbiter is asked if the first one does not respond for 2 s", async () => {
+Deno.test("the next lock manager is asked if the first one does not respond for 2 s", async () => {
   using time = new FakeTime();
   const { taken, respond } = take();
   while (time.nowMs < 2_000) await time.tick(100);
@@ -59,7 +59,7 @@ Deno.test("rule 6f: a key has at most one lock until it is released or expires",
   assert.deepEqual(ledger.handle(2 * LEASE_MS, request("a")), FREE);
 });
 
-Deno.test("the next holder learns which node the last one changed", () => {
+Deno.test("the next lock holder learns which node the last one changed", () => {
   const ledger = new LockTable();
   ledger.handle(0, request("a"));
   ledger.handle(0, request("a", { leaseMs: 0, nodeId: "n3" }));

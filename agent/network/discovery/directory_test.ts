@@ -56,7 +56,7 @@ Deno.test("each replica has an address, which lasts through updates, moves and s
   assert.deepEqual(new Node().set(...next).ask("web"), kept, "on another node");
 });
 
-Deno.test("an application that moves in is reached only by those that move in too", () => {
+Deno.test("a migrating application is reached only by those that migrate with it", () => {
   const [web, cron] = [["shop/web", A], ["shop/cron", B]].map(([name, address]) =>
     replica(name, { address, role: "withheld" })
   );

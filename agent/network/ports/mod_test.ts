@@ -194,7 +194,7 @@ Deno.test("mirrors listen only on the announced address, if the machine has it",
   assert.deepEqual(behindNat, ["0.0.0.0", "::"]);
 });
 
-Deno.test("TCP clients wait for a service that is switching, and for its next container", async () => {
+Deno.test("TCP clients wait for the next container of a temporarily unavailable service", async () => {
   const { apply, kernel, ports } = node();
   const waits = async (fields: Partial<ServedPort>, more?: Partial<PortTable>) => {
     await apply([port({ isSwitching: true, ...fields })], more);

@@ -109,7 +109,7 @@ Deno.test("one cause is one line, and those that it hits later make few messages
     text:
       `its newest backup is ${nowMs}s old, and one is due every 1h: Cannot back up volume "${subject}_data": ${problem}`,
   });
-  /** Returns the lines of the message that these troubles cause after some time. */
+  /** Returns the lines of the message that these problems cause after some time. */
   const pass = (findings: Finding[], ms = 1) => {
     nowMs += ms;
     const due: Alert[] = plan.due({ findings, isOver: () => true }, {

@@ -26,7 +26,7 @@ async function shell(script: string, cwd: string): Promise<string> {
   return stdout;
 }
 
-Deno.test("single files and folders are read from a snapshot", async (t) => {
+Deno.test("single files and directories are read from a snapshot", async (t) => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   await shell(CREATE, dir);
@@ -56,7 +56,7 @@ Deno.test("single files and folders are read from a snapshot", async (t) => {
   };
   const at = (path: string) => ({ snapshot: { id, read }, path, signal });
 
-  await t.step("a folder has its owners, modes and times, and no other data is read", async () => {
+  await t.step("a directory has its owners, modes and times, and no other data is read", async () => {
     const { archive, sizeBytes } = await openArchive(at("/a [*]"), "new");
     await unpackFiles(`${dir}/copy`, archive, signal);
     assert.equal(await shell(DESCRIBE, `${dir}/copy/new`), await shell(DESCRIBE, `${dir}/data/a [*]`));

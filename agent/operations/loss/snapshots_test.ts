@@ -5,7 +5,7 @@ import { fake } from "../../../tests/support/fake.ts";
 import { AppBench } from "../../scheduling/apps/core/testing.ts";
 import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
 
-Deno.test("the volumes of a group share its fate also if no workload mounts them", () => {
+Deno.test("the volumes of a group share its outcome even if no workload mounts them", () => {
   const primaries = { html: "n1", logs: "n1", joining: "n2", other: "n1" };
   const registers = Object.entries(primaries).map(([name, holder]) => ({ id: name, name, holder }));
   const sourceRequest = { replica: { service: "php" }, mounts: [{ type: "volume", source: "html" }] };

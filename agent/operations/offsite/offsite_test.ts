@@ -37,7 +37,7 @@ function backup(label: string, { atMs = 0, isComplete = true, uses = [] as strin
   ];
 }
 
-Deno.test("a target is a folder, or an address of restic for S3, SFTP or REST", () => {
+Deno.test("a target is a directory, or an address of restic for S3, SFTP or REST", () => {
   assert.deepEqual(
     [
       "/mnt/a b",

@@ -10,7 +10,7 @@ import { TargetRepository } from "./target_repository.ts";
 import { Uploader, type UploaderOptions } from "./uploader.ts";
 import { VolumeOperations } from "../../storage/volumes/operations.ts";
 
-Deno.test("a link in a target's folder leads restic to no other folder", async () => {
+Deno.test("a link in a target's directory leads restic to no other directory", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const target = {

@@ -66,7 +66,7 @@ Deno.test("a replaced proxy keeps its connections for an hour", async () => {
   assert.equal(state.reason, "it was replaced");
 });
 
-Deno.test("on a single node, a proxy serves without its agent until its folder is gone", async () => {
+Deno.test("on a single node, a proxy serves without its agent until its directory is gone", async () => {
   using time = new FakeTime();
   const { state, agent } = await start(time, { isAlone: true });
   agent.close("");

@@ -38,7 +38,7 @@ function waiting({ proxy }: TestNode, count: number) {
   return until(`${count} requests wait`, async () => (await proxy.stats()).waitingRequests === count);
 }
 
-Deno.test("requests wait while a service is switching", async (test) => {
+Deno.test("requests wait while a service is temporarily unavailable", async (test) => {
   await using upstream = new TestUpstream(echo);
   await using nodes = await pair(upstream, { limits });
   const { a, b, port } = nodes, here = a.route(local(upstream)), there = a.route(b.asUpstream());

@@ -87,7 +87,7 @@ Deno.test("a request denied everywhere is rejected before asking any node", asyn
   assert.ok((await verdicts(policies, request, "w1")).of.every((each) => each && "score" in each));
 });
 
-Deno.test("original nodes get no workloads with network rules", async () => {
+Deno.test("upstream nodes get no workloads with network rules", async () => {
   const foreign = [candidate(), candidate({ name: "n2", isForeign: true }), candidate({ name: "n3" })];
   const { of: [, n2, n3] } = await verdicts(policiesOf({ network: { egress: [] } }, foreign), spawnRequest());
   assert.match(JSON.stringify(n2), /network: it does not enforce network policies/);

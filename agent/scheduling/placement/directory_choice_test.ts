@@ -31,7 +31,7 @@ function choice(source: string, fields: JsonObject, ...uses: DirectoryUse[]): st
   return `${allowed.map(({ id }) => id)}${preferred.length > 0 ? ` (${preferred.map(({ id }) => id)})` : ""}`;
 }
 
-Deno.test("only writable folders are pinned, unless the mount says otherwise", () => {
+Deno.test("only writable directories are pinned, unless the mount says otherwise", () => {
   const mounts: JsonObject[] = [
     { type: "bind", source: "/srv//a/../db/" },
     { type: "bind", source: "/srv/www", readOnly: true },
@@ -59,7 +59,7 @@ Deno.test("a service goes to the node with its data, and prefers one with relate
     // The ranking applies the constraints.
     ["/srv/db", { ...replica("db"), constraints: ["rack=n1"] }, [use("n2")], "n2"],
     ["/srv/db", { ...replica("db"), constraints: ["node.name=n1"] }, [use("n2")], "n1,n2,n3"],
-    // Nobody has asked for the node of a tie, so the ranking must find no node instead of an empty folder.
+    // Nobody has asked for the node of a tie, so the ranking must find no node instead of an empty directory.
     ["/srv/db", { ...replica("db"), homeTie: { node: "n1" } }, [use("n2")], "n2"],
     ["/srv/db", { ...replica("db2"), constraints: ["rack=n1"] }, [use("n2")], "n1,n2,n3 (n2)"],
   ];
@@ -91,7 +91,7 @@ Deno.test("data on an unreachable node, or on two nodes, is refused with the way
   assert.deepEqual(allowed, [NODES[1]]);
 });
 
-Deno.test("rule 8: the records of folders whose owners are gone are limited", async () => {
+Deno.test("rule 8: the records of directories whose owners are gone are limited", async () => {
   const directories = await directoryRecords((owner) => owner === "kept");
   const add = (name: string) => directories.add(request("/srv/db", { name }), NODES[0]);
   for (const name of ["kept", "oldest"]) await add(name);

@@ -7,7 +7,7 @@ import { NodeDevices } from "../../workloads/admission.ts";
 import { request, startManager } from "../../workloads/testing.ts";
 import { Eligibility, type EligibilityOptions } from "./eligibility.ts";
 
-Deno.test("a node is fit only with the devices, files and room of a whole group", async () => {
+Deno.test("a node is eligible only with the devices, files and capacity for a whole group", async () => {
   const devices = new NodeDevices({ allowlist: fake<Allowlist>({ refused: (wanted) => [...wanted] }) });
   await using mirror = (await startManager({ devices })).manager;
   const eligibility = new Eligibility(fake<EligibilityOptions>({

@@ -58,7 +58,7 @@ Deno.test("limits rank nodes, but memory that is really free counts for more", (
   assert.deepEqual(placing.order(), ["c", "b", "a"]);
 });
 
-Deno.test("the Go original is not asked for a workload with a time to live", () => {
+Deno.test("an upstream node is not asked for a workload with a time to live", () => {
   const nodes = [candidate("original", { tags: {} }), candidate("agent", { tags: { hc: "3" } })];
   assert.deepEqual(placement(nodes, { ttlSeconds: 5 }).ask(), ["agent"]);
 });

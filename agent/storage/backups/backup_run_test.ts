@@ -181,7 +181,7 @@ Deno.test("rule 8: a restore cancels a backup that keeps it waiting", async () =
   assert.deepEqual(at.times, { n1: [], n2: [] });
 });
 
-Deno.test("periodic backups that are due on two nodes make one moment", async () => {
+Deno.test("periodic backups that are due on two nodes make one restore point", async () => {
   await using at = await scene();
   for (const [name, node] of [["n1", at.n1], ["n2", at.n2]] as const) {
     node.restored([name]);
@@ -248,7 +248,7 @@ Deno.test("a backup is due at once if the newest one has replaced data", async (
   await until("the backup is complete", () => at.n1.counters.completed > 0);
 });
 
-Deno.test("the workload of a folder that is too large reports the remedy", async () => {
+Deno.test("the workload of a directory that is too large reports the remedy", async () => {
   await using at = await scene();
   at.hooks.before = (step) => {
     if (step === "pause n2") throw new PauseTooLong("n2");
@@ -276,7 +276,7 @@ Deno.test("a backup whose volume has moved away says so", async () => {
   await assert.rejects(at.n1.lead(at.both, { signal }), /volume "n1": it is not on this node/);
 });
 
-Deno.test("rule 8: a node backs up a limited number of volumes at one moment", async () => {
+Deno.test("rule 8: a node backs up a limited number of volumes at once", async () => {
   await using at = await scene();
   const volumes = Array.from(
     { length: MAX_RESTORE_POINT_VOLUMES + 1 },

@@ -168,7 +168,7 @@ Deno.test("a backup trusts timestamps only within one mount", async () => {
   assert(at.steps.includes("read all of snapshot"));
 });
 
-Deno.test("a folder that was too large for a pause gets none until its passes are short", async () => {
+Deno.test("a directory that was too large for a pause gets none until its passes are short", async () => {
   using at = new Scene();
   const isPaused = () => at.steps.includes("pause image,folder");
   let slowStep = /of folder/;

@@ -9,13 +9,13 @@ import { type Connect, takePart } from "./lockstep.ts";
 import { isReplaced, takeBack } from "../volumes/core/epochs.ts";
 
 const AT_MS = 1_000;
-/** Names of the volumes, by their holder. */
+/** Names of the volumes, by their primary. */
 const VOLUMES: Record<string, string[]> = { n1: ["db"], n2: ["files", "logs"] };
 /** The places at which a test can intervene, in the order of a restore. */
 const STEPS = ["fill", "suspend", "offered", "committed", "set aside", "resume"] as const;
 type Step = typeof STEPS[number];
 
-/** Two holders and a third voter. Their volumes have the text "new", and their backups "old". */
+/** Two primaries and a third voter. Their volumes have the text "new", and their backups "old". */
 async function scene() {
   const at = await volumeScene();
   const nodes = new Map<string, VolumeNode & { inPlace: InPlaceRestores; killed: AbortController }>();
@@ -167,7 +167,7 @@ Deno.test("a restore in place begins the next epoch, and keeps the replaced data
   assert.deepEqual(at.nodes.get("n1")!.evicted, []);
 });
 
-Deno.test("all volumes are restored or none, at whichever step a holder dies", async (t) => {
+Deno.test("all volumes are restored or none, at whichever step a primary dies", async (t) => {
   for (const step of STEPS) {
     await t.step(step, async () => {
       await using at = await scene();
@@ -179,7 +179,7 @@ Deno.test("all volumes are restored or none, at whichever step a holder dies", a
       );
       await killed;
       if (isDecided) assert.notEqual(await at.textsOn("n1"), "new");
-      // The other holder does not wait for it.
+      // The other primary does not wait for it.
       await at.hasEnded(isDecided ? "old" : "new", ["n1"]);
       await at.start("n2");
       if (isDecided) assert.doesNotMatch(await at.textsOn("n2"), /new/);
@@ -188,7 +188,7 @@ Deno.test("all volumes are restored or none, at whichever step a holder dies", a
   }
 });
 
-Deno.test("a restore needs its client only until all holders have the data", async (t) => {
+Deno.test("a restore needs its client only until all primaries have the data", async (t) => {
   for (const [wanted, text] of [["fill", "new"], ["suspend", "old"]] as const) {
     await t.step(wanted, async () => {
       await using at = await scene();
@@ -202,7 +202,7 @@ Deno.test("a restore needs its client only until all holders have the data", asy
   }
 });
 
-Deno.test("a restore changes nothing if a holder cannot take part", async (t) => {
+Deno.test("a restore changes nothing if a primary cannot take part", async (t) => {
   for (const wanted of ["fill", "suspend"]) {
     await t.step(wanted, async () => {
       await using at = await scene();

@@ -72,7 +72,7 @@ Deno.test("a built image loses its name a day after its last revision, and goes"
   assert.deepEqual(await keptAfter(4), [used, suspended, "loaded:1"]);
 });
 
-Deno.test("only as many images go as the room needs, and only on their own disk", async () => {
+Deno.test("only as many images go as the free space requires, and only on their own disk", async () => {
   const node = await nodeWith(OLD, { free: { bytes: 0, inodes: 0 }, total: { bytes: 500, inodes: 0 } });
   await node.garbage.reclaim("data", 45);
   await node.garbage.reclaim("volumes", 60);

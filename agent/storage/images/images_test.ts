@@ -59,7 +59,7 @@ Deno.test("rule 8: a node sends a limited number of blobs at the same time", asy
   await assert.rejects(Promise.try(() => find(question, context)), { code: "invalid" });
 });
 
-Deno.test("a node that sends nothing is given up for the next source", async () => {
+Deno.test("a node that sends nothing is skipped for the next source", async () => {
   using time = new FakeTime();
   const directory = new Map();
   const calls: string[] = [];

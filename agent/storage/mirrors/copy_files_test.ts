@@ -3,7 +3,7 @@ import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { CopyFiles, type CopyFilesOptions } from "./copy_files.ts";
 
-Deno.test("a node whose mirrors have all ports takes no further one; a holder needs none", async () => {
+Deno.test("a node whose mirrors have all ports takes no further one; a primary needs none", async () => {
   await using undo = new AsyncDisposableStack();
   const dir = undo.adopt(Deno.makeTempDirSync(), (dir) => Deno.remove(dir, { recursive: true }));
   const idOf = (n: number) => `${n}`.padStart(16, "0"), held = new Set([idOf(0)]);

@@ -45,14 +45,14 @@ Deno.test("a mirror is replaced after lasting refusals, and not for silence", as
   assert.deepEqual(results, ["avoid", "fit", "avoid", "avoid", "avoid", "replace"]);
 });
 
-Deno.test("the groups of a node share the room of their mirror", async () => {
+Deno.test("the groups of a node share the capacity of their mirror", async () => {
   using _time = new FakeTime();
   const judge = judgeBy(() => Promise.resolve(CAPACITY_FOR_TWO));
   assert.deepEqual([await judge("b"), await judge("c"), await judge("a", [])], ["fit", "fit", "avoid"]);
   assert.deepEqual([await judge("d"), await judge("c")], ["avoid", "fit"]);
 });
 
-Deno.test("a mirror outlasts a passing lack of room, but not a service that has outgrown it", async () => {
+Deno.test("a mirror outlasts a brief lack of capacity, but not a service that outgrows it", async () => {
   using time = new FakeTime();
   const rows = [
     [{ capacity: { milliCpus: 0, memoryBytes: 1 } }, CROWDED_MS],

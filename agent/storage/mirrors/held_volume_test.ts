@@ -7,7 +7,7 @@ import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { HeldVolume, TICK_MS } from "./held_volume.ts";
 
-Deno.test("a holder with a bad disk seldom retries its mount, but at once when the disk works again", async () => {
+Deno.test("a primary seldom retries its mount on a bad disk, but at once when it recovers", async () => {
   using time = new FakeTime();
   let canStore = false, attempts = 0;
   const value = { id: "v", name: "data", holder: "a", copyId: "c" } as Register;

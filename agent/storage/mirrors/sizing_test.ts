@@ -13,7 +13,7 @@ Deno.test("a growth waits for a snapshot, unless the volume is nearly full", asy
   assert.ok(await grows({ isSnapshotInUse: true, freeShare: 0.05 }));
 });
 
-/** Reports whether a volume grows whose disk has room for twice its size. */
+/** Reports whether a volume grows whose disk has space for twice its size. */
 async function grows({ isSnapshotInUse, freeShare }: { isSnapshotInUse: boolean; freeShare: number }) {
   const sizeBytes = 2 ** 30, notes: string[] = [];
   const value = { mirroring: { ...PLAIN, sizeBytes, limitBytes: NO_LIMIT } };

@@ -33,7 +33,7 @@ function registersOn({ registers }: VolumeNode) {
   return NAMES.map((name) => registers.records.registers(name)[0]);
 }
 
-/** Returns the holders of the volumes, as a node finds them when it asks the voters. */
+/** Returns the primaries of the volumes, as a node finds them when it asks the voters. */
 async function primaries(node: VolumeNode): Promise<string> {
   const found = [];
   for (const known of registersOn(node)) found.push((await node.registers.read(known)).value);
@@ -59,7 +59,7 @@ async function send({ n1, n2 }: { n1: VolumeNode; n2: VolumeNode }): Promise<voi
   await n1.volumes.handover.release(NAMES);
 }
 
-Deno.test("a joint step takes as many rounds for twelve volumes as for two", () => {
+Deno.test("a transaction takes as many rounds for twelve volumes as for two", () => {
   const roundsFor = (length: number) => {
     const ids = Array.from({ length }, randomId),
       first = { createdAtMs: 0, holder: "n1", holderName: "", copyId: "" };
@@ -79,7 +79,7 @@ Deno.test("a joint step takes as many rounds for twelve volumes as for two", () 
   assert.equal(roundsFor(12), roundsFor(2));
 });
 
-Deno.test("a joint step that meets a dead node's promises does not wait for that node", async () => {
+Deno.test("a transaction that meets a dead node's promises does not wait for that node", async () => {
   await using at = await scene();
   for (const base of registersOn(at.n1)) {
     for (const { registers } of [at.n2, at.n3]) {
@@ -130,7 +130,7 @@ Deno.test("a group that stays takes back the volumes that no workload mounts", a
   assert.equal((await at.n1.volumes.handover.describe("files", signal))?.epoch, 2);
 });
 
-Deno.test("the voters end a joint step whose node is gone", async () => {
+Deno.test("the voters finish a transaction whose node is gone", async () => {
   await using at = await scene();
   await send(at);
   cutAfter(at, 5);
@@ -168,7 +168,7 @@ Deno.test("a completed volume shows the outcome of a step whose decision is lost
   assert.deepEqual(decidedValue(locked, [locked, completed]), { ...next, priorLeaseMs: 9 });
 });
 
-Deno.test("a holder ends a joint step most of whose voters were revoked", async () => {
+Deno.test("a primary finishes a transaction most of whose voters were revoked", async () => {
   await using at = await scene();
   await send(at);
   cutAfter(at, 5);
@@ -179,7 +179,7 @@ Deno.test("a holder ends a joint step most of whose voters were revoked", async 
   assert.equal(await primaries(at.n1), "n1,n1");
 });
 
-Deno.test("rule 8: a joint step that other nodes keep undoing gives up", async () => {
+Deno.test("rule 8: a transaction that other nodes keep undoing gives up", async () => {
   await using at = await scene();
   await send(at);
   const { records } = at.n2.registers, { publish } = records, { random } = Math;

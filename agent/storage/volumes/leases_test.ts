@@ -77,7 +77,7 @@ Deno.test("answered heartbeats renew the lease of a mirrored volume without a ma
   await assert.rejects(volumes.requireCurrent(PG), /cannot renew its lease/);
 });
 
-Deno.test("a restore by node lost waits until the lease of the old holder has ended", async () => {
+Deno.test("a restore by node lost waits until the lease of the old primary has ended", async () => {
   await using at = await scene(1_000);
   const fill = (dir: string) => Deno.mkdir(`${dir}/data`);
   const content = { workload: "", target: "", fill };

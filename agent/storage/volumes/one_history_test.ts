@@ -102,7 +102,7 @@ Deno.test("a restore without a majority changes nothing, and blocks no later one
   assert.equal(await textsOn(at.n2), "pg=backup");
 });
 
-Deno.test("a plain volume stays with its holder, and starts there without a majority", async () => {
+Deno.test("a plain volume stays with its primary, and starts there without a majority", async () => {
   await using at = await scene();
   await assert.rejects(restoreOn(at.n2), /Cannot restore/);
   at.away.add("n1");
@@ -135,7 +135,7 @@ Deno.test("a node that restarts after it has accepted a volume does not deny tha
   assert(await volumes.handover.areOwn(["pg"]));
 });
 
-Deno.test("a restarted holder with an older record asks the voters whether it has a volume", async () => {
+Deno.test("a restarted primary with an older record asks the voters whether it has a volume", async () => {
   await using at = await scene();
   const before = await at.start("n4");
   await send(at.n1, before);
@@ -183,7 +183,7 @@ Deno.test("the copy of an undecided move counts once its sender is declared lost
   assert.match(at.n2.notes.join(), /"pg" is restored as of/);
 });
 
-Deno.test("a volume that is given up without a majority stays given up when all return", async () => {
+Deno.test("a volume discarded without a majority stays discarded when all nodes are back", async () => {
   await using at = await scene();
   await at.stop("n1");
   await at.stop("n3");
@@ -247,7 +247,7 @@ Deno.test("a node finds its volumes again with a new identity, or with a damaged
   assert.equal(await textsOn(again), "pg=first");
 });
 
-Deno.test("voters are added to a volume whose register its holder has read from a record", async () => {
+Deno.test("voters are added to a volume whose register its primary has read from a record", async () => {
   await using at = await volumeScene();
   const n1 = await at.start("n1");
   await n1.volumes.create("pg", contentWith("first"));

@@ -5,7 +5,7 @@ import { fake } from "../../../tests/support/fake.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ReadDirectories, type ReadDirectoriesOptions } from "./read_directories.ts";
 
-Deno.test("a node refuses an empty folder only if the workload has read files there", async () => {
+Deno.test("a node refuses an empty directory only if the workload has read files there", async () => {
   const records = await memoryStore(),
     filled: Record<string, string[]> = { n1: [], n2: [], n3: ["/srv/media"] };
   const [n1, n2, n3] = Object.keys(filled).map((nodeName) =>

@@ -59,7 +59,7 @@ Deno.test("a volume in use is exported from a snapshot", async (t) => {
     assert.equal(steps.splice(0).at(-1), "dispose");
   });
 
-  await t.step("a plain folder is refused with the remedy, and nothing is paused", async () => {
+  await t.step("a plain directory is refused with the remedy, and nothing is paused", async () => {
     await assert.rejects(open("folder").next(), /workload db is using it, .*volume set folder --snapshots/);
     assert.deepEqual(steps, []);
   });

@@ -192,7 +192,7 @@ Deno.test("the example policies are valid and match their names", async () => {
   }
 });
 
-Deno.test("a policy file of the Go original is accepted, zeros mean no limit", () => {
+Deno.test("a policy file of the upstream program is accepted, zeros mean no limit", () => {
   const { policy, notes } = parser.parse(
     JSON.stringify({
       name: "old",

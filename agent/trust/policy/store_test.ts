@@ -8,7 +8,7 @@ import { POLICY_POLL_MS, PolicyStore } from "./store.ts";
 
 const text = (name: string, rest = "") => `{"name":"${name}","mode":"enforce"${rest}}`;
 
-/** Creates a folder with a policy, a store that reads it, and a record of the store's events. */
+/** Creates a directory with a policy, a store that reads it, and a record of the store's events. */
 async function setUp(content = text("first")) {
   const dir = await Deno.makeTempDir({ prefix: "hc-policy-" });
   const file = `${dir}/cluster.json`;

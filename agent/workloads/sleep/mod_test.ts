@@ -99,7 +99,7 @@ Deno.test("connections that bypass the proxy keep a workload awake until the las
   assert.deepEqual([...next.sleepGates.held.keys()], [ADDRESS]);
 });
 
-Deno.test("a workload whose node has no room stays asleep with a reason until there is", async () => {
+Deno.test("a workload stays asleep with a reason until its node has capacity", async () => {
   await using test = await withWorkload({ milliCpus: 8000 });
   const { manager, clock, proxy, workload, events } = test;
   await test.pass(SLEEP_AFTER_MS);

@@ -24,7 +24,7 @@ Deno.test("nothing writes to the volumes of a held group until the hold ends", a
   assert.equal(await running(), 0);
   await assert.rejects(manager.spawn(replica("nginx", 2)), /"html": it is being moved to another node/);
 
-  // The companion does not depend on the timer of a workload that is gone.
+  // The other group member does not depend on the timer of a workload that is gone.
   await drain(clock, manager.stop(php.id));
   clock.advance(HOLD.leaseMs);
   await settle();

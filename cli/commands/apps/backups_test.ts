@@ -4,7 +4,7 @@ import { against } from "../../testing/against.ts";
 const AT = "2026-01-31T12:00:00.000Z", atMs = BigInt(Date.parse(AT));
 const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"], hasImages: true };
 
-Deno.test("backup prints the time and the folders that it lacks, and backups lists it", async () => {
+Deno.test("backup prints the time and the directories that it lacks, and backups lists it", async () => {
   const apps = {
     backup: () => ({ moment, folders: ["/srv/x"] }),
     listBackups: () => ({ moments: [moment], unreachable: ["n3 is down"] }),

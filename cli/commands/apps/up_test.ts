@@ -12,7 +12,7 @@ volumes:
   uploads:
 `;
 
-Deno.test("deploy creates volumes with the files of folders, and then rolls the application out", async () => {
+Deno.test("deploy seeds volumes from directories, and then rolls the application out", async () => {
   const dir = await Deno.makeTempDir();
   await Deno.writeTextFile(`${dir}/compose.yaml`, COMPOSE);
   await Deno.mkdir(`${dir}/pages`);
@@ -72,7 +72,7 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
   await Deno.remove(dir, { recursive: true });
 });
 
-Deno.test("deploy creates the volume of a folder on a node that can run its service", async () => {
+Deno.test("deploy creates the volume of a directory on a node that can run its service", async () => {
   const dir = await Deno.makeTempDir();
   const placement = "deploy: {placement: {constraints: [node.labels.disk == ssd]}}";
   await Deno.writeTextFile(

@@ -21,7 +21,7 @@ Deno.test("install puts the data on a second disk, and nothing works below it", 
   const install = (...flags: string[]) => cli("install", "--binary", `${root}/build`, ...flags);
   const disk = { dataDir: `${root}/large-disk/node`, dataMount: `${root}/large-disk` };
 
-  await step("a missing disk and a folder with other files are refused", async () => {
+  await step("a missing disk and a directory with other files are refused", async () => {
     assert.match(await install("--data-dir=/large-disk/node"), /run "mount \/large-disk"/);
     assert.match(await install("--data-dir=/typo/node"), /there is no directory/);
     await sh("mount --bind device large-disk");

@@ -201,7 +201,7 @@ Deno.test("uninstall removes everything but settings, and can be repeated", asyn
   assert.match(await machine.run(uninstall, {}), /^nothing to change\n/);
 });
 
-Deno.test("uninstall refuses while a folder is covered, also with --force", async () => {
+Deno.test("uninstall refuses while a directory is managed, also with --force", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
   const managedDirectories = `${machine.root}/var/lib/hypercore/covers`,
@@ -430,7 +430,7 @@ Deno.test("install --advertise-addr sets the address, with the port of the clust
   assert.match(await machine.run(install, { binary }), /nothing to change/);
 });
 
-Deno.test("install sets the way in, also on an installed node, and keeps it", async () => {
+Deno.test("install sets the ingress, also on an installed node, and keeps it", async () => {
   using machine = new FakeMachine();
   const binary = machine.build("1.0.0");
   const lines = () => machine.read("/etc/default/hypercore").match(/^HYPERCORE_(FLOATING|ENTRY).*/gm);
@@ -528,7 +528,7 @@ Deno.test("systemd is told when the agent is ready, also at an abstract address"
   }
 });
 
-Deno.test("an installation opens no folder to workloads", async () => {
+Deno.test("an installation opens no directory to workloads", async () => {
   using machine = new FakeMachine();
   await machine.run(install, { binary: machine.build("1.0.0") });
   assert.equal(machine.read("/var/lib/hypercore/allowed"), "");

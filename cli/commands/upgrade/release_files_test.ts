@@ -20,7 +20,7 @@ Deno.test("each node gets the file for its CPU and its kind of installation", ()
   ]);
 });
 
-Deno.test("a folder must have exactly one file for each node", () => {
+Deno.test("a directory must have exactly one file for each node", () => {
   assert.throws(
     () => chooseFiles({ path: "r", names }, [PI, { ...PC, isPackage: true }]),
     /pc needs the package hypercore_VERSION_amd64.deb; download it/,
@@ -42,6 +42,6 @@ Deno.test("a single file serves only nodes of one CPU and one kind", () => {
   assert.throws(() => chooseFiles({ path: "r/hypercore-linux-amd64" }, [PI]), /pi needs .*-linux-arm64/);
 });
 
-Deno.test("--sha256 is refused for a folder", async () => {
+Deno.test("--sha256 is refused for a directory", async () => {
   await assert.rejects(openRelease({ binary: ".", sha256: "0" }), /is a directory; put a SHA256SUMS/);
 });

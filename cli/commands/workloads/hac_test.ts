@@ -3,7 +3,7 @@ import { runCli } from "../../testing/run_cli.ts";
 import { hacWarnings, parseHac } from "./hac.ts";
 import { spawnRequest } from "./spawn_options.ts";
 
-Deno.test("hac.toml of the original becomes a request for a VM; flags override it", () => {
+Deno.test("an upstream hac.toml becomes a request for a VM; flags override it", () => {
   const hac = parseHac(`
     [spacecore]
     name = "Test Node"

@@ -31,7 +31,7 @@ services:
   assert.match(notes.join(), /ports: it has no effect.*ip_forward.*would affect the whole node/);
 });
 
-Deno.test("a global service cannot write to a folder of the project", async () => {
+Deno.test("a global service cannot write to a directory of the project", async () => {
   const compose = "services: {agent: {image: x, volumes: [./conf:/conf], deploy: {mode: global}}}";
   assert.match(
     await errorOf({ "compose.yaml": compose, "conf/a": "a" }),

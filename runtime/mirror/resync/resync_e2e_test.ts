@@ -17,7 +17,7 @@ const NEWER: Contents = { 1: 1, 2: 2, 4: 4, 8: 0, 2_000: 5, 100_000_000: 6 };
 const OLDER: Contents = { 1: 1, 2: 9, 5: 9, 6: 0, 8: 9, 2_000: 5, 120_000_000: 9 };
 const RESULT: Contents = { 1: 1, 2: 2, 4: 4, 2_000: 5, 100_000_000: 6 };
 
-Deno.test("a catch-up and a fetch of the largest image leave holes", async () => {
+Deno.test("a resync and a fetch of the largest image leave holes", async () => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
   const [a, b] = nodes;
   fill(a, NEWER);

@@ -38,7 +38,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     ]);
   });
 
-  await step("a catch-up keeps to its rate, and reports its progress", async () => {
+  await step("a resync keeps to its rate, and reports its progress", async () => {
     const startedMs = performance.now();
     const reports: unknown[] = [];
     const bytesPerSecond = 1 << 20;
@@ -47,7 +47,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes, leftBytes: 0 });
   });
 
-  await step("a catch-up does not continue while it is paused", async () => {
+  await step("a resync does not continue while it is paused", async () => {
     const canceled = new AbortController();
     let questions = 0;
     const isPaused = () => {
@@ -58,7 +58,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.equal(questions, 3);
   });
 
-  await step("an export refuses a holder with another key", async () => {
+  await step("an export refuses a primary with another key", async () => {
     const stranger: Peer = { ...b, open: (request) => b.open({ ...request, key: "0".repeat(64) }, signal) };
     await assert.rejects(primary.mount([stranger]), { peerId: b.id, message: /TLS/ });
     assert.deepEqual(await a.store.active(), []);
@@ -89,7 +89,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.throws(() => a.store.copy("../x", a.image), { code: "invalid" });
   });
 
-  await step("a holder from before a growth fetches the mirror's data", async () => {
+  await step("a primary from before a growth fetches the mirror's data", async () => {
     const restore = await a.snapshot();
     await using snapshot = await takeSnapshot(a);
     await write(a, "grown");
@@ -123,7 +123,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.ok(!(await b.inspect(signal)).isUninterrupted);
   });
 
-  await step("a mirror takes over with all confirmed writes, and the holder confirms no more", async () => {
+  await step("a mirror takes over with all confirmed writes, and the primary confirms no more", async () => {
     await a.mount([b]);
     await write(a, "confirmed");
     await Deno.writeTextFile(`${a.data}/unconfirmed`, "may be lost");
@@ -134,7 +134,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.deepEqual([await primary.check(DEADLINE_MS), existsSync(a.data)], [{ kind: "unmounted" }, false]);
   });
 
-  await step("the former holder is incomplete from its catch-up until it is served", async () => {
+  await step("the former primary is incomplete from its resync until it is served", async () => {
     await assert.rejects(b.copy.primary.serve([a]), { peerId: a.id, message: /has not finished its resync/ });
     const failing = { ...a, checksums: () => Promise.reject(new Error("it is cut off")) };
     await assert.rejects(b.copy.primary.resync(failing, FULL_SPEED), { peerId: a.id });
@@ -160,7 +160,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     await Promise.all([write(b, "waiting").then(() => isConfirmed = true), drop()]);
   });
 
-  await step("a mirror that fails during its catch-up holds up no write, and cannot join", async () => {
+  await step("a mirror that fails during its resync holds up no write, and cannot join", async () => {
     const onProgress = async () => {
       if (!(await stampOf(a))!.isIncomplete) return;
       await a.copy.mirror.close();

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { Site } from "../testing.ts";
 
-Deno.test("the kernel holds connections for a workload that sleeps or is switching", async () => {
+Deno.test("the kernel holds connections for a sleeping or temporarily unavailable workload", async () => {
   await using site = await Site.create();
   for (const chain of ["INPUT", "FORWARD"]) await site.host.run("iptables", "-P", chain, "DROP"); // as ufw does
   await site.host.run("iptables", ..."-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT".split(" "));

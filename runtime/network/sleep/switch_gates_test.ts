@@ -56,7 +56,7 @@ Deno.test("a container that listens gets a short time to become healthy", async 
   assert.deepEqual(needsClient.verdicts, ["accept"]);
 });
 
-Deno.test("a port on which a new container never listens is given up", async () => {
+Deno.test("a port on which a new container never listens is no longer held", async () => {
   using time = new FakeTime();
   using gates = waiting({ kind: "start", address }, 81);
   await time.tick(SWITCH_WAIT_MS - 1);

@@ -53,7 +53,7 @@ export const steps: Steps = async (test, { agents: [n1], allowedDirectory }) => 
     await n1.ok("-f", file, "down", "--volumes", "--yes");
   });
 
-  await test.step("a workload cannot redirect the folder of another one by a link", async () => {
+  await test.step("a workload cannot redirect the directory of another one by a link", async () => {
     const other = await n1.spawn(...mounting(`${directory}/inner`));
     assert.equal((await shell("mv /folder/inner /folder/moved; ln -s /etc /folder/inner")).code, 0);
     assert.match(
@@ -64,7 +64,7 @@ export const steps: Steps = async (test, { agents: [n1], allowedDirectory }) => 
     await n1.ok("stop", other);
   });
 
-  await test.step("root allows a folder of its own node, without a restart, and takes that back", async () => {
+  await test.step("root allows a directory of its own node without a restart, and takes that back", async () => {
     const path = `${n1.dir}/later`;
     const run = (node: string) =>
       n1.cli(["run", "--rm", "--node", node, "--volume", `${path}:/a`, IMAGE, "touch", "/a/b"]);
@@ -80,7 +80,7 @@ export const steps: Steps = async (test, { agents: [n1], allowedDirectory }) => 
     assert.match((await run("n1")).err, refusal);
   });
 
-  await test.step("a folder that a deploy has allowed serves only its application", async () => {
+  await test.step("a directory that a deploy has allowed serves only its application", async () => {
     const path = `${n1.dir}/diary-pages`, file = `${n1.dir}/diary/compose.yaml`;
     const web = { image: IMAGE, volumes: [`${path}:/a`], stop_grace_period: "0s" };
     await Deno.mkdir(`${n1.dir}/diary`);

@@ -41,7 +41,7 @@ export const steps: Steps = async (test, trust) => {
   };
   await write("compose.yaml", JSON.stringify({ name: "site", services: { web } }));
 
-  await test.step("a scope deploys its builds and folders, and their edits", async () => {
+  await test.step("a scope deploys its builds and directories, and their edits", async () => {
     for (const text of ["first", "second"]) {
       await write("image.tar", ociLayoutTar([{ image: busyboxImage({ text }), name: "latest" }]));
       for (const path of ["large/edited", "conf/file"]) await write(path, `${text}\n`);

@@ -5,7 +5,7 @@ import { AppStateSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeSchema } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { dataOf } from "./copies.ts";
 
-/** Describes the one volume or folder of an application, which is on n1. */
+/** Describes the one volume or directory of an application, which is on n1. */
 function describe(
   { key = "data", copies, down = [], listed }: {
     key?: string;
@@ -39,7 +39,7 @@ Deno.test("a mirrored volume is safe only while all its copies are reachable and
   assert.match(describe({ copies, listed: { wantedCopies: 3 } }), /warn \| 2 of 3 copies in sync/);
 });
 
-Deno.test("a plain volume or a folder has no copy, and says whether it has a backup", () => {
+Deno.test("a plain volume or a directory has no copy, and says whether it has a backup", () => {
   assert.match(describe({}), /^data \| warn \| No copy \| n1 \| "hypercore up --copies 2"/);
   assert.match(
     describe({ listed: {}, down: ["n1"] }),

@@ -11,13 +11,13 @@ function rangeTombstoneOf(ancestors: string): RangeTombstone {
   return RangeTombstone.of([tombstone], { others: [], former: [] });
 }
 
-Deno.test("an eviction also covers the writers that a full version vector has omitted", () => {
+Deno.test("a range tombstone also covers the writers that a full version vector omits", () => {
   const full = Array.from({ length: MAX_ANCESTORS }, (_, i) => `${19 - i}@w${i}`).join(" ");
   const first = revision("app/x", 1, "first");
   assert.deepEqual([full, "19@w0"].map((each) => rangeTombstoneOf(each).covers(first)), [true, false]);
 });
 
-Deno.test("an eviction cannot cover members, revocations or future records", () => {
+Deno.test("a range tombstone cannot cover members, revocations or future records", () => {
   const value = rangeTombstoneOf("").encode();
   const read = (kind: string, counter: number) =>
     RangeTombstone.in(fake<SignedRecord>({ ...revision(`eviction/${kind}/a`, counter), value }));

@@ -33,7 +33,7 @@ Deno.test("web ports rank first, then a home with a port of its own, ports, and 
   assert.deepEqual(descending, [...new Set(descending)].sort((a, b) => b - a));
 });
 
-Deno.test("a port counts only if the holder decides which address its clients have", () => {
+Deno.test("a port counts only if its clients' addresses depend on the ingress node", () => {
   for (const fields of [{ hostAddress: "127.0.0.1" }, { hasProxyProtocol: true }, { targets: [ELSEWHERE] }]) {
     assert.equal(affinity([port(443, fields)]), 0);
   }

@@ -15,7 +15,7 @@ function callTimes(seconds: number, { problem, changeAt }: { problem?: string; c
   });
 }
 
-Deno.test("the holder calls at once, after the timeout, at a change, and each minute", () => {
+Deno.test("the ingress node calls at once, after a timeout, at a change, and each minute", () => {
   assert.deepEqual(callTimes(200, { changeAt: 100 }), [0, 32, 92, 100, 160]);
 });
 
@@ -36,7 +36,7 @@ Deno.test("a node whose program fails hands over to one whose program works", ()
   assert.deepEqual(core.tick(65_000, after, []), { verb: "check" });
 });
 
-Deno.test("of two holders the later one stays, and of equal ones the lower id", () => {
+Deno.test("of two ingress nodes the later one stays, and of equal ones the lower id", () => {
   const beside = (id: string, term: number) =>
     elect({ fitness: FITNESS.ready, term: 2 }, {
       ...ALONE,

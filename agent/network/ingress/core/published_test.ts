@@ -25,7 +25,7 @@ Deno.test("a member's standings are limited, and it can name only addresses", ()
   ]);
 });
 
-Deno.test("the program gets the holder first, and drained nodes only if all are", () => {
+Deno.test("the program gets the ingress node first, and drained nodes only if all are", () => {
   const node = (address: string, rest: Partial<IngressNode> = {}): IngressNode => (
     { id: address, name: address, isSelf: false, isLive: true, standings: {}, addresses: [address], ...rest }
   );

@@ -13,7 +13,7 @@ function recommends(change: (scene: Scene) => unknown, { size = 3 } = {}): boole
   return remedy.includes(`run "hypercore up --copies 2"`);
 }
 
-Deno.test("check recommends --copies for a volume or folder with one copy", () => {
+Deno.test("check recommends --copies for a volume or directory with one copy", () => {
   assert.ok(recommends(() => {}));
   assert.ok(!recommends(({ workloads: [db] }) => db.volumes = []));
   assert.ok(!recommends(({ workloads: [db] }) => db.lacksCopies = false));

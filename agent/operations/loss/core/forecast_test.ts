@@ -145,7 +145,7 @@ Deno.test("check predicts for each kind of workload what the death of its node d
   }
 });
 
-Deno.test("the workloads of a dead node compete for room, and a group needs it on one node", () => {
+Deno.test("the workloads of a dead node compete for capacity; a group needs it on one node", () => {
   const scene = new Scene(3);
   for (const name of ["a", "b", "c"]) scene.run(name, { memory: 600 });
   assert.equal(

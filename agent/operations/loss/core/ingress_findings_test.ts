@@ -6,7 +6,7 @@ import type { NodeInfo } from "./snapshot.ts";
 
 const FLOATING = "10.0.0.100", HOLDER = { fitness: 2, term: 1 }, STANDBY = { fitness: 2 };
 
-/** Returns the findings for nodes n1, n2, … with these standings. The holder's machine has the floating address. */
+/** Returns the findings for nodes n1, n2, … with these standings. The ingress node's machine has the floating address. */
 function lines(nodes: Record<string, ElectionState>[], domains: DomainAddresses[] = []): string[] {
   const infos = nodes.map((standings, at) =>
     fake<NodeInfo>({
@@ -27,7 +27,7 @@ function lines(nodes: Record<string, ElectionState>[], domains: DomainAddresses[
     .map(({ status, subject, text, remedy }) => `${status} ${subject}: ${text}. ${remedy}`.trim());
 }
 
-Deno.test("check names the holder, and warns if no other node can take over", () => {
+Deno.test("check names the ingress node, and warns if no other node can take over", () => {
   assert.deepEqual(lines([{ [FLOATING]: HOLDER }, { [FLOATING]: STANDBY }]), [
     "ok 10.0.0.100: n1 holds it; n2 can take over.",
   ]);
@@ -52,7 +52,7 @@ Deno.test("check says what a node does not reach, but accepts a LAN without a ro
   assert.equal(warnings({ router: "none" }, { router: "none", unreached: ["gone"] }), "");
 });
 
-Deno.test("a failing program is a warning on a standby node, and critical on the holder", () => {
+Deno.test("a failing program is critical on the ingress node, and a warning on others", () => {
   const failing = { fitness: 1, problem: "it has failed" };
   assert.match(
     lines([{ command: HOLDER }, { command: failing }])[0],

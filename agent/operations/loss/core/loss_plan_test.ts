@@ -47,7 +47,7 @@ Deno.test("a new generation begins only if the lost nodes were the majority of t
   assert.deepEqual(planLoss(scene, ["n1"]).outvoted, []);
 });
 
-Deno.test("volumes that belong together are restored as of one moment", () => {
+Deno.test("volumes that belong together are restored from one restore point", () => {
   const scene = sceneWithout(5, "n1", "n5");
   const [a, b, c] = [
     scene.volume("a", { n2: [30, 15, 1] }),
@@ -72,7 +72,7 @@ Deno.test("the offsite backup serves for groups of which the nodes lack a volume
   assert.deepEqual(agesOf(scene, "n1"), { a: 60, b: 60, c: 90 });
 });
 
-Deno.test("the offsite backup also serves if those on the nodes are outdated, or of no one moment", () => {
+Deno.test("the offsite backup serves if other backups are outdated or from different times", () => {
   const scene = sceneWithout(3, "n1");
   scene.offsite = { everyMs: 3_600_000, problem: "", isLate: false };
   const [a, b] = [scene.volume("a", { n2: [5] }), scene.volume("b", { n2: [6] })];

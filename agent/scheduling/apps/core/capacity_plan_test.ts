@@ -29,7 +29,7 @@ function plan(...replicas: NewReplica[]) {
   return result;
 }
 
-Deno.test("nodes are planned only if some order of the starts leaves no room", () => {
+Deno.test("nodes are planned only if some order of the starts lacks capacity", () => {
   assert.deepEqual(plan(replica("a", 40), replica("b", 40), replica("c", 40)).plannedNodes, {});
   assert.deepEqual(plan(replica("a", 40), replica("b", 40), replica("c", 70)).plannedNodes, {
     a: "n2",
@@ -42,7 +42,7 @@ Deno.test("nodes are planned only if some order of the starts leaves no room", (
   });
 });
 
-Deno.test("the search for room goes back on choices, and gives up on hopeless cases", () => {
+Deno.test("the search for capacity backtracks, and gives up on hopeless cases", () => {
   const sized = (sizes: number[]) => sizes.map((mib, i) => replica(`s${i}`, mib));
   plan(...sized([45, 45, 30, 30, 25, 25]));
   plan(...sized([50, 50, 34, 33, 33]));
@@ -52,7 +52,7 @@ Deno.test("the search for room goes back on choices, and gives up on hopeless ca
   );
 });
 
-Deno.test("a lack of room is reported with the remedy of what is missing", () => {
+Deno.test("a lack of capacity is reported with the remedy of what is missing", () => {
   const problem = (capacity: object) => {
     const freeCapacities = new Map([["n1", {
       ...usage(100, 100),
@@ -91,7 +91,7 @@ Deno.test("a new volume goes to the node that the policies prefer", () => {
   assert.deepEqual(plan(db).volumeNodes, { data: "n2" });
 });
 
-Deno.test("a job leaves its room to the services that wait for it", () => {
+Deno.test("a job leaves its capacity to the services that wait for it", () => {
   const on = ["n1"], job = replica("job", 70, { on });
   plan(job, replica("web", 70, { on, dependsOn: [{ service: "job", condition: "completed" }] }));
   assert.throws(() => plan(job, replica("web", 70, { on })), /do not fit/);

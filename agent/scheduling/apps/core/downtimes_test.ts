@@ -7,7 +7,7 @@ import { observe } from "./problems.ts";
 
 const services = [create(ServiceReleaseSchema, { service: { name: "db" }, replicaIds: ["old"] })];
 
-/** Returns a function that shows one agent the only replica of a service, and returns the troubles. */
+/** Returns a function that shows one agent the only replica of a service, and returns the problems. */
 function watch(suspendedIds: string[] = [], stoppedForUpdate: string[] = []) {
   const downtimes = new Downtimes();
   return (nowMs: number, state: { id: string; status: string }) => {

@@ -41,7 +41,7 @@ Deno.test("a rolling update keeps to its parallelism, delay and order", () => {
   }
 });
 
-Deno.test("a rolling update can also scale, in the room of the larger version", () => {
+Deno.test("a rolling update can also scale, within the capacity of the larger version", () => {
   for (const replicas of [2, 7]) {
     const bench = deployed({ least: 1, capacity: Math.max(4, replicas) });
     bench.deploy(web("v2", { replicas, stopFirst: true, updateParallelism: 1 }));
@@ -152,7 +152,7 @@ Deno.test("an old replica that comes back unhealthy holds up neither global serv
   ends(bench, "done", ["agent.1 1", "agent.2 1", "other.1 1", ...all("v1")]);
 });
 
-Deno.test("without room for all new replicas, only the services that need it are rolled", () => {
+Deno.test("without capacity for all new replicas, only services that need it are rolled", () => {
   const usage = (memoryBytes: number, workloads = 1) => ({
     memoryBytes,
     milliCpus: 0,

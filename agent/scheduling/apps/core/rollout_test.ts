@@ -416,7 +416,7 @@ function interruptedUpdate({ isMirrored = true, isDeclared = false } = {}): AppB
   return bench;
 }
 
-Deno.test("mirrors take over also if their holder fails while no replica has them", () => {
+Deno.test("mirrors take over also if their primary fails while no replica has them", () => {
   for (const isDeclared of [false, true]) {
     const bench = interruptedUpdate({ isDeclared });
     bench.advance(MISSING_MS - 1_000);
@@ -446,7 +446,7 @@ Deno.test("the takeover of volumes does not wait for a replica that is never res
   assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
 });
 
-Deno.test("mirrors take over also if their holder fails while the old replica is stopping", () => {
+Deno.test("mirrors take over also if their primary fails while the old replica is stopping", () => {
   const bench = interruptedUpdate();
   const [[id, stopping]] = bench.instances;
   bench.advance(200);

@@ -10,7 +10,7 @@ function service(name: string, source: string, everySeconds?: number) {
   return create(ServiceSchema, { name, template: { mounts }, declaredBackup: backup });
 }
 
-Deno.test("services of a group share the shortest backup interval, and a folder pins all", () => {
+Deno.test("services of a group share the shortest backup interval, and a directory pins all", () => {
   const services = [
     service("php", "html", 600),
     service("nginx", "html"),

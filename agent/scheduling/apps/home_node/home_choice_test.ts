@@ -43,7 +43,7 @@ const UP: HomeNodeChange = {
 };
 const MIGRATED = homeNodeAfter(undefined, { ...UP, takeOver: { isLocal: true } })!;
 
-Deno.test("only its Compose file spreads a project that has moved in", () => {
+Deno.test("only its Compose file spreads a project that was migrated from Docker", () => {
   assert.deepEqual(MIGRATED.replicas, { web: 1, db: 1, etcd1: 1, etcd2: 1, scaled: 3 });
 });
 

@@ -7,7 +7,7 @@ import { AppDirectories, type AppDirectoriesOptions, requireCurrentVolumes } fro
 
 const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", source: "/a/b" };
 
-/** Returns the folders of an application that has moved /a, and whose current revisions have one mount each. */
+/** Returns the directories of an application that has converted /a, and whose current revisions have one mount each. */
 function directoriesOf(
   mounts: typeof BIND[],
   { exists = true } = {},
@@ -33,14 +33,14 @@ function after(given: MessageInitShape<typeof AppFoldersSchema>) {
   return directoriesOf([VOLUME]).after("shop", { given: create(AppFoldersSchema, given), action: "deploy" });
 }
 
-Deno.test("a folder stays covered until its volume is removed, also if a rollout fails", () => {
+Deno.test("a directory stays managed until its volume is removed, even if a rollout fails", () => {
   const count = (...given: Parameters<typeof directoriesOf>) =>
     directoriesOf(...given).of("shop").volumes.length;
   assert.deepEqual([count([VOLUME, BIND]), count([VOLUME], { exists: false }), count([])], [1, 1, 1]);
   assert.deepEqual([count([BIND]), count([], { exists: false })], [1, 0]);
 });
 
-Deno.test("a folder gets neither a second volume nor one of another application", () => {
+Deno.test("a directory gets neither a second volume nor one of another application", () => {
   assert.throws(
     () => after({ volumes: [{ path: "/a", volume: "shop.a-2" }] }),
     /has become the volume shop\.a meanwhile/,
@@ -48,7 +48,7 @@ Deno.test("a folder gets neither a second volume nor one of another application"
   assert.throws(() => after({ volumes: [{ path: "/b", volume: "blog.b" }] }), /a volume of the application/);
 });
 
-Deno.test("an application has a limited number of folders", () => {
+Deno.test("an application has a limited number of directories", () => {
   assert.throws(
     () => after({ excluded: Array.from({ length: MAX_DIRECTORIES }, (_, at) => `/${at}`) }),
     /more than 1024/,

@@ -68,7 +68,7 @@ function plan(
     (change.kind === "add" ? `add ${change.candidates.map(({ id }) => id).join("")}` : `remove ${change.id}`);
 }
 
-Deno.test("of a holder that drops its mirror and that mirror, only one succeeds", () => {
+Deno.test("of a primary that drops its mirror and that mirror, only one succeeds", () => {
   const [drop, takeOver] = [keepInSync(A, []), promote({ from: "a", to: "b" })];
   assert.equal(takeOver(drop(volume("B"))!), undefined);
   assert.equal(drop(takeOver(volume("B"))!), undefined);
@@ -114,7 +114,7 @@ Deno.test("copies go to the nodes of their group, to eligible ones, and to other
   assert.equal(plan("BD", { movePeer: "d" }), undefined);
 });
 
-Deno.test("a copy on an unfit node stays until one on a fit node is in sync", () => {
+Deno.test("a copy on an ineligible node stays until one on an eligible node is in sync", () => {
   const no = { isEligible: false }, b = { ...no, isIneligible: true };
   assert.deepEqual(["B", "Bd", "BD"].map((each) => plan(each, { of: { b, c: no } })), [
     "add d",
@@ -133,7 +133,7 @@ Deno.test("the volumes of a group follow the first one that has its mirrors", ()
   assert.equal(leaderOf(volumes, (id) => id !== "b"), volumes[2]);
 });
 
-Deno.test("a copy that stays away is given up once its successor is in sync", () => {
+Deno.test("a copy that stays away is discarded once its successor is in sync", () => {
   assert.equal(plan("b"), undefined);
   assert.deepEqual(["b", "bc", "bC"].map((each) => plan(each, { overdue: ["b"] })), [
     "add cd",

@@ -15,7 +15,7 @@ Deno.test("a volume without a size begins as large as its fullest disk allows", 
   assert.deepEqual([first(0, 80, undefined), first(7, 80, undefined)], [10, 14], "a node does not answer");
 });
 
-Deno.test("a volume grows in bytes and inodes while all disks have room", () => {
+Deno.test("a volume grows in bytes and inodes while all disks have free space", () => {
   const next = (freeSpaces: number[], { bytes = 100, inodes = 100 } = {}) => {
     const level = { total: { bytes: 100 * GIB, inodes: 100 }, free: { bytes: bytes * GIB, inodes } };
     return (nextSize({ sizeBytes: 100 * GIB, level }, freeSpaces.map((freeSpace) => freeSpace * GIB)) ?? 0) /

@@ -21,7 +21,7 @@ function volume(...ends: Stamp[]): Register {
   return ends.reduce((value, from) => beginMount(A, { ids: ["b"], from, mountId: "m99" })(value)!, mirrored);
 }
 
-/** Mounts a volume after a reboot of its holder. Returns what happens to the copies, or why it waits. */
+/** Mounts a volume after a reboot of its primary. Returns what happens to the copies, or why it waits. */
 function mountAfterBoot(value: Register, { own, mirror }: { own?: Stamp; mirror: MirrorAge }): string {
   const procedure = mount(A, { isUsable: () => true, newId: () => "new" }), done: string[] = [];
   let step = procedure.next();
@@ -56,7 +56,7 @@ Deno.test("rule 8: a register remembers a limited number of mounts", () => {
   assert.deepEqual(ends.filter((each) => hasDiverged(each, volume(...ends))), [ends[0]]);
 });
 
-Deno.test("after its reboot, a holder continues with the newest copy in sync", () => {
+Deno.test("after its reboot, a primary continues with the newest copy in sync", () => {
   const unclean = volume(stamp(10, 5)), own = stamp(99, 9), clean = endMount(A, own)(unclean)!;
   const rows: [Register, Stamp | undefined, boolean, string][] = [
     [unclean, own, true, "fetch, mount both"],
@@ -72,7 +72,7 @@ Deno.test("after its reboot, a holder continues with the newest copy in sync", (
   }
 });
 
-Deno.test("a holder that is known to be outdated waits for its mirror, or announces it", () => {
+Deno.test("a primary that is known to be outdated waits for its mirror, or announces it", () => {
   const value = volume(stamp(10, 5)), own = stamp(10, 3);
   assert.match(mountAfterBoot(value, { own, mirror: "silent" }), /rolled back.*hypercore node lost b/);
   assert.equal(mountAfterBoot(value, { own, mirror: "gone" }), "mount alone, as of 3000");

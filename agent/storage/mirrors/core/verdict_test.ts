@@ -12,7 +12,7 @@ import {
 const well = { loss: 0, isResponsive: true }, lossy = { loss: 0.5, isResponsive: true };
 const dead = { loss: 1, isResponsive: false }, starved = { loss: 0, isResponsive: false };
 
-Deno.test("a witness blames a holder only if it reaches a mirror well", () => {
+Deno.test("a witness blames a primary only if it reaches a mirror well", () => {
   const rows: [holder: Reach, mirrors: Reach[], long: Verdict, brief?: Verdict][] = [
     [well, [dead], "mirror", "mirror"],
     [well, [lossy, starved], "mirror", "mirror"],
@@ -35,7 +35,7 @@ Deno.test("a witness blames a holder only if it reaches a mirror well", () => {
   }
 });
 
-Deno.test("a holder drops its last mirror once it is cleared, or none takes over", () => {
+Deno.test("a primary drops its last mirror once it is cleared, or none takes over", () => {
   const firstDropMs = (verdicts: Record<number, Verdict>, needsGrace = true) => {
     const suspicion = new StallVerdicts();
     return Object.keys(verdicts).map(Number).find((nowMs) =>

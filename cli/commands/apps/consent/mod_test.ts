@@ -60,7 +60,7 @@ Deno.test("deploy asks once for consent, before it sends anything", async (t) =>
     const refused = await deploy(first, { answer: "n" });
     assert.deepEqual([refused.code, refused.calls, world.files], [1, "", undefined]);
   });
-  await t.step("consent lasts for the folder and the application, until it reaches more", async () => {
+  await t.step("consent lasts for the directory and the application, until it reaches more", async () => {
     assert.equal((await deploy(first, { answer: "y" })).calls, "deploy");
     const again = await deploy(first);
     assert.deepEqual([again.calls, again.out], ["deploy", ""]);

@@ -60,7 +60,7 @@ const TABLE: [keyof typeof SITUATIONS, string, string][] = [
   ["covered", "web:/p/new many:/p/conf:ro web:/p/out", "covered /p, sent, real"],
 ];
 
-Deno.test("each path becomes real, covered, sent or filled", () => {
+Deno.test("each path becomes a bind mount, a managed directory, a sent copy or a seed", () => {
   const paths = new Map(
     Object.entries(MACHINE).map(([path, facts]): [string, PathFacts] => [
       path,

@@ -23,7 +23,7 @@ function choose(mounts: string[], facts: Partial<ManagedDirectoryFacts> = {}) {
   });
 }
 
-Deno.test("any real path of a protected service covers the whole project, once", () => {
+Deno.test("any bind mount of a protected service converts the whole project, once", () => {
   for (const mounts of [PROJECT, ["/p/app.conf:ro"], ["/p"]]) {
     assert.deepEqual(choose(mounts).folders, ["/p"]);
   }
@@ -31,7 +31,7 @@ Deno.test("any real path of a protected service covers the whole project, once",
   assert.deepEqual(choose(PROJECT, { managed: ["/p"] }).folders, []);
 });
 
-Deno.test("a project that cannot be covered has its subfolders covered, and no file", () => {
+Deno.test("if a project cannot be converted, its subdirectories are, but no single file", () => {
   const cases: Partial<ManagedDirectoryFacts>[] = [
     { excluded: ["/p/dumps"] },
     { obstacles: new Map<string, string>([FILE, ["/p", "a file system is mounted at /p/disk"]]) },
@@ -44,7 +44,7 @@ Deno.test("a project that cannot be covered has its subfolders covered, and no f
   }
 });
 
-Deno.test("a folder that is excluded, or that another project uses, stays as it is", () => {
+Deno.test("a directory that is excluded, or that another project uses, stays as it is", () => {
   for (
     const facts of [{ excluded: ["/p/data/films"] }, { foreign: [{ path: "/p/data/films", owner: "tv" }] }]
   ) {
@@ -54,7 +54,7 @@ Deno.test("a folder that is excluded, or that another project uses, stays as it 
   }
 });
 
-Deno.test("outside a project, what is only read is covered only if it is included", () => {
+Deno.test("outside a project, what is only read is converted only if it is included", () => {
   const mounts = ["/srv/up", "/srv/up/a", "/srv/certs/key:ro", "/var/log", "/run/db.sock"];
   assert.deepEqual(choose(mounts).folders, ["/srv/up"]);
   assert.deepEqual(choose(mounts, { included: ["/srv/certs"] }).folders, ["/srv/up", "/srv/certs"]);
@@ -62,6 +62,6 @@ Deno.test("outside a project, what is only read is covered only if it is include
   assert.deepEqual(choose(PROJECT, home).folders, ["/p/data"]);
 });
 
-Deno.test("a folder around the project is never covered", () => {
+Deno.test("a directory around the project is never converted", () => {
   assert.deepEqual(choose(["/a", "/a/p/db"], { projectDirectory: "/a/p" }).folders, ["/a/p"]);
 });

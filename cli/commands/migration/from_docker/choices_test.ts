@@ -57,7 +57,7 @@ Deno.test("a volume that the file has named since gets the data at its path", as
   ]);
 });
 
-Deno.test("a volume whose path has become a folder is reported as left", async () => {
+Deno.test("a volume whose path has become a directory is reported as left", async () => {
   const move = await moveOf('volumes: ["./data:/data"]', {
     containers: [dockerContainer("shop-db-1", { "/data": DATA })],
   });
@@ -109,7 +109,7 @@ Deno.test("a running container that nothing would replace is refused", async () 
   assert.equal(problemOf(await moveOf("", { containers: [other] })), "");
 });
 
-Deno.test("of projects with like names, the one from this folder counts", () => {
+Deno.test("of projects with like names, the one from this directory counts", () => {
   const projects = projectsOf({
     containers: [dockerContainer("my_shop-db-1")],
     volumes: [dockerVolume("a", { project: "my-shop" })],

@@ -6,7 +6,7 @@ import type { Paragraph } from "../../apps/deployment/question.ts";
 import type { MovePlan } from "./plan.ts";
 
 /**
- * Time for copying the last changes and rolling out, in seconds; see "Moving in from Docker" in
+ * Time for copying the last changes and rolling out, in seconds; see "Migrating from Docker" in
  * docs/development/benchmarks.md.
  */
 const SWITCH_SECONDS = 5;

@@ -92,7 +92,7 @@ Deno.test("a missing socket does not count as a missing container", async () => 
 
 Deno.test("a user who may not ask Docker gets a warning, and no move", async () => {
   await using shop = await setUp("permission denied while trying to connect");
-  // Root can read every folder, but not a file as one.
+  // Root can read every directory, but not a file as one.
   await Deno.writeTextFile(`${shop.dir}/volumes`, "");
   assert.match((await shop.up()).err, /^warning: Docker may have data of this project.*permission denied/m);
   assert.match(
@@ -102,7 +102,7 @@ Deno.test("a user who may not ask Docker gets a warning, and no move", async () 
   assert.match((await shop.up("--from-docker", "db")).err, /migrates a whole project/);
 });
 
-Deno.test("a folder of this machine does not move to an agent elsewhere", async () => {
+Deno.test("a directory of this machine is not migrated to an agent elsewhere", async () => {
   await using shop = await setUp("", 'services: {db: {image: db, volumes: ["/srv/uploads:/data"]}}');
   const { err } = await shop.up("--from-docker", "--api", "192.0.2.1:8000");
   assert.match(

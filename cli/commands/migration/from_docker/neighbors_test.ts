@@ -29,7 +29,7 @@ function order(...containers: DockerContainer[]): string {
   return inStartOrder(projectsOf({ containers, volumes: [] })).map(({ name }) => name).join(" ");
 }
 
-Deno.test("neighbors share a network, folder or volume, also through other projects", () => {
+Deno.test("neighbors share a network, directory or volume, also through other projects", () => {
   const lone = container("lone-box-1", { network: "edge" }), logs = { "/logs": dockerVolume("logs") };
   lone.Config.Labels = null;
   const found = neighborsOfBlog(

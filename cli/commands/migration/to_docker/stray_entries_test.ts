@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { MemberSchema } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { strayEntries } from "./stray_entries.ts";
 
-Deno.test("the way back asks about each entry that another node can take", () => {
+Deno.test("a migration back to Docker asks about each entry that another node can take", () => {
   const entry = [{ subject: "10.0.0.100" }, { subject: "command" }], own = { node: "n1", nodeId: "1" };
   const member = (id: string, status = "alive") => create(MemberSchema, { id, status, entry });
   assert.deepEqual(strayEntries([member("1"), member("2", "left")], own), []);

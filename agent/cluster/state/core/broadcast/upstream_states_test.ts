@@ -107,7 +107,7 @@ Deno.test("proofs are included for a limited number of workloads", () => {
   ]);
 });
 
-Deno.test("fragments contain only the original's fields", () => {
+Deno.test("fragments contain only the upstream implementation's fields", () => {
   const [fragment] = fragments([workload("w", { url: "http://w", restarts: 3, requestIsCut: true })]);
   assert.deepEqual(fragment.state.workloads, [
     workload("w", { status: "", generation: 0n, createdAtMs: 0n, sourceRequest: spawnRequest() }),

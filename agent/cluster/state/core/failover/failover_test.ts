@@ -94,7 +94,7 @@ Deno.test("a failed takeover is repeated if the old node returns and gives the w
   }
 });
 
-Deno.test("a mirrored replica stays if a service of its group has a pinned folder", () => {
+Deno.test("a mirrored replica stays if a service of its group has a pinned directory", () => {
   for (const pinned of [true, false]) {
     const bench = cluster([database()]);
     const directory = create(MountSchema, { type: "bind", source: "/srv", pinned });
@@ -125,7 +125,7 @@ Deno.test("rule 4e: a replica whose request is not stored yet gets that of its r
   assert.deepEqual(started(bench)[0]?.request.env, ["KEY=template"]);
 });
 
-Deno.test("nodes of the Go original are no witnesses, and are not needed as such", () => {
+Deno.test("upstream nodes are no witnesses, and are not needed as such", () => {
   const bench = cluster([withSecret()]);
   for (const id of ["go1", "go2", "go3"]) bench.members.set(id, member(id, { tags: {} }));
   fail(bench, "a");
@@ -196,7 +196,7 @@ Deno.test("after a clean shutdown of all nodes, volumes wait for a late node", (
       bench.add(id, { respawnQuorum: "majority", ...restarted });
       run(bench, id, []);
     }
-    // Mirrors that have restarted cannot tell whether their holder still writes.
+    // Mirrors that have restarted cannot tell whether their primary still writes.
     bench.mirrors.idleMs = "unknown";
     const hasFailedOver = () => started(bench).some(({ id }) => id === ID);
     bench.advance(AGENT_GRACE_MS / 2);
@@ -435,7 +435,7 @@ function probed(bench: Bench, id: string, results: Partial<ProbeResults>): void 
   bench.feed(id, bench.cores.get(id)!.probed(bench.nowMs, { failed: [], inDoubt: [], ...results }));
 }
 
-Deno.test("rule 4g: a workload that is given up waits for a node whose own probes pass", () => {
+Deno.test("rule 4g: an evicted workload waits for a node whose own probes pass", () => {
   const bench = cluster([withSecret()]);
   for (const id of ["b", "c"]) probed(bench, id, { inDoubt: ["disk"] });
   run(bench, "a", [{ ...withSecret(), givenUp: "no disk" }]);

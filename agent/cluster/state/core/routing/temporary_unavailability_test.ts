@@ -137,7 +137,7 @@ Deno.test("clients wait for a workload that its first update makes a replica", (
   assert.deepEqual([shop.runOn("b", web("old")), shop.runOn("b")], ["served", "wait"]);
 });
 
-Deno.test("a service that does not return is given up", () => {
+Deno.test("a service that does not come back is no longer waited for", () => {
   const shop = new Shop();
   shop.runOn("b", web("old", { status: "starting" }));
   assert.equal(shop.after(MAX_SWITCH_MS - 3_000), "wait");
