@@ -113,7 +113,7 @@ for (const change of ["covering", "undoing", "releasing"]) {
             assert.match(String(error), /interrupted/);
           }
           if (fault === "power cut") site.mounts.unblock(managed);
-          // The guard of the journal repeats that.
+          // The cleanup process of the journal repeats that.
           if (change === "undoing") await site.transitions.end(managed.id, "original");
           await site.restart();
           assert.equal(await site.sh(`touch new; ${FILES}`), AS_BEFORE, `${fault} at ${at} ${prepare}`);

@@ -123,7 +123,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await writer.continues();
   });
 
-  await step("a mirror whose disk fails and forgets writes catches up", async () => {
+  await step("a mirror whose disk fails and forgets writes is resynced", async () => {
     await run([
       "dd",
       "if=/dev/urandom",

@@ -15,7 +15,7 @@ Deno.test("a database continues on its mirror with all confirmed writes", async 
     assert.deepEqual(shop.inSync(holder), [holder.name]);
   });
 
-  await step("it catches up when it returns", async () => {
+  await step("it resyncs when it is back", async () => {
     shop.blocksOf(mirror).isCutOff = false;
     await shop.untilProtected();
     await shop.commit(holder, "3 mirrored again");

@@ -21,7 +21,7 @@ async function twoNodes() {
   };
 }
 
-Deno.test("a former home becomes the home again only when root asks again", async () => {
+Deno.test("a former home node becomes the home node again only when root asks again", async () => {
   const { a, b, ask, roles } = await twoNodes();
   await ask(a, 1);
   await ask(b, 2);

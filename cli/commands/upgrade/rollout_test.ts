@@ -85,7 +85,7 @@ Deno.test("a node is upgraded only after the cluster has been well for a while",
   assert.deepEqual([...cluster.actions.values()], [0, STABLE_MS, 2 * STABLE_MS + 6_000]);
 });
 
-Deno.test("the next node waits as long as a copy catches up", async () => {
+Deno.test("the next node waits as long as a copy is resyncing", async () => {
   const cluster = new FakeCluster(), longMs = 3 * COPY_TIMEOUT_MS;
   cluster.faults = () =>
     cluster.since("upgrade n1") < longMs ? catchingUp("n1", cluster.nowMs / longMs) : undefined;

@@ -12,7 +12,7 @@ import { visitorFindings } from "./visitor_findings.ts";
 
 interface Setup {
   home?: string;
-  /** The slot that returns to the home; that of the service by default. */
+  /** The slot that fails back to the home node; by default, the slot of the service. */
   returning?: string;
   /** The only node on which it may run. */
   node?: string;
@@ -95,7 +95,7 @@ Deno.test("check names the ports that are relayed or proxied on the service's ow
   assert.match(lines(["n1"], { publish: [], ownPorts: [8080] }), /^ok shop: at port 8080, .*X-Forwarded-For/);
 });
 
-Deno.test("check advises no move that would keep a service from its home", () => {
+Deno.test("check advises no move that would keep a service from its home node", () => {
   const advice = (setup: Setup) => lines(["n2"], { way: "10.0.0.100", ...setup });
   assert.match(
     advice({ home: "n2" }),

@@ -54,7 +54,7 @@ Deno.test("of other projects, only what has something on root's node stays there
   }
 });
 
-Deno.test("a later up on another node keeps the home, unless services get its paths", () => {
+Deno.test("a later up elsewhere keeps the home node, unless services get the local paths", () => {
   const later = { ...UP, node: "n2", nodeId: "id2", isNew: false, nowMs: 2 };
   assert.deepEqual(homeNodeAfter(MIGRATED, later), MIGRATED);
   assert.deepEqual(homeNodeAfter(MIGRATED, { ...later, isNew: true, isElsewhere: () => true }), MIGRATED);
