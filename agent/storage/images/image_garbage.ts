@@ -32,13 +32,13 @@ import type { Images } from "./images.ts";
  */
 const MARGIN = 0.05;
 /**
- * On a nearly full disk, unused images are searched for again each time a further fraction of this size has
- * been used.
+ * On a nearly full disk, the search for unused images is repeated each time the free space has dropped by
+ * this fraction of the disk.
  */
 const STEP = 0.01;
 /**
- * How long a built image keeps its name while no revision uses it, for example between `build` or `down` and
- * the next `up`, in milliseconds.
+ * How long a built image keeps its name while no revision of its application uses it, in milliseconds. This
+ * bridges the time from `hypercore build` or `hypercore down` to the next `hypercore up`.
  */
 export const NAME_GRACE_MS = 24 * 3_600_000;
 
@@ -65,7 +65,10 @@ export interface ImageGarbageOptions {
   engine: Pick<ContainerEngine, "diskLevels">;
   manager: Pick<WorkloadManager, "list">;
   events: Pick<ClusterEvents, "emit">;
-  /** Fraction of the disk's bytes or inodes above which unused images are deleted; 1 or more to keep them. */
+  /**
+   * Fraction of the disk's bytes or inodes in use above which unused images are deleted. A value of 1 or more
+   * disables this threshold.
+   */
   imageDiskLimit: number;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
@@ -130,8 +133,9 @@ export class ImageGarbage {
         reserveOf(resource, { total, share }) + (resource === "bytes" ? bytes : 0);
       const levels = await engine.diskLevels();
       const level = levelOfImages(levels);
-      // Deleting images frees no space on a different file system. Note that image layers and volumes can
-      // share a file system other than the data directory's.
+      // Do nothing if the disk that needs space is not the file system with the images, because deleting them
+      // would not help. Compare the sizes to find out: image layers and volumes can share a file system other
+      // than the data directory's.
       if ((levels[disk] ?? levels.data).total.bytes !== level.total.bytes || !lacks(level, wanted)) return;
       using patience = new AbortScope([signal], { timeoutMs: RECLAIM_MS });
       await untilAborted(this.#attempt(() => this.#free(wanted)), patience.signal);
@@ -217,8 +221,8 @@ export class ImageGarbage {
       if (kept.has(name) || kept.has(digest)) return true;
       if (isBuilt(name)) return history.has(digest) || unreadable.has(ownerOfImage(parseReference(name))!);
       if (!history.has(name) && !history.has(digest)) return false;
-      // Keep a loaded image even if this node pulled it from another member. It is in no registry, and that
-      // member may be gone.
+      // Keep an image that was loaded from an archive, even if this node got it from another member. It is in
+      // no registry, and that member may be gone.
       return !isPulled || repositories.some((repository) => isInRepository(name, repository));
     };
   }

@@ -39,9 +39,9 @@ export class ImagePlatforms {
   }
 
   /**
-   * Throws `precondition` if no variant of an image is available for this node's CPU. Passes if a slow
-   * registry has not answered yet. Also passes if all nodes have the same architecture, because no other node
-   * would do better.
+   * Throws `precondition` if no variant of an image is available for this node's CPU. Does not throw if a
+   * slow registry has not answered yet. Does not throw either if all nodes have the same architecture,
+   * because no other node could run the image instead.
    */
   async check(image: { imageRef: string; imageDigest: string }): Promise<void> {
     const architectures = this.#options.core.nodes().flatMap(({ member }) => member?.tags[TAG.arch] ?? []);
@@ -65,8 +65,9 @@ export class ImagePlatforms {
       await images.checkPlatform?.(image.imageRef, { digest, signal: scope.signal });
       result.refusal = undefined;
     } catch (error) {
-      // Any failure counts as a rejection if the digest is known, because a loaded index can list a variant
-      // that no node has. An image without a digest may just not be built yet.
+      // If the image has a digest, any failed lookup means that this node cannot run it: a multi-platform
+      // index that was loaded from an archive can list a variant that no node has. Without a digest, only a
+      // platform mismatch counts, because the image may just not be built yet.
       result.refusal = digest !== undefined || hasTag(error, "other-platform") ? reasonOf(error) : undefined;
       isFinal &&= hasTag(error, "other-platform");
     }

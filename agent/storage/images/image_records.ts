@@ -60,7 +60,8 @@ export class ImageRecords {
 
   /**
    * Returns the built images that were last loaded on the node `nodeName` before `beforeMs` (milliseconds
-   * since the epoch). Includes the images made from a project's read-only paths.
+   * since the epoch). Includes the images that package the host paths which a Compose project mounts
+   * read-only.
    */
   built({ nodeName, beforeMs }: { nodeName: string; beforeMs: number }): NamedImage[] {
     return this.#records.list(IMAGE_PREFIX).filter(({ atMs }) => atMs < beforeMs)

@@ -18,7 +18,10 @@ export const MAX_IMAGE_TRANSFERS = 16;
 /** Image operations for clients. */
 export type ClientImages = Pick<SharedImages, "pull" | "load" | "findBlobs" | "list" | "remove">;
 
-/** Returns the service with which clients pull, load, save, list and remove images. It records which digest each name gets. */
+/**
+ * Returns the RPC service with which clients pull, load, save, list and remove images. It writes to the audit
+ * log which digest each image name gets.
+ */
 export function imageService(
   images: ClientImages,
   { store, scoped, audit }: {

@@ -12,9 +12,9 @@ export interface ImageNames {
 }
 
 /**
- * Pins a request with host privileges to the digest that its image name currently resolves to: that of a
- * loaded image, of this node's image, or of the registry. Returns other requests unchanged. Throws
- * `RuntimeError` if the name cannot be resolved.
+ * Pins the image of a request with host privileges to the digest that its name currently resolves to. The
+ * digest comes from an image that was loaded from an archive, from this node's image store, or from the
+ * registry. Returns other requests unchanged. Throws `RuntimeError` if the name cannot be resolved.
  *
  * Call this only during the API call that chooses the image, because a client with the role `operate` can
  * point the name to another image at any later time.

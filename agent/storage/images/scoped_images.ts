@@ -16,8 +16,9 @@ import type { Images } from "./images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
 /**
- * Maximum number of built image names in one scope. The newest image with each name is kept for at least a
- * day. At the limit, a token with that scope gets `resource_exhausted` for a new name.
+ * Maximum number of names of built images within one token scope (the applications that a token is restricted
+ * to). The newest image with each name is kept for at least a day. At the limit, a token with that scope gets
+ * `resource_exhausted` for a new name.
  */
 export const MAX_SCOPE_IMAGES = 128;
 /** How often the free disk space is checked while an image is being loaded, in milliseconds. */
@@ -35,7 +36,10 @@ export interface ScopedImagesOptions {
   reclaim: Reclaim;
 }
 
-/** Image operations for clients with a scope. They neither use nor reveal images outside the scope. */
+/**
+ * Image operations for clients whose token is restricted to some applications (its scope). The operations
+ * neither use nor reveal the images of other applications.
+ */
 export class ScopedImages {
   readonly #options: ScopedImagesOptions;
 
@@ -44,8 +48,8 @@ export class ScopedImages {
   }
 
   /**
-   * Returns the subset of `digests` that are layers of the scope's images on this node. A client can omit
-   * these from an archive that it uploads.
+   * Returns the subset of `digests` that are layers of this node's images for the applications in the token's
+   * scope. A client can omit these from an archive that it uploads.
    */
   async findBlobs(
     digests: readonly string[],
@@ -94,8 +98,8 @@ export class ScopedImages {
   }
 
   /**
-   * Throws `exhausted` if no further image name is allowed. Beyond the cluster's limit, a new name would push
-   * out another application's.
+   * Throws `exhausted` if no further image name is allowed. Once the cluster has its maximum number of image
+   * records, a new one would push out the record of another application.
    */
   #requireCapacityForName(name: string, scope: ImageScope): void {
     const all = this.#options.imageRecords.list();

@@ -59,12 +59,13 @@ interface Needed {
 
 /**
  * Keeps spare copies of images, so that workloads and schedules can start after the node with their image has
- * failed. This applies to loaded images, which no registry has, and to the images of applications with
- * mirrored volumes, whose registry may be unavailable by then.
+ * failed. This applies to images that were loaded from archives, which no registry has. It also applies to
+ * the images of applications with mirrored volumes, whose registry may be unavailable during a failover.
  *
  * The live nodes that rank highest for an image by rendezvous hashing download it. Every other node asks them
- * when it looks for that image. Signatures come only from the registry, so all nodes keep a pulled image that
- * requires one.
+ * when it looks for that image.
+ *
+ * An image that requires a signature is kept by all nodes, because signatures come only from the registry.
  *
  * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a
  * failover needs no registry.
@@ -139,7 +140,8 @@ export class SpareImages {
       if (!requestedVolumes(request).some((name) => mirrored.has(name))) continue;
       if (!mayStartElsewhere(workload, true)) continue;
       const { imageRef, imageDigest: digest } = request;
-      // Use a different key than for a spare copy, which is downloaded without the signatures.
+      // This node may have to start the image, so it needs the signatures too. Use a different key than for a
+      // mere spare copy of the same image, which is downloaded without them.
       needed.set(`mirror ${versionName(imageRef, digest)}`, { imageRef, digest, nodeId, startsHere: true });
       addMounted(needed, { request, nodeId });
     }
@@ -175,7 +177,8 @@ export class SpareImages {
       ) continue;
       addMounted(needed, { request, nodeId });
       const { imageRef, imageDigest } = request;
-      // A workload with mirrors needs no spare copies, because the nodes with its mirrors keep its image.
+      // A workload with mirrored volumes needs no spare copies of its image, because the nodes with the
+      // mirrors keep that image anyway.
       const isProtected = !workload.mirrored && request.replica !== undefined &&
         apps.hasCopies(request.replica.application);
       const key = `${imageRef} ${imageDigest} ${isProtected}`;

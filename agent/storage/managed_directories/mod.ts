@@ -1,7 +1,8 @@
 /**
- * Managed directories: paths on this machine at which root has agreed to mount the live files of volumes.
- * {@linkcode ManagedDirectories} maintains those mounts, and publishes this node as the home node.
- * reconciler.ts decides what to do for each path, and runtime/managed_directories performs the mounts.
+ * Managed directories: paths on the host, approved by root, at which a volume is bind-mounted so that its
+ * files appear there. {@linkcode ManagedDirectories} maintains those mounts, and publishes this node as the
+ * application's home node. reconciler.ts decides what to do for each path, and runtime/managed_directories
+ * performs the mounts.
  */
 
 import {
@@ -77,8 +78,9 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   readonly #mounts: ManagedMounts;
   readonly #reconciler: Reconciler;
   /**
-   * Locks by volume name, so that a stalled volume does not delay the others. Inspections lock the id of
-   * their managed directory instead.
+   * Serializes the work on managed directories. The key is the volume's name, so that a stalled volume does
+   * not delay the others. The inspection of an old directory uses the managed directory's id as its key
+   * instead.
    */
   readonly #turns = new KeyedLock();
   readonly #publishing = new SharedRuns(() => this.#publish());
@@ -98,8 +100,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   /**
-   * Finds the live mounts that a previous agent has left. Call this before the volumes' leases are taken
-   * over.
+   * Finds the volumes that the previous run of the agent has left mounted at managed directories. Call this
+   * before the volumes' leases are taken over.
    */
   async load(): Promise<void> {
     for (const managed of await this.#read()) {
@@ -175,7 +177,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     for (const managed of await this.#read()) {
       if (managed.volume !== name || mountsOfManagedDirectory(managed).live === undefined) continue;
       if (!await isEmptyDirectory(this.#mounts.volumes.dataPath(name))) return;
-      // The copy includes whatever is written while it runs, and the directory's owner and mode.
+      // Turn the empty managed directory back into a plain directory by copying it. The copy preserves the
+      // directory's owner and mode, and any file that is written in the meantime.
       using copy = await PlainCopy.open({ ...managed, path: locationOf(managed) }, this.#store);
       await copy.begin(signal);
       await copy.finish(signal);
@@ -185,7 +188,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   async evictShells({ name, isMirrored }: StoredVolume, keptAs: string): Promise<void> {
-    // A disk image needs no action here, because its file system is shut down when it is unmounted.
+    // Shells and other programs can keep using the files of a replaced volume only if it is a plain
+    // directory. A disk image's file system is shut down when it is unmounted.
     if (isMirrored || (await this.pathsOf(name)).length === 0) return;
     await Deno.realPath(this.#mounts.volumes.dataPath(keptAs)).then(evictShells).catch((error) =>
       this.#options.log.warn("cannot block access to the old files of a volume that was replaced", {
@@ -273,8 +277,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
   }
 
   /**
-   * Inspects the old directory that a managed directory has replaced, for late changes. Logs any error
-   * instead of throwing it.
+   * Inspects the old directory that a managed directory has replaced, for changes made after its files were
+   * copied to the volume. Logs any error instead of throwing it.
    */
   async #inspect({ id, path }: ManagedDirectory): Promise<void> {
     const { signal } = this.#closing;
@@ -298,8 +302,9 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     const byApplication = Map.groupBy(taken, ({ application }) => application);
     for (const [application, managedDirectories] of byApplication) {
       const folders = await Promise.all(managedDirectories.map(async (managed) => {
-        // Publish the old directory's path only after its inspection. The CLI invites the user to delete that
-        // directory, which before the inspection would count as an edit.
+        // Publish the path of the old directory (which the managed directory has replaced) only after it has
+        // been inspected for late changes. The CLI invites the user to delete it, and the inspection would
+        // report that deletion as a change.
         const directory = await this.#describe({
           ...managed,
           original: managed.lateChanges && managed.original,

@@ -71,8 +71,9 @@ export class Reconciler {
   }
 
   /**
-   * Takes the next steps for a managed directory, unless a command of root is changing it. Throws the reason
-   * if its volume cannot be mounted on this node.
+   * Brings the mounts of a managed directory into line with where its volume is. Does nothing while a CLI
+   * command run by root holds the directory's lock. Throws the reason if the volume cannot be mounted on this
+   * node.
    */
   async reconcile(id: string): Promise<void> {
     const { store, mounts, apps } = this.#options;
@@ -80,8 +81,8 @@ export class Reconciler {
     const transitions = new ManagedDirectoryTransitions(mounts);
     let managed = lock && await transitions.recover(id);
     if (managed === undefined) return;
-    // Leave the directory first. An agent that was started by hand inside it could not run any program once
-    // its working directory is gone.
+    // If the agent's working directory is inside the managed directory, change to `/` first. An agent that
+    // was started by hand there could not run any program once its working directory is gone.
     if (isWithin(workingDirectoryPath() ?? "/", locationOf(managed))) Deno.chdir("/");
     if (!managed.isTaken) {
       if (!managed.isAsked && !apps.servesWith(managed.application, managed)) return;
@@ -111,7 +112,10 @@ export class Reconciler {
     if (volume !== undefined && !this.#isBusy(volume.name)) await this.#show(managed, volume);
   }
 
-  /** Checks a managed directory's old directory for late changes. See {@linkcode inspectOldDirectory}. */
+  /**
+   * Checks the old directory that a managed directory has replaced, for changes made after its files were
+   * copied. See {@linkcode inspectOldDirectory}.
+   */
   async inspect(id: string): Promise<void> {
     await inspectOldDirectory(id, { ...this.#options, below: this.#oldDirectories.get(id) });
     if ((await this.#options.store.get(id))?.lateChanges !== undefined) this.closeOldDirectory(id);
@@ -173,8 +177,8 @@ export class Reconciler {
 }
 
 /**
- * Returns whether a live mount still shows the directory at `source`, which a restore may have replaced. Uses
- * only the mount table, without accessing any file.
+ * Returns whether the bind mount at a managed directory still shows the volume's directory at `source`, which
+ * a restore may have replaced. Uses only the mount table, without accessing any file.
  */
 function isCurrent(
   live: HostMount,

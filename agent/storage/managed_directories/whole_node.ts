@@ -27,7 +27,10 @@ export async function managedDirectoriesBlocker(dataDir: string): Promise<string
   }; without the project or an agent, ${RELEASE_DIRECTORIES}`;
 }
 
-/** Releases all managed directories, and leaves their data in the volumes. Yields a message for each. */
+/**
+ * Unmounts the volumes from all managed directories and stops managing those paths. The data stays in the
+ * volumes. Yields a message for each directory.
+ */
 export async function* releaseManagedDirectories(dataDir: string): AsyncGenerator<string> {
   const store = new ManagedDirectoryStore(dataDir);
   const transitions = new ManagedDirectoryTransitions(new ManagedMounts(dataDir));

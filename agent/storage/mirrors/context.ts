@@ -37,13 +37,13 @@ export interface MirrorContext {
   >;
   apps: ServiceDependencies & VolumeWriters;
   takeoverQueue: TakeoverQueue;
-  /** Moves a workload, together with its group, to another node. */
+  /** Moves a workload to another node, together with the workloads that share its volumes. */
   moveAway: (id: string) => Promise<void>;
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
   evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
   /**
-   * Returns whether a node has evicted a workload that passes `isUser`, or has no such workload left and
-   * could not start one.
+   * Returns whether a node has evicted a workload whose request passes `isUser`. Also returns true if the
+   * node has no such workload left and could not start one.
    */
   hasEvicted: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
   /** Emits a message to `hypercore events`. */

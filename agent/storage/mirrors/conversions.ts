@@ -37,7 +37,10 @@ export class Conversions {
    * start must not wait for them in turn.
    */
   #interrupting = 0;
-  /** Workloads that may have passed {@linkcode remountUnused}. Their processes can run before they report a container. */
+  /**
+   * Workloads whose start may already be past the call of {@linkcode remountUnused}. They count as using the
+   * volume, because their processes can run before they report a container.
+   */
   readonly #admitted = new WeakSet<Workload>();
   #failedGrowth: Error | undefined;
   #expectedBytes = 0;
@@ -74,10 +77,11 @@ export class Conversions {
   }
 
   /**
-   * Remounts a volume that has gained a second writer, because ext4 cannot change the data mode of an
-   * existing mount. This restarts the volume's workloads, so it does nothing until their rollout has
-   * finished. A mount made by version 0.4.0 is left to {@linkcode remountUnused}, because an upgrade must not
-   * restart anything.
+   * Remounts a volume with ext4 data journaling once it has gained a second writer. ext4 cannot change the
+   * data mode of an existing mount.
+   *
+   * The remount restarts the volume's workloads, so it waits until their rollout has finished. A mount made
+   * by version 0.4.0 is left to {@linkcode remountUnused}, because an upgrade must not restart anything.
    */
   async remountIfShared(): Promise<void> {
     const { apps, note } = this.#context;
@@ -93,8 +97,9 @@ export class Conversions {
   }
 
   /**
-   * Remounts the volume before a workload is created, if its data mode is insufficient and no workload can
-   * have its files open.
+   * Remounts the volume before a workload is created, if the mount has a weaker ext4 data mode
+   * (`data=ordered` instead of `data=journal`) than the volume needs. Does nothing if any workload may have
+   * files of the volume open.
    */
   async remountUnused(): Promise<void> {
     const { manager, directories } = this.#context;
@@ -107,7 +112,8 @@ export class Conversions {
     try {
       if (await this.insufficientMode() === undefined || !isUnused()) return;
       await this.#turn.run(async () => {
-        // Throws while a program of the node is writing to the managed directory, whose open files the unmount would make fail.
+        // Block writes to the volume's managed directory. This throws while a program on the host has files
+        // there open for writing, because the unmount would make its writes fail.
         using _sealed = await directories.managedDirectories?.seal([name]);
         await this.#remount();
       });
@@ -117,8 +123,8 @@ export class Conversions {
   }
 
   /**
-   * Returns the data mode of the current mount if a new mount would give stronger guarantees. Otherwise
-   * returns undefined.
+   * Returns the ext4 data mode of the current mount if a new mount would give stronger crash guarantees.
+   * Otherwise returns undefined.
    */
   async insufficientMode(): Promise<"ordered" | "of-0.4.0" | undefined> {
     const mount = this.#mount;
@@ -214,12 +220,13 @@ export class Conversions {
       using operation = operations.begin(name, { kind: "conversion", totalBytes: dataBytes });
       using copy = primaryCopy.copyFiles("in", dir, { onProgress: operation.report });
       if (pause !== UNUSED) {
-        // Unmounting after this pass drops the files from the kernel's cache, so that the unmount during the
-        // pause is fast.
+        // Make a first copy into the disk image while the workloads still run. Unmounting the image
+        // afterwards drops the files from the kernel's cache, so that the final unmount, for which the
+        // workloads are stopped, is fast.
         await this.#fillImage(copy.prepare);
         await primaryCopy.mount([]);
-        // Verify that the register can be changed before pausing. Without a majority of voters, the workloads
-        // could not start again.
+        // Verify with an empty update that the register can be changed, before stopping the workloads.
+        // Without a majority of voters, they could not start again.
         await mount.change(amend(primary, {}));
       }
       using _sealed = await directories.managedDirectories?.seal([name]);
@@ -240,7 +247,7 @@ export class Conversions {
     }
   }
 
-  /** Runs one copy pass into the new disk image, and leaves the image unmounted. */
+  /** Mounts the new disk image, runs `pass` to copy the volume's files into it, and unmounts it again. */
   async #fillImage(pass: (signal: AbortSignal) => Promise<void>): Promise<void> {
     const { store, signal } = this.#context;
     const { name, directory, copy: { primary: primaryCopy } } = this.#mount;
@@ -289,7 +296,8 @@ export class Conversions {
         pass.signal.throwIfAborted();
         isProposed = true;
         await this.#remount(async () => {
-          // A remount in the meantime has deleted the copied files.
+          // If the volume was remounted during the conversion, that has deleted the directory with the files
+          // copied out of the disk image.
           if (!await exists(directory.plain)) {
             throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
           }

@@ -20,7 +20,10 @@ const DIR = ".mirrors";
  * was made.
  */
 const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
-/** Prefix of the ids under which the block store knows the images of {@linkcode CopyFiles.openDraft}. */
+/**
+ * Prefix of the ids under which the block store knows draft disk images, which no register lists as a copy
+ * yet. See {@linkcode CopyFiles.openDraft}.
+ */
 const DRAFT = "new-";
 
 export interface CopyFilesOptions {
@@ -40,7 +43,7 @@ export interface CopyFilesOptions {
 export class CopyFiles {
   /** Lock per copy id. It makes a caller's authorization and its access to the copy atomic. */
   readonly lock = new KeyedLock();
-  /** Whether the machine is shutting down, so that no copy may be exported to a primary any more. */
+  /** Whether the machine is shutting down, so that no copy may be exported over NBD to a primary any more. */
   isShutDown = false;
   readonly #options: CopyFilesOptions;
   readonly #dir: string;
@@ -152,8 +155,8 @@ export class CopyFiles {
   }
 
   /**
-   * Returns the space that deleted files still occupy in mounted copies that do not release it to the disk,
-   * by copy id.
+   * Returns how much disk space the files deleted inside each mounted disk image still occupy, by copy id.
+   * Includes only the copies that do not return such space to the host's disk.
    */
   async deletedSpace(): Promise<Record<string, DeletedSpace>> {
     const found: Record<string, DeletedSpace> = {};
@@ -180,8 +183,9 @@ export class CopyFiles {
   }
 
   /**
-   * Returns the draft disk image in a volume's directory. The file need not exist. Disposing of the result
-   * unmounts it and stops its daemons.
+   * Returns the draft disk image in a volume's directory: an image that is being filled, and that no register
+   * lists as a copy yet. The file need not exist. Disposing of the result unmounts the image and stops its
+   * daemons.
    */
   openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
     const { blocks } = this.#options;
@@ -193,8 +197,8 @@ export class CopyFiles {
   }
 
   /**
-   * Turns the draft disk image in a volume's directory into the file of a copy. Does nothing if there is no
-   * draft.
+   * Turns the draft disk image in a volume's directory (an image that was filled before the register listed
+   * it) into the file of a volume copy. Does nothing if there is no draft.
    */
   adopt(file: VolumeCopy, dir: string): Promise<void> {
     return this.lock.run(file.id, async () => {
@@ -220,12 +224,15 @@ export class CopyFiles {
     });
   }
 
-  /** Closes the export of a copy, after all calls that were admitted earlier have finished. */
+  /**
+   * Closes the NBD export through which the primary writes to a copy. First waits for the calls on that copy
+   * that were authorized earlier.
+   */
   closeExport(id: string): Promise<void> {
     return this.lock.run(id, () => this.get(id).mirror.close());
   }
 
-  /** Closes all exports permanently, because the machine is shutting down. */
+  /** Permanently closes the NBD exports of all volume copies, because the machine is shutting down. */
   async shutDown(): Promise<void> {
     this.isShutDown = true;
     await allDone(this.list().map(({ id }) => this.closeExport(id)));

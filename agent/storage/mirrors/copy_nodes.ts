@@ -23,8 +23,8 @@ import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 /** Maximum number of nodes whose reasons for rejecting a copy are listed in an error message. */
 const MAX_REASONS = 3;
 /**
- * Fraction of a disk's reserve that a resync may plan to use. It is half of what a mirror may use, so that
- * the mirror does not fail again right after the resync.
+ * Fraction of a disk's reserved free space that a resync may plan to use. It is half of what a running mirror
+ * may use, so that the mirror does not run out of space again right after the resync.
  */
 const RESYNC_SHARE = (1 - MIRROR_FLOOR) / 2;
 
@@ -103,8 +103,9 @@ export class CopyNodes {
   }
 
   /**
-   * Returns the live nodes that are not being removed, as candidates for a copy, in an order that depends on
-   * `key`. `groupNodes` lists the ids of the nodes for which {@linkcode Candidate.hasGroup} is true.
+   * Returns the live nodes that are not being removed, as candidates for a copy of a volume, in an order that
+   * depends on `key`. `groupNodes` lists the ids of the nodes that are preferred because related volumes are
+   * on them; see {@linkcode Candidate.hasGroup}.
    */
   candidates(
     key: string,
@@ -172,7 +173,8 @@ export class CopyNodes {
     { id, nodeId, isInSync }: MirrorCopy,
     { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
   ): Promise<void> {
-    // Do not have images deleted for an in-sync copy, because a mount is waiting for this response.
+    // For a copy that is in sync, request no space. The node would otherwise delete unused container images
+    // first, which is slow, and the volume's mount is waiting for this response.
     const neededBytes = isInSync ? 0 : dataBytes;
     const { roomBytes = Infinity, reserveBytes } = await this.#probe({ id, nodeId }, { neededBytes, signal });
     if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : RESYNC_SHARE) * reserveBytes) return;

@@ -23,8 +23,8 @@ import type { Witness } from "./witness.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
 /**
- * Returns the service that other nodes call to manage this node's copies. Exports listen on the IP address
- * that `host` returns.
+ * Returns the RPC service that other nodes call to manage this node's volume copies. The NBD exports of the
+ * copies listen on the IP address that `host` returns.
  */
 export function copyService(
   { registers, files, directories, manager }: MirrorContext,
@@ -85,7 +85,8 @@ export function copyService(
   ) => {
     const movePeer = callerOf(call).nodeId;
     const { signal } = call;
-    // Keep all copies pinned until the end, because the first volume may be ready hours before the last.
+    // Pin the calling node's copies, so that none is removed before all volumes are ready to move. The first
+    // volume may be ready hours before the last.
     using pins = new DisposableStack();
     await Promise.all(
       names.map((name) => held.require(name)).map(async ({ mount, repairs }) => {
@@ -112,7 +113,8 @@ export function copyService(
     },
     async create(copy, call) {
       const value = await learn(copy);
-      // Reject a call from an earlier epoch. Its file would wait forever for an epoch that may never come.
+      // Create a copy's file only for the register's current epoch. A request from an earlier epoch can no
+      // longer add the copy, and its file would be kept while waiting for a next epoch that may never come.
       const canBeAdded = hasImage(value) && isSameEpoch(value, copy.register!);
       const isWanted = canBeAdded || stagedOf(value).some(({ id }) => id === copy.id);
       if (value.holder !== callerOf(call).nodeId || !isWanted) throw outdated(value);
@@ -130,7 +132,8 @@ export function copyService(
       blocks: await withMirror(copy, call, (mirror) => mirror.listData(range)),
     }),
     async checksums({ copy, first, count, blocks }, call) {
-      // An excessive count leaves the list empty, which the mirror then rejects.
+      // Expand the range into a list of blocks. If `count` is too large, the list stays empty, and the mirror
+      // rejects the request.
       if (count > 0 && count <= MAX_CHECKSUM_BLOCKS) blocks = blocksOf({ first, count });
       // Compute the checksums outside the lock, so that a takeover and the primary's other calls need not
       // wait.
@@ -172,8 +175,8 @@ export function copyService(
       const check = () => requireHold(names, movePeer);
       check();
       await prepareMove(names, { call, role: "successor" });
-      // Check the hold again when closing, because it can expire during the flush, and the workloads then run
-      // again.
+      // Check again at the unmount that the workloads are still stopped for the move. That hold can expire
+      // during the flush, and the workloads then run again.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};
     },
@@ -181,8 +184,9 @@ export function copyService(
 }
 
 /**
- * Throws `precondition` for a diverged or disputed copy, which must not be overwritten. `file_maintenance.ts`
- * sets such a copy aside, and the primary then requests a new one.
+ * Throws `precondition` for a copy that must not be overwritten: one that has writes which the volume lacks
+ * (diverged), or that may have intact blocks which are damaged on the primary (disputed).
+ * `file_maintenance.ts` sets such a copy aside, and the primary then requests a new one.
  */
 async function refuseDiverged(mirror: Mirror, { id, value }: { id: string; value: Register }): Promise<void> {
   const isKept = isDisputed(value, id) && !mirrorsInSync(value).some((copy) => copy.id === id);

@@ -6,28 +6,33 @@ import type { Capacity } from "../../workloads/admission.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 
 /**
- * `ELIGIBLE_MS` is how often a node is asked whether it could run a group's workloads. `INELIGIBLE_MS` is how
- * long it must keep declining before its copy is replaced. Both are in milliseconds.
+ * `ELIGIBLE_MS` is how often a node is asked whether it could run the workloads of a mirrored volume.
+ * `INELIGIBLE_MS` is how long it must keep declining before its copy of the volume is replaced. Both are in
+ * milliseconds.
  */
 export const [ELIGIBLE_MS, INELIGIBLE_MS] = [60_000, 120_000];
 /**
- * Shorter interval for asking a mirror's node that has just started to decline, in milliseconds. This keeps
- * two brief problems from counting as one long one.
+ * How soon a mirror's node is asked again after it has first declined to run the volume's workloads, in
+ * milliseconds. The short interval keeps two brief problems from counting as one long one.
  */
 const RECHECK_MS = 10_000;
 /**
- * Used instead of {@linkcode INELIGIBLE_MS} if a node lacks capacity that it had before, for example during a
- * job or another node's drain. In milliseconds.
+ * How long a mirror's node may lack the capacity for the volume's workloads before its copy is replaced, in
+ * milliseconds. Applies instead of {@linkcode INELIGIBLE_MS} if the node had the capacity before, and may
+ * only be busy with a job or with another node's drain.
  */
 export const CROWDED_MS = 3_600_000;
-/** Time after which a group is forgotten if none of its volumes has refreshed it, in milliseconds. */
+/**
+ * Time after which the cached eligibility of nodes for a group of workloads is dropped, if none of the
+ * group's volumes has used it, in milliseconds.
+ */
 const FORGET_MS = 15_000;
 
 /** A node's answer on whether it could run a group of workloads that share volumes. */
 export interface EligibilityAnswer {
   /** Why the node could not run all the workloads. Absent if it could. */
   refusal?: string;
-  /** The resources that the workloads reserve together. `room` is the node's free capacity. */
+  /** The resources that the group's workloads reserve together. `capacity` is what the node has free. */
   needs: Capacity;
   capacity: Capacity;
 }
@@ -66,8 +71,8 @@ export interface MirroredGroup {
   /** Ids of the nodes that have, or are getting, a mirror of the group's volumes. */
   nodeIds: readonly string[];
   /**
-   * Lets only one of the group's volumes choose a node at a time, so that the other volumes can follow its
-   * choice.
+   * Lets only one of the group's volumes choose a node for a new mirror at a time, so that the other volumes
+   * can follow its choice.
    */
   readonly choice: Semaphore;
   readonly answers: Map<string, Answer>;
@@ -126,8 +131,9 @@ export class EligibleNodes {
   }
 
   /**
-   * Returns a candidate updated with the node's latest answer. A node without a mirror counts as eligible
-   * again whenever its answer is outdated.
+   * Returns a candidate for a mirror, updated with the node's latest answer on whether it could run the
+   * group's workloads. An outdated answer is ignored if the node has no mirror yet, so that the node counts
+   * as eligible again.
    */
   judge(group: MirroredGroup, candidate: Candidate): Candidate {
     const { id } = candidate;

@@ -32,7 +32,7 @@ interface Mount {
  * primary's file is set aside first.
  */
 export class Fetch {
-  /** When the fetch began, in monotonic milliseconds. */
+  /** When the primary began to fetch the mirror's data, in monotonic milliseconds. */
   readonly sinceMs = performance.now();
   readonly canceled = new AbortController();
   readonly #context: MirrorContext;
@@ -51,8 +51,8 @@ export class Fetch {
   }
 
   /**
-   * Performs the fetch with the data path's `fetch` operation. Throws that operation's errors, and {@linkcode
-   * NoSpaceError}.
+   * Copies the mirror's data into the primary's copy. Throws {@linkcode NoSpaceError} if the disk is too
+   * full, and the errors of the storage layer's `fetch` operation.
    */
   async run({ isOutdated }: { isOutdated: boolean }): Promise<void> {
     const mount = this.#mount;

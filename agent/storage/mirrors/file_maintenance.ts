@@ -53,8 +53,8 @@ async function settle(
   const { files, nodes, directories } = context;
   // Leave the primary's own file alone, because it may belong to a conversion in progress.
   if (value.copyId === file.id) return;
-  // Leave the files of a reserved volume alone, because a restore may be about to set aside the image that it
-  // has replaced.
+  // Leave the files alone while the volume is reserved for an operation. A restore may be about to set aside
+  // the disk image that it has replaced.
   if (directories.reserved.has(value.name)) return;
   if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
   const action = await actionFor(context, { file, value });
@@ -66,8 +66,8 @@ async function settle(
 }
 
 /**
- * Decides what to do with a copy's file, like {@linkcode actionForFile}, but also checks the copy's stamp for
- * divergence.
+ * Decides what to do with a copy's file, like {@linkcode actionForFile}. Also reads the version stamp in the
+ * file, to detect writes that the volume lacks.
  */
 async function actionFor(
   { files, registers }: MirrorContext,
@@ -82,7 +82,7 @@ async function actionFor(
   }
   const { stamp } = await files.get(file.id).mirror.inspect();
   if (!hasDiverged(stamp, value)) return action;
-  // This node's cached register may be older than the stamp, so read the current one.
+  // The copy's version stamp may be newer than this node's cached register, so read the current register.
   const { value: latest, isCurrent } = await registers.read(value);
   return isCurrent && !isInSync(latest) && hasDiverged(stamp, latest) ? "diverged" : "keep";
 }

@@ -19,52 +19,85 @@ import { StallWatch } from "./stall_watch.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
-/** Interval of {@linkcode HeldVolume.tick}, and so of the checks of the data path and of the mirrors; milliseconds. */
+/**
+ * Interval of {@linkcode HeldVolume.tick}, which checks a mirrored volume's mount and its mirrors, in
+ * milliseconds.
+ */
 export const TICK_MS = 500;
-/** Interval of the checks for due conversions and free space, milliseconds. */
+/**
+ * How often to check a mirrored volume's free space, and whether it must be converted or compared with its
+ * mirrors, in milliseconds.
+ */
 const MAINTENANCE_MS = 5_000;
-/** Interval of the checks of a healthy data path without requests, milliseconds. A request is noticed within {@linkcode TICK_MS}. */
+/**
+ * How often to check a healthy mirrored volume that has no I/O requests, in milliseconds. A new request is
+ * noticed within {@linkcode TICK_MS}.
+ */
 const IDLE_WATCH_MS = 2_000;
-/** Shortest interval at which mirrors forget the writes that all copies have, milliseconds. A failover compares the rest. */
+/**
+ * Minimum interval at which the mirrors drop the blocks that all copies have from their list of recent
+ * writes, in milliseconds. After a failover, only the blocks still on that list need to be compared.
+ */
 const TRACK_MS = 2_000;
-/** Delay after a conversion, comparison or move that has failed, milliseconds. */
+/** Delay before a failed conversion, comparison or move of a volume is retried, in milliseconds. */
 const RETRY_MS = 60_000;
-/** Delay after a failed mount while the disk fails, milliseconds. Each attempt changes the register. */
+/**
+ * Delay before a failed mount is retried while this node's disk is failing, in milliseconds. Retries are
+ * throttled because each attempt changes the volume's register.
+ */
 const BAD_DISK_REMOUNT_MS = 10_000;
-/** Interval of comparisons, milliseconds. */
+/** How often all data of a volume is compared with its mirrors, in milliseconds. */
 const COMPARE_MS = 7 * 86_400_000;
-/** Time after which waiting writes fail, milliseconds. Until then their processes cannot be killed, nor the machine shut down. */
+/**
+ * Time after which blocked writes to a mirrored volume fail, in milliseconds. While a write is blocked, its
+ * process cannot be killed, and the machine cannot shut down.
+ */
 const MAX_WAIT_MS = LEASE_MS;
-/** Time for which a mount may lack `min_copies` although enough nodes with copies are reachable, milliseconds. */
+/**
+ * How long the primary may fail to mount a volume with `min_copies` copies although enough nodes with copies
+ * are reachable, in milliseconds. A mirror then takes over.
+ */
 const MAX_SHORT_MS = 10_000;
 
 const OLD_MOUNT_WARNING =
   "it is still mounted as version 0.4.0 did, so a failover can leave zeros in files that were not synced; " +
   'to mount it again, run "hypercore down" and "hypercore up" for its application, or move its workloads';
 
-/** A periodic part of the supervision. Its runs do not overlap, and it holds up no other one. */
+/**
+ * A periodic task in the supervision of a mirrored volume. Runs of the same task never overlap, and no task
+ * waits for another.
+ */
 interface Task {
-  /** Longest pause between two runs, and that after a failure if it differs; milliseconds. */
+  /**
+   * Maximum time between two runs of the task, in milliseconds. If `retryMs` is set, it applies instead after
+   * a failed run.
+   */
   everyMs: number;
   retryMs?: number;
   work(): Promise<void> | undefined;
   running?: Promise<void>;
-  /** End of the latest run, by a monotonic clock, and its error. */
+  /** When the task's latest run ended, in monotonic milliseconds. `failure` is that run's error, if any. */
   endedMs?: number;
   failure?: string;
 }
 
-/** Supervises a volume with mirror settings for as long as this node is its primary. It stays mounted, also without a workload. */
+/**
+ * Supervises a volume with mirror settings for as long as this node is its primary. The volume stays mounted
+ * even if no workload uses it.
+ */
 export class HeldVolume {
   readonly mount: VolumeMount;
   readonly repairs: Repairs;
   readonly sizing: Sizing;
   readonly conversions: Conversions;
-  /** Result of the latest measurement. */
+  /** The volume's space usage, as last measured. Undefined if it was not mounted. */
   usage: CopyUsage | undefined;
-  /** Whether this node's own copy took no writes when it was last mounted. The node then gives up the volume's workloads. */
+  /**
+   * Whether this node's disk failed to write the volume's data when the volume was last mounted. The node
+   * then evicts the volume's workloads.
+   */
   hasDiskFailed = false;
-  /** Until this aborts, the volume gets no mirrors while it has no workload. */
+  /** Postpones the creation of mirrors until this signal aborts or a workload uses the volume. */
   defersMirrorsUntil: AbortSignal | undefined;
   readonly #context: MirrorContext;
   readonly #stalls: StallWatch;
@@ -81,19 +114,29 @@ export class HeldVolume {
     },
   };
   #hasEnded = false;
-  /** Whether the latest upkeep has found a mount that 0.4.0 has made. */
+  /**
+   * Whether the latest maintenance run found that the volume is still mounted as version 0.4.0 mounted it.
+   */
   #hasOldMount = false;
-  /** Why the volume must not be mounted now. */
+  /** Why the volume must not be mounted now. Undefined if it may be. */
   #blocked: string | undefined;
-  /** Times of a monotonic clock, milliseconds. */
+  /** When the supervision of the volume began. This and the next two times are in monotonic milliseconds. */
   readonly #beganMs = performance.now();
   #servedMs = performance.now();
   #nextMoveMs = 0;
-  /** Time until which an idle volume is not checked again. */
+  /**
+   * Time until which a healthy volume without I/O requests is not checked again, in monotonic milliseconds.
+   */
   #healthyUntilMs = 0;
-  /** Set while {@linkcode MAX_SHORT_MS} is running. */
+  /**
+   * Since when the volume has lacked `min_copies` copies although enough nodes are reachable, in monotonic
+   * milliseconds. See {@linkcode MAX_SHORT_MS}.
+   */
   #shortSinceMs: number | undefined;
-  /** The latest mount that the supervision has tried, if it has failed. */
+  /**
+   * The error of the latest attempt to mount the volume, and when to try again. Undefined if that attempt did
+   * not fail.
+   */
   #failedMount: { error: unknown; retryAtMs: number } | undefined;
 
   constructor(context: MirrorContext, value: Register) {
@@ -105,12 +148,15 @@ export class HeldVolume {
     this.conversions = new Conversions(context, this);
   }
 
-  /** Whether this node is still the primary, as far as it knows. */
+  /** Whether this node is still the volume's primary, as far as it knows. */
   get isHeld(): boolean {
     return !this.#hasEnded && isPrimary(this.mount.primary, this.mount.value);
   }
 
-  /** Whether the workloads of its group are stopped for a move to another node, or it moves without any. */
+  /**
+   * Whether the volume is moving to another node, either on its own or with workloads that are already
+   * stopped for the move.
+   */
   get isLeaving(): boolean {
     if (this.#context.directories.reserved.get(this.mount.name) === BEING_SENT) return true;
     return this.#context.manager.list().some(({ hold }) => hold?.volumes.includes(this.mount.name));
@@ -133,7 +179,7 @@ export class HeldVolume {
     };
   }
 
-  /** Begins the tasks that would be late at the next tick. */
+  /** Starts each periodic task that would be overdue if it waited for the next tick. */
   tick(): void {
     if (!this.isHeld) return;
     const nextMs = performance.now() + TICK_MS;
@@ -143,13 +189,18 @@ export class HeldVolume {
     }
   }
 
-  /** Like `Repairs.complete`, but the repairs begin at once instead of at their next tick. */
+  /**
+   * Waits for the volume's missing copies, like `Repairs.complete`, but starts the resyncs at once instead of
+   * at the next tick.
+   */
   completeCopies(signal?: AbortSignal): Promise<void> {
     if (this.isHeld) this.#begin("repair", this.#tasks.repair);
     return this.repairs.complete({ signal });
   }
 
-  /** Ends the supervision at once, and then waits for the work under way. The mount stays as it is. Never throws. */
+  /**
+   * Stops supervising the volume, and waits for the running tasks. Does not unmount the volume. Never throws.
+   */
   async end(): Promise<void> {
     this.#hasEnded = true;
     using _stalls = this.#stalls;
@@ -157,11 +208,15 @@ export class HeldVolume {
     await this.repairs.settled();
   }
 
-  /** Unmounts the volume for a shutdown of the machine, and ends the supervision. Uses force if the flush stalls, or at the `deadline`. */
+  /**
+   * Unmounts the volume for a shutdown of the machine, and stops supervising it. Forces the unmount if the
+   * flush stalls, or when `deadline` aborts.
+   */
   async shutDown(deadline: AbortSignal): Promise<void> {
     const { mount } = this;
     try {
-      // Until then, the supervision drops the mirrors that fail.
+      // Keep supervising the volume during the flush, so that a mirror that fails is dropped and does not
+      // block it.
       await mount.flush(deadline).finally(() => void this.end());
     } catch (error) {
       this.#context.note(
@@ -179,7 +234,8 @@ export class HeldVolume {
   async open(options?: { isPromoted: boolean }): Promise<void> {
     const { mount } = this;
     await this.conversions.settled();
-    // A restore on a node that could store no image has left a plain directory, which no process may use.
+    // A restore leaves a plain directory if the node could not store a disk image. That directory has no
+    // mirrors, so if `min_copies` is above 1, no process may use it before it is converted.
     const needsMirrors = () => minCopiesOf(mount.value) > 1 && !hasImage(mount.value);
     if (needsMirrors()) await this.conversions.convertUnused();
     if (needsMirrors()) {
@@ -209,7 +265,8 @@ export class HeldVolume {
       const count = mirrorsInSync(mount.value).length + 1;
       return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the missing ones as soon as possible: ${reason}`;
     };
-    // The next round of the upkeep would do that. A failure is in `conversions.problem`.
+    // Convert the volume to a disk image now, instead of waiting for the next maintenance run. Errors are
+    // ignored here, because `conversions.problem` records them.
     if (!hasImage(mount.value) && conversions.problem === undefined && !this.#isBusy) {
       await conversions.convertIfDue().catch(() => {});
     }
@@ -222,7 +279,10 @@ export class HeldVolume {
     }
   }
 
-  /** Whether a conversion would disturb a start or a move. */
+  /**
+   * Whether the volume is moving or reserved, or one of its workloads is starting. A conversion between
+   * directory and disk image must then wait.
+   */
   get #isBusy(): boolean {
     const { directories, manager } = this.#context;
     const { name } = this.mount;
@@ -238,7 +298,7 @@ export class HeldVolume {
     return this.mount.isOpen && !this.#context.takeoverQueue.pausesRepairs(performance.now());
   }
 
-  /** Runs a task, unless it is running. */
+  /** Starts a periodic task, unless its previous run is still in progress. */
   #begin(name: string, task: Task): void {
     const finish = (reason?: string) => {
       if (reason !== undefined && reason !== task.failure && this.isHeld) {
@@ -265,7 +325,8 @@ export class HeldVolume {
       const state = await mount.dropFailedMirrors();
       this.hasDiskFailed = state?.kind === "disk-hangs" || (state?.kind === "disk-failed" && !state.isFull);
       if (state?.kind === "serving" && state.stalled.length === 0) {
-        // Ends between two ticks, and for all idle volumes at the same time.
+        // Align the next check with those of all other idle volumes. Subtract half a tick, so that the time
+        // is certain to have passed at the intended tick.
         this.#healthyUntilMs = performance.now() + untilTickMs(IDLE_WATCH_MS) - TICK_MS / 2;
       }
       if (state?.kind === "broken" || state?.kind === "unmounted") {
@@ -291,7 +352,8 @@ export class HeldVolume {
       const hasWaited = this.#tasks.watch.failure !== undefined &&
         (isShort || performance.now() - this.#servedMs > MAX_WAIT_MS);
       const isHopeless = isShort && this.#hasLostNeededMirror();
-      // The supervision can fail while writes go on, for example in a starved agent or without a majority.
+      // Restart the workloads only if a write has really been waiting for too long. This check itself can
+      // fail while writes still succeed, for example if the agent is starved of CPU or has no majority.
       const isOver = isHopeless || (hasWaited && await mount.copy.primary.unansweredMs() > MAX_WAIT_MS);
       if (isOver && this.isHeld) {
         if (isShort && !isHopeless) this.#shortSinceMs = this.#servedMs;
@@ -324,7 +386,10 @@ export class HeldVolume {
     }
   }
 
-  /** Lets a mirror try if this node keeps failing to get `min_copies`, and the others have that many without it. */
+  /**
+   * Hands the volume over to a mirror if this node keeps failing to mount it with `min_copies` copies, and
+   * enough other nodes with copies are live to reach that number without this node.
+   */
   async #leaveIfShort(error: unknown): Promise<void> {
     const { value } = this.mount;
     const minCopies = minCopiesOf(value);
@@ -338,7 +403,10 @@ export class HeldVolume {
     await this.#restart("its node cannot write to its mirrors", () => this.#leave());
   }
 
-  /** Force-unmounts the volume and kills its workloads. They restart after `meanwhile`, once the volume can be mounted. */
+  /**
+   * Force-unmounts the volume and kills its workloads. They restart after `meanwhile` has finished, once the
+   * volume can be mounted again.
+   */
   async #restart(reason: string, meanwhile?: () => Promise<void>): Promise<void> {
     const { manager, note } = this.#context;
     const { name } = this.mount;
@@ -346,7 +414,8 @@ export class HeldVolume {
     this.#blocked = reason;
     await this.#stalls.interrupted(reason);
     try {
-      // Together, because a process that waits for a write ends only with the mount.
+      // Kill the workloads and abort the mount concurrently, because a process that is blocked in a write
+      // exits only when the mount is aborted.
       await allDone([
         ...manager.usersOf(name).map(({ id }) =>
           manager.interrupt(id, { reason: `volume "${name}": ${reason}`, graceMs: 0, wakes: true })
@@ -359,18 +428,24 @@ export class HeldVolume {
     }
   }
 
-  /** Reports whether `min_copies` needs a new copy, which can be made only without a mount. */
+  /**
+   * Returns whether too few in-sync mirrors are on working nodes to satisfy `min_copies`. The missing copy
+   * can then be made only while the volume is unmounted.
+   */
   #hasLostNeededMirror(): boolean {
     const { value } = this.mount;
     return mirrorsInSync(value).filter(({ nodeId }) => this.#context.nodes.canStore(nodeId)).length + 1 <
       minCopiesOf(value);
   }
 
-  /** Reports whether a workload of the volume cannot start because the node's disk is full. The data path sees no write fail then. */
+  /**
+   * Returns whether a workload of the volume cannot start because the node's disk is full. This needs a
+   * separate check, because no write to the volume fails in that case.
+   */
   async #lacksSpaceToStart(): Promise<boolean> {
     const { manager, ballast } = this.#context;
     const users = manager.usersOf(this.mount.name);
-    // A full volume, or a limit of the kernel, gives the same error.
+    // Confirm that the node's disk is full, because a full volume or a kernel limit causes the same error.
     return users.some(({ phase, reason }) => phase === "backing-off" && isDiskFull(reason)) &&
       await ballast.isFull();
   }
@@ -382,7 +457,7 @@ export class HeldVolume {
       mirrorsInSync(value).some(({ nodeId }) => nodes.isLive(nodeId));
   }
 
-  /** Lets a mirror take over, because this node cannot serve the volume. */
+  /** Moves the volume and its workloads to a mirror's node, because this node cannot serve the volume. */
   async #leave(): Promise<void> {
     const { manager, moveAway } = this.#context;
     this.#nextMoveMs = performance.now() + RETRY_MS;

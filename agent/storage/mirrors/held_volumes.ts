@@ -99,8 +99,9 @@ export class HeldVolumes implements AsyncDisposable {
       } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
       const directory = new VolumeDirectory(name, this.#context);
       await directory.dropMountPoint();
-      // Plain files can be left over from an interrupted conversion. They are set aside like any outdated
-      // directory.
+      // An interrupted conversion can leave the volume's files behind as a plain directory, next to the disk
+      // image. Remove the directory's `mirrored` marker, so that the files are set aside like those of any
+      // outdated volume.
       if (await directory.hasPlainFiles()) await directory.unmark();
     });
   }

@@ -24,19 +24,19 @@ export interface Candidate {
   /** Whether the node has been ineligible for so long that its copy should move to an eligible node. */
   isIneligible?: boolean;
   /**
-   * Whether the node is the group's home node, or has a copy of the group's leading volume; see {@linkcode
-   * leaderOf}.
+   * Whether the node is preferred for the volumes that fail over together with this one: it is their home
+   * node, or has a copy of the volume whose placement they follow. See {@linkcode leaderOf}.
    */
   hasGroup: boolean;
 }
 
 /** The primary's view of the nodes and copies, from which it plans where to place the copies. */
 export interface PlacementView {
-  /** The candidate nodes, in an order that is the same for all volumes of a group. */
+  /** The candidate nodes. The order is the same for all volumes that fail over together. */
   candidates: readonly Candidate[];
   /**
-   * Ids of the copies that can never be used again: their node was revoked or has lost the file, or they are
-   * disputed and out of sync.
+   * Ids of the copies that can never be used again. Either their node was revoked or has lost the file, or
+   * they are out of sync and must not be overwritten because they may differ through damage (disputed).
    */
   gone: readonly string[];
   /** Ids of the copies that have failed to resync for a long time. */
@@ -58,8 +58,8 @@ export type CopyChange = { kind: "add"; candidates: Candidate[]; replacesIneligi
 };
 
 /**
- * Returns the next change to a volume's copies, or undefined if none is due. A copy that may still come back
- * is kept until its replacement is in sync.
+ * Returns the next change to a volume's list of copies, or undefined if none is due. An unreachable copy that
+ * may still come back is kept until its replacement is in sync.
  */
 export function nextChange(
   value: Register,
@@ -119,9 +119,12 @@ export function nextChange(
 }
 
 /**
- * Returns the leading volume of a group. The other volumes place their mirrors on the same nodes, because a
- * group can fail over only to a node that has all its volumes. The leader is the first volume with the most
- * wanted mirrors on live nodes, so a new volume follows the older ones regardless of its name.
+ * Of a group of volumes that fail over together, returns the leader: the volume on whose nodes the others
+ * place their mirrors. A group can fail over only to a node that has all its volumes.
+ *
+ * The leader is the volume that already has the most mirrors on live nodes, counting no more than it is
+ * configured to have. On a tie, the first one wins. A new volume has no mirrors, so it follows the older ones
+ * regardless of its name.
  */
 export function leaderOf(
   volumes: readonly Register[],

@@ -10,8 +10,8 @@ import type { DataMode } from "../../../../runtime/mirror/contract.ts";
 import { isOfManagedDirectory } from "../../../../runtime/volumes/generated_names.ts";
 
 /**
- * Returns the ext4 data mode for a volume that `writerCount` replicas mount writable. A managed directory
- * always counts as shared, because programs on the host also write to it.
+ * Returns the ext4 data mode for a volume that `writerCount` replicas mount writable. The volume of a managed
+ * directory always counts as having several writers, because programs on the host also write to it.
  */
 export function dataModeFor(name: string, writerCount: number): DataMode {
   return isOfManagedDirectory(name) || writerCount > 1 ? "journaled" : "ordered";

@@ -12,8 +12,9 @@ import { copiesOf } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
 /**
- * Maximum number of disputed copies that a register remembers. Removed copies are included, because their
- * nodes may be down.
+ * Maximum number of copies that a register remembers as disputed (possibly different from the primary's copy
+ * because of damage). Copies that were removed from the volume count too, because their nodes may be down and
+ * still have the file.
  */
 const MAX_DISPUTED = 32;
 
@@ -28,16 +29,17 @@ export function isDisputed({ mirroring }: Register, id: string): boolean {
 }
 
 /**
- * Returns whether the primary's file system error follows an earlier one. The damage may then be in all
- * copies, so handing the volume over again could go in circles.
+ * Returns whether the error in the primary's file system follows an earlier one. The damage may then be in
+ * all copies, so failing over to a mirror again could go in circles.
  */
 export function hasRepeatedError({ mirroring }: Register): boolean {
   return mirroring?.hasError === true && mirroring.errorCount! > 1;
 }
 
 /**
- * Returns whether a recorded file system error still marks all mirrors as disputed. The error flag in the
- * superblock is replicated to the mirrors too, and must not be counted as a new error.
+ * Returns whether the register already records a file system error, with all mirrors still marked as disputed
+ * (possibly different because of the damage). The error flag in the ext4 superblock is replicated to the
+ * mirrors too, and must then not be counted as a new error.
  */
 export function isErrorOnRecord(value: Register): boolean {
   const { hasError = false, errorCount = 0 } = value.mirroring!;
@@ -45,7 +47,7 @@ export function isErrorOnRecord(value: Register): boolean {
   return hasError || (errorCount > 0 && mirrors.every(({ id }) => isDisputed(value, id)));
 }
 
-/** Returns the fields that record an error in the primary's file system. */
+/** Returns the register fields that record an error in the primary's file system. */
 export function afterError(value: Register): Fields {
   const { hasError, errorCount = 0 } = value.mirroring!;
   return {
@@ -56,14 +58,18 @@ export function afterError(value: Register): Fields {
 }
 
 /**
- * Returns the updated dispute fields after the copies `ids`, which include the new primary, have continued
- * with a mirror's data.
+ * Returns the register fields to update once the volume continues with a mirror's data. `ids` are the copies
+ * that have this data, including the new primary's. If one of them was disputed (suspected to differ through
+ * damage), all other copies become the disputed ones instead.
  */
 export function afterSwitch(value: Register, ids: readonly string[]): Fields {
   return ids.some((id) => isDisputed(value, id)) ? { ...disputeAllBut(value, ids), hasError: false } : {};
 }
 
-/** Returns the updated dispute fields after one mirror has been compared with the primary. */
+/**
+ * Returns the register's updated list of disputed copies (those that may differ through damage), after one
+ * mirror has been compared with the primary.
+ */
 export function afterComparison(value: Register, { id, isEqual }: { id: string; isEqual: boolean }): Fields {
   if (value.mirroring!.hasError) return {};
   return dispute(value, isEqual ? { cleared: [id] } : { added: [id] });

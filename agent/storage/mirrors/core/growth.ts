@@ -12,7 +12,8 @@ import { ASSUMED_BYTES, leastSize, wholeSize } from "./mirror_settings.ts";
 const LOW_SHARE = 0.1;
 /**
  * An automatically sized volume is at most `AHEAD_BYTES` large, or `AHEAD_FACTOR` times its data if that is
- * more. Even an empty file system's metadata takes space and time.
+ * more. The limit exists because the metadata of a large file system takes space and time to create, even if
+ * it is empty.
  */
 const [AHEAD_BYTES, AHEAD_FACTOR] = [2 ** 40, 4];
 /**
@@ -38,16 +39,17 @@ export function nextSize(
   const dataBytes = level.total.bytes - level.free.bytes;
   const possible = possibleSize(dataBytes, freeSpaces);
   if (possible >= sizeBytes * (1 + (isNearlyFull(level) ? URGENT_STEP : STEP))) return possible;
-  // ext4 gains inodes only by gaining blocks, so a volume with many tiny files must grow beyond the size of
-  // its disks.
+  // ext4 gains inodes only by gaining blocks. So a volume that runs out of inodes must grow, even if its
+  // sparse disk image then is nominally larger than the disks that store it.
   const larger = wholeSize(sizeBytes * (1 + STEP));
   const hasCapacity = Math.min(...freeSpaces) - dataBytes >= STEP * sizeBytes && larger <= MAX_COPY_BYTES;
   return isLow(level, "inodes") && hasCapacity ? larger : undefined;
 }
 
 /**
- * Returns how many bytes each copy's disk should have available, by deleting unused images if necessary. This
- * is enough for a full growth step if the volume is nearly full, and 0 otherwise.
+ * Returns how many bytes should be made available on each disk with a copy of the volume, by deleting unused
+ * container images if necessary. If the volume is nearly full, this is enough for a full growth step.
+ * Otherwise it is 0.
  */
 export function neededSpace({ sizeBytes, level }: { sizeBytes: number; level: DiskLevel }): number {
   return isNearlyFull(level) ? level.total.bytes - level.free.bytes + STEP * sizeBytes : 0;

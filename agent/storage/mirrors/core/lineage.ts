@@ -11,13 +11,15 @@ import { type CopyAge, isSameStamp, type Stamp } from "../../../../runtime/mirro
 import type { Lineage, Register } from "../../volumes/core/register.ts";
 
 /**
- * Maximum number of mounts that a register remembers. A copy from an even earlier mount counts as diverged.
+ * Maximum number of past mounts of a volume that its register remembers. A copy that was last written during
+ * an even earlier mount counts as diverged, and is never overwritten.
  */
 export const MAX_LINEAGE_MOUNTS = 32;
 
 /**
- * Appends the stamp `from` to the volume's history of mounts. `mountId` identifies the mount that starts from
- * this stamp, and is empty after a clean unmount.
+ * Adds an entry to the volume's history of mounts. `from` is the version (stamp) that the copies have at this
+ * point. `mountId` identifies the mount that now starts from this version, and is empty if the entry records
+ * a clean unmount.
  */
 export function continueLineage(
   { epoch, mirroring }: Register,
@@ -38,7 +40,9 @@ export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): 
   if (stamp.epoch < lineage.sinceEpoch || stamp.mountId === lineage.mountId) return false;
   const end = lineage.ends.findLast(({ epoch }) => epoch <= stamp.epoch);
   const steps = stamp.counter - (end?.counter ?? 0);
-  // A copy from a mount that the lineage does not list is safe only if that mount ended at its first stamp.
+  // `steps` is how far the copy's version is ahead of the end of the last recorded mount. If the copy was
+  // written during that mount, one step is tolerated. If it was written during a mount that the history does
+  // not list, it is safe only if it has that mount's very first version.
   return stamp.mountId === end?.mountId ? steps > 1 : steps !== 1;
 }
 
@@ -53,12 +57,18 @@ export function isOutdated(stamp: Stamp | undefined, value: Register): boolean {
   return stamp === undefined || stamp.epoch < end.epoch || stamp.counter < end.counter;
 }
 
-/** Returns whether a copy's stamp is further behind another stamp than is possible for two in-sync copies. */
+/**
+ * Returns whether a copy's version (`stamp`) is further behind the version `other` than is possible for two
+ * in-sync copies.
+ */
 export function isFarBehind(stamp: Stamp | undefined, other: Stamp | undefined): boolean {
   return counterOf(other) - counterOf(stamp) > 1;
 }
 
-/** Reports whether the volume was unmounted cleanly, and a copy still has the stamp of that unmount. */
+/**
+ * Returns whether the volume was unmounted cleanly, and a copy still has the version (`stamp`) that was
+ * recorded at that unmount.
+ */
 export function matchesCleanUnmount(stamp: Stamp | undefined, { mirroring }: Register): boolean {
   const { isClean, lineage } = mirroring!;
   return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
@@ -79,7 +89,8 @@ export function newestCopy<T extends CopyAge>(copies: readonly T[], value: Regis
   const [highest] = (recent.length > 0 ? recent : complete)
     .filter(({ stamp }) => !hasDiverged(stamp, value))
     .sort((a, b) => counterOf(b.stamp) - counterOf(a.stamp));
-  // Of copies with equal stamps, one may lack the writes made after that stamp, so prefer one that provably has them.
+  // Two copies can have the same version stamp although one lacks the writes made after the stamp was
+  // written. So prefer a copy that provably has all writes.
   return recent.find((copy) => hasAllWrites(copy, value) && !isFarBehind(copy.stamp, highest.stamp)) ??
     highest ?? complete.at(0);
 }

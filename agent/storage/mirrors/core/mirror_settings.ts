@@ -44,9 +44,12 @@ export interface GroupVolume {
  * Returns the mirror settings that must change when a workload starts with a group of volumes, by volume
  * name.
  *
- * The volumes fail over together, so all get the same number of copies: `requested` if that is a new request,
- * otherwise the group's current number, or the cluster's default for a new group. A request is ignored if it
- * would reduce the copies of another application's volume, which a token with a scope must not do.
+ * The volumes fail over together, so all get the same number of copies. That number is `requested` if it
+ * differs from the previous request. Otherwise it is the group's current number, or the cluster's default for
+ * a new group.
+ *
+ * A request is ignored if it would reduce the copies of another application's volume, because a token that is
+ * restricted to some applications must not affect others.
  *
  * The volumes also move and are backed up together, so all get snapshots if one has them or `wantsSnapshots`
  * is set.
@@ -84,8 +87,9 @@ export function changedSettings(
 
 /**
  * Returns the `min_copies` settings that must change when a workload starts, by volume name. A volume gets
- * `requested` if that is a new request for it. A volume that never had a minimum gets the group's. Volumes of
- * other applications are neither counted nor changed, because a higher minimum could stop those applications.
+ * `requested` if that differs from what was last requested for it. A volume that never had a minimum gets
+ * that of the other volumes in `group`. Volumes of other applications are neither counted nor changed,
+ * because a higher minimum could stop those applications.
  */
 export function changedMinimums(group: readonly GroupVolume[], requested: number): Map<string, Minimum> {
   const own = group.filter(({ isForeign }) => !isForeign);

@@ -44,44 +44,53 @@ import {
 import { adviseNodeLost } from "../../../spec/advice.ts";
 
 /**
- * An action that a procedure asks its driver to perform. `runtime/mirror/contract.ts` describes the
- * operations of the data path.
+ * An action that a step of the replication protocol yields, for the calling code (the driver) to perform.
+ * `runtime/mirror/contract.ts` describes the operations on the daemons that replicate writes.
  */
 export type Effect =
   /**
-   * A compare-and-set on the register. The driver abandons the procedure if there is no majority, or if this
-   * node is no longer the primary.
+   * A compare-and-set on the volume's register. The running procedure (such as a mount) is abandoned if there
+   * is no majority, or if this node is no longer the primary.
    */
   | { kind: "change"; update: Update }
   | { kind: "close-export" }
   | { kind: "inspect-own" }
-  /** With `shouldRetry`, failed calls are retried for longer, because the primary's own copy may have been rolled back by a snapshot. */
+  /**
+   * Asks the mirrors how recent their copies are. With `shouldRetry`, failed calls are retried for longer.
+   * That is used if a disk snapshot may have rolled back the primary's own copy, so that a mirror may have
+   * newer data.
+   */
   | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; shouldRetry: boolean }
   /**
-   * Overwrites the primary's unmounted copy with a mirror's data. If the mirror is disputed, the primary's
-   * former data is set aside.
+   * Overwrites the primary's unmounted copy with a mirror's data. If the two may differ because of damage
+   * (the mirror is disputed), the primary's former data is set aside.
    */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
   /**
    * Overwrites a mirror with the data of the primary's unmounted copy. A mirror that is not in sync is marked
-   * as incomplete meanwhile. Fails for a slow mirror unless `isNeeded` is set, and for a disputed mirror that
-   * differs.
+   * as incomplete meanwhile.
+   *
+   * Fails if the mirror is slow, unless `isNeeded` is set. Also fails if the mirror differs and may have
+   * intact blocks that are damaged on the primary (it is disputed).
    */
   | { kind: "equalize"; mirror: MirrorCopy; isNeeded: boolean }
-  /** Applies the `nextChange` to the volume's copies if possible, treating the copies `ids` as overdue. */
+  /**
+   * Adds or removes one of the volume's copies as `nextChange` decides, if possible. The copies `ids` are
+   * treated as having failed for so long that they should be replaced.
+   */
   | { kind: "replace"; ids: string[] }
   | { kind: "mount"; mirrors: MirrorCopy[]; identity: MountIdentity }
   | { kind: "serve"; mirrors: MirrorCopy[] }
   | { kind: "unmount" };
 
 export interface Result {
-  /** After `change` and `replace`: the register's current value. */
+  /** The register's current value. Set in the results of the effects `change` and `replace`. */
   value?: Register;
   /** Id of the mirror that caused the effect to fail. */
   failedId?: string;
-  /** After `unmount`: whether all mirrors have all writes. */
+  /** Whether all mirrors have all writes. Set in the result of the effect `unmount`. */
   isClean?: boolean;
-  /** After `inspect-own`: how recent the primary's own copy is. */
+  /** How recent the primary's own copy is. Set in the result of the effect `inspect-own`. */
   own?: CopyAge;
   /** After `inspect-mirrors`: how recent each mirror's copy is, in the order of the effect's `mirrors`. */
   ages?: MirrorAge[];
@@ -111,8 +120,8 @@ export interface MountOptions {
  * Returns undefined once the volume is mounted, or the reason why it must wait.
  */
 export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
-  // Closing the export fences the former primary: it can acknowledge no more writes, and this copy no longer
-  // changes.
+  // Close the NBD export through which the former primary wrote to this node's copy. This fences that
+  // primary: it can acknowledge no more writes, and this copy no longer changes.
   yield { kind: "close-export" };
   const failed = new Set<string>();
   const isLeft = (mirror: MirrorCopy) => !failed.has(mirror.id) && isUsable(mirror);
@@ -132,8 +141,8 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
     const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
     if (failedId === undefined) return undefined;
     failed.add(failedId);
-    // Record the failure in the register, because the failed attempt may have written to only some of the
-    // other mirrors.
+    // Drop the failed mirror from the register's in-sync set before trying again, because the failed attempt
+    // may have written to only some of the other mirrors.
     value = yield* change(keepServing(primary, idsWithout(mirrors, failedId)));
   }
 }
@@ -172,8 +181,8 @@ export function* unmount(primary: Primary): Procedure {
 }
 
 /**
- * Returns the mirrors to pass to {@linkcode shrinkInSync}. Returns undefined if no mirror has failed and the
- * data path agrees with the register.
+ * Returns the mirrors that stay in sync, to be passed to {@linkcode shrinkInSync}. Returns undefined if no
+ * mirror has failed, and writes are replicated to exactly the mirrors that the register lists as in sync.
  */
 export function mirrorsToKeep(
   value: Register,
@@ -228,8 +237,8 @@ function* reconcile(
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
     // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
-    // After a repeated error, wait even for a slow comparison. Otherwise each repetition would set aside a
-    // large mirror although it is equal.
+    // Normally the mount does not wait for a mirror that is slow to compare. Do wait after a repeated file
+    // system error. Otherwise each repetition would set aside a large mirror although it is equal.
     const isNeeded = hasRepeatedError(value) || equal.length + 1 < minCopiesOf(value);
     if (isEqual || (yield { kind: "equalize", mirror, isNeeded }).failedId === undefined) {
       equal.push(mirror.id);
@@ -273,8 +282,9 @@ function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
   const isReplaced = age === "gone" || isDisputed(value, mirror.id);
   if (!isReplaced) {
     const { stamp } = yield* ownAge();
-    // Do not overwrite a newer copy, which is set aside after the mount. A copy that has all writes must stay
-    // eligible for promotion, and is left to the next `reconcile`.
+    // Do not overwrite a mirror that is newer than the primary's copy: it is set aside after the mount. Also
+    // skip an in-sync mirror that has all writes. It must stay eligible for promotion, so it is left to the
+    // next `reconcile`.
     if (isFarBehind(stamp, age.stamp)) return false;
     if (mirror.isInSync && !isOutdated(age.stamp, value) && !isFarBehind(age.stamp, stamp)) return false;
   }

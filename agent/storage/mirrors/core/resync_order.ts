@@ -6,13 +6,13 @@
  */
 
 /**
- * A resync with at most this many bytes left never waits, because a pause would only lengthen its last
- * passes.
+ * A resync with at most this many bytes left never yields to other resyncs, because a pause would only let
+ * more changes accumulate just before it finishes.
  */
 const SMALL_BYTES = 4 << 20;
 /**
- * A resync that has not asked for permission for this many milliseconds no longer holds up others, because
- * its mirror may be hanging.
+ * Resyncs ask for permission before each batch of blocks. One that has not asked for this many milliseconds
+ * no longer holds up the others, because its mirror may be hanging.
  */
 const STALLED_MS = 2_000;
 /**

@@ -51,7 +51,8 @@ export function setCopies(
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
-    // The assumed size is a placeholder, which the conversion to a disk image replaces.
+    // The default size that is assumed here is a placeholder. The real size is set when the volume is
+    // converted to a disk image.
     const sizes = !wantsImage({ wanted, snapshots })
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };
@@ -104,8 +105,8 @@ export function beginMirroring(primary: Primary, nowMs: number, imageBytes = 0):
   return (current) => {
     const own = { id: primary.copyId, nodeId: primary.holder, nodeName: current.holderName, isInSync: true };
     const next = withCopies(primary, () => [own])(current);
-    // Set `hasOldCopies` so that the record outlives the volume. A mirror that is down then still learns of
-    // the volume's removal.
+    // Set `hasOldCopies`, so that the volume's record is kept after the volume is removed. A mirror that is
+    // down at that time can then still learn of the removal.
     return next &&
       amend(primary, {
         sizeBytes: Math.max(imageBytes, growsByItself(current) ? 0 : current.mirroring?.sizeBytes ?? 0),
@@ -175,9 +176,9 @@ export function keepServing(primary: Primary, ids: readonly string[]): Update {
 }
 
 /**
- * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, with the
- * stamp `from`. If that stamp shows that acknowledged writes were lost, the volume is reported as restored.
- * Rejected if there are fewer than `minCopies` such copies.
+ * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, and have
+ * the version `from`. If that version shows that acknowledged writes were lost, the volume is reported as
+ * restored. Rejected if there are fewer than `minCopies` such copies.
  */
 export function beginMount(
   primary: Primary,
@@ -199,7 +200,7 @@ export function beginMount(
   };
 }
 
-/** Records a clean unmount, after which all in-sync copies are equal and have the stamp `from`. */
+/** Records a clean unmount, after which all in-sync copies are equal and have the version `from`. */
 export function endMount(primary: Primary, from: Stamp | undefined): Update {
   return (current) =>
     amend(primary, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
@@ -216,8 +217,8 @@ export function recordComparison(primary: Primary, mirror: { id: string; isEqual
 }
 
 /**
- * Records that the primary's copy contains nothing that the disputed mirror `id` lacks, because it is equal
- * or blank.
+ * Records that the volume continues with the data of the mirror `id`, which was disputed (suspected to differ
+ * through damage). Nothing is lost, because the primary's copy is equal to the mirror, or blank.
  */
 export function continueFrom(primary: Primary, id: string): Update {
   return (current) => amend(primary, afterSwitch(current, [primary.copyId, id]))(current);
@@ -253,16 +254,17 @@ export function promote({ from, to }: { from: string; to: string }): Update {
 }
 
 /**
- * Promotes a mirror that is not in sync, for `node lost`. `stamp` is that mirror's stamp. As after a restore,
- * the data loss is announced, the new primary waits for the old lease, and all other copies are set aside.
- * Rejected if the epoch has changed since `known`.
+ * Promotes a mirror that is not in sync, for the command `node lost`. `stamp` is the version of that mirror's
+ * data. As after a restore, the data loss is announced, the new primary waits for the old primary's lease to
+ * expire, and all other copies are set aside. Rejected if the epoch has changed since `known`.
  */
 export function promoteOutdated(
   known: Register,
   { copy, stamp, nowMs }: { copy: MirrorCopy; stamp: Stamp; nowMs: number },
 ): Update {
   return (current) => {
-    // The generation is not compared, because the same command may just have replaced the voters.
+    // Compare only the epoch. The register's generation changes when its voters are replaced, which the same
+    // `node lost` command may just have done.
     if (!isPrimary(known, current) || current.epoch !== known.epoch) return undefined;
     const next = takeOver(current, {
       holder: copy.nodeId,
@@ -288,8 +290,9 @@ export function promoteUnchanged(known: Register, to: string): Update {
 }
 
 /**
- * Undoes the promotion of a failed move. Rejected after an unclean unmount, because `to` may be gone and
- * `from` could then no longer take over.
+ * Returns the primary role from the target of a failed move (`from`) to the original node (`to`). Rejected
+ * unless the volume was unmounted cleanly: `from` would then fall out of sync, and could not take over again
+ * if `to` turns out to be gone.
  */
 export function giveBack(nodes: { from: string; to: string }): Update {
   return (current) => current.mirroring?.isClean ? promote(nodes)(current) : undefined;
@@ -305,9 +308,9 @@ export function admits(value: Register, { caller, copyId }: { caller: string; co
 }
 
 /**
- * Decides what to do with a copy's file. A file that the register no longer lists is deleted, or set aside if
- * it may have writes that the volume lacks. A disputed file is reported as `diverged`, unless the volume was
- * removed.
+ * Decides what to do with the file of a volume copy. A file that the register no longer lists is deleted, or
+ * set aside if it may have writes that the volume lacks. A file that may differ because of damage (a disputed
+ * one) is reported as `diverged`, unless the volume was removed.
  */
 export function actionForFile(
   file: Epoch & { id: string },

@@ -5,7 +5,10 @@
  * @module
  */
 
-/** Maximum number of groups whose volumes a node takes over at once. Further ones wait. */
+/**
+ * Maximum number of workload groups (workloads that share volumes) whose volumes a node takes over at once.
+ * Further takeovers wait.
+ */
 export const MAX_TAKEOVERS = 4;
 /**
  * Time after which a running takeover stops counting towards {@linkcode MAX_TAKEOVERS}, in milliseconds. The
@@ -17,7 +20,10 @@ export const TURN_MS = 30_000;
  * starts and the next takeover arrives.
  */
 export const LINGER_MS = 2_000;
-/** Maximum time for which an unbroken series of takeovers can pause repairs, in milliseconds. */
+/**
+ * Maximum time for which an unbroken series of volume takeovers can pause resyncs and comparisons of mirrors,
+ * in milliseconds.
+ */
 export const MAX_PAUSE_MS = 120_000;
 
 /** One attempt at a takeover. Attempts are distinguished by object identity. */

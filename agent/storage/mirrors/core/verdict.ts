@@ -10,8 +10,8 @@ import { isSingleImage, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
 /**
- * How long a witness keeps a verdict that blames the primary, in milliseconds. Even a bad link works at
- * times.
+ * How long a witness keeps a verdict that blames the primary, in milliseconds. The verdict is kept because
+ * even a bad link works at times, and a new measurement could then clear the primary by chance.
  */
 export const KEEP_VERDICT_MS = 30_000;
 /**
@@ -19,8 +19,8 @@ export const KEEP_VERDICT_MS = 30_000;
  */
 export const GRACE_MS = 3_000;
 /**
- * Time after which a primary continues without its mirrors even though no verdict has cleared it, in
- * milliseconds. By then, no mirror has been able to take over.
+ * Time after which a primary drops its unresponsive mirrors even though no witness has confirmed that the
+ * fault is theirs, in milliseconds. If none of them has taken over by then, none is able to.
  */
 export const PATIENCE_MS = 60_000;
 /** Fractions of lost probes: a link is good up to `GOOD_LOSS`, and bad from `BAD_LOSS` on. */
@@ -98,12 +98,15 @@ export function witnessesOf(value: Register): string[] {
  */
 export class StallVerdicts {
   #firstMs: number | undefined;
-  /** Time since which all verdicts were `neither`. */
+  /**
+   * Time since which the witnesses have found good connections to both the primary and the mirrors (the
+   * verdict `neither`), in monotonic milliseconds.
+   */
   #clearedMs: number | undefined;
 
   /**
-   * Records a verdict, and returns whether the mirrors may be dropped. `needsGrace` means that they are the
-   * last mirrors and may still respond. `nowMs` is monotonic time.
+   * Records a witness's verdict, and returns whether the primary may drop its stalled mirrors. `needsGrace`
+   * means that they are the last mirrors and may still respond. `nowMs` is monotonic time.
    */
   allowsDrop(verdict: Verdict, { nowMs, needsGrace }: { nowMs: number; needsGrace: boolean }): boolean {
     this.#firstMs ??= nowMs;
