@@ -36,6 +36,7 @@ import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, login
 import { download, upload, withStatus } from "./files.ts";
 import { HttpError } from "./http_error.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
+import { withListing } from "../../spec/labels.ts";
 
 /** Maximum size of a request body, in bytes. A larger body is rejected with 413. */
 export const MAX_BODY_BYTES = 1 << 20;
@@ -141,7 +142,10 @@ const ROUTES: Readonly<Record<string, Route>> = {
       }
       checkHostRole(request, c.var.client);
       checkSpawn(request, { store: view.apps, client: c.var.client });
-      const response = await api.spawn(request, { signal: c.var.signal, by: c.var.client?.name });
+      const response = await api.spawn(withListing(request, c.var.client), {
+        signal: c.var.signal,
+        by: c.var.client?.name,
+      });
       c.set("object", `${request.name} ${response.id}`.trim());
       return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));
     },

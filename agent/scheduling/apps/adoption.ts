@@ -102,7 +102,13 @@ export class Adoption {
   ): Promise<void> {
     const { store, core, newId, nowMs } = this.#options;
     const { name } = request;
-    const template = create(VmSpawnRequestSchema, { ...request, name: "", requestId: "", dryRun: false });
+    const template = create(VmSpawnRequestSchema, {
+      ...request,
+      name: "",
+      requestId: "",
+      dryRun: false,
+      isListed: false,
+    });
     // If the workload publishes ports, updates stop the old replica first, because two workloads cannot publish the same port at
     // the same time.
     const service = create(ServiceSchema, {
@@ -110,6 +116,7 @@ export class Adoption {
       template,
       declaredBackup: request.backup,
       replicas: 1,
+      isListed: request.isListed,
       stopFirst: request.publish.length > 0,
     });
     const action = `update "${name}"`;

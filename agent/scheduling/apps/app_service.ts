@@ -38,6 +38,7 @@ import {
 import type { ServiceJobs } from "./service_jobs.ts";
 import type { ReplicaStops } from "./replica_stops.ts";
 import { changeGrants, type GrantsContext } from "./app_grants.ts";
+import { ALL_LABELS_HEADER } from "../../spec/labels.ts";
 
 export interface AppServiceOptions {
   changes: Pick<
@@ -132,6 +133,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         keepsBuilds,
         backup,
         copies,
+        mayLackLabels: application.project !== undefined && !context.requestHeader.has(ALL_LABELS_HEADER),
       };
       const protectionsBefore = rollouts.protections.wanted(application.name);
       let change = await changes.deploy(application, { ...asked, convertsFirst: !dryRun });

@@ -17,7 +17,7 @@ import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { checkNoTtl } from "../../spec/ttl.ts";
 import { isVm } from "../../spec/vm.ts";
-import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
+import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_PRIVATE_LABELS_LENGTH, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
 import { takeOverProblem } from "./core/take_over.ts";
 import { imagesOf } from "../../spec/mounted_images.ts";
@@ -211,6 +211,9 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
     throw new Error("its template has a name, a request id or a replica");
   }
   checkNoTtl(template);
+  if (Object.entries(service.privateLabels).flat().join("").length > MAX_PRIVATE_LABELS_LENGTH) {
+    throw new Error(`its labels have more than ${MAX_PRIVATE_LABELS_LENGTH} characters; remove some`);
+  }
   for (const { redirects, cors } of specOf(service).rules ?? []) {
     for (const { pattern } of redirects) checkPattern(pattern, "a redirect");
     for (const pattern of cors?.originPatterns ?? []) checkPattern(pattern, "an origin");

@@ -478,7 +478,8 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "template dependsOn declaredBackup"),
         ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
         ...all("free", "declaredCopies declaredReplicas"),
-        ...all("free", "excludedFolders"),
+        ...all("free", "excludedFolders privateLabels"),
+        isListed: "refused",
       }),
       // A project's fields need no limits for scoped tokens: only `checkout` reads them, and it does not
       // trust them.

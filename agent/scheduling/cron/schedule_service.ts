@@ -12,8 +12,9 @@ import { runRequest } from "./scheduler.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
+import { withListing } from "../../spec/labels.ts";
 import { requireNoExpiryTime } from "../../spec/ttl.ts";
-import { clientName } from "../../rpc/principal.ts";
+import { clientName, principalOf } from "../../rpc/principal.ts";
 
 /** Maximum number of schedules in the cluster. */
 export const MAX_SCHEDULES = 256;
@@ -47,7 +48,7 @@ async function createSchedule(
   const nextMs = times.next(createdAtMs);
   if (nextMs === undefined) throw invalid("cron", cron, "it is never due");
   const request = create(VmSpawnRequestSchema, {
-    ...requireNoExpiryTime(given),
+    ...withListing(requireNoExpiryTime(given), principalOf(context)),
     restart: given.restart || "no",
   });
   checkRequest(request);

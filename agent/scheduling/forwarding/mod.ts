@@ -50,7 +50,7 @@ import { type AccessRule, type ClientApi, clientApi, peerApi, type Recorded } fr
 import type { Audit } from "../../rpc/audit_entry.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { clientName } from "../../rpc/principal.ts";
+import { clientName, principalOf } from "../../rpc/principal.ts";
 import { all, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { ScheduleStates } from "../cron/schedule_states.ts";
@@ -66,6 +66,7 @@ import { SPAWN_FIELDS } from "./spawn_scope.ts";
 import { clusterStats, localStats } from "./stats_service.ts";
 import { terminalService } from "./terminal_service.ts";
 import { clusterWorkloads, type LocalWorkloads, WorkloadApi } from "./workload_service.ts";
+import { withListing } from "../../spec/labels.ts";
 
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
@@ -230,7 +231,11 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
 function clusterApi(calls: ClusterCalls): ClientApi {
   return clientApi(ClusterService, {
     methods: {
-      spawn: (request, context) => calls.spawn(request, { signal: context.signal, by: clientName(context) }),
+      spawn: (request, context) =>
+        calls.spawn(withListing(request, principalOf(context)), {
+          signal: context.signal,
+          by: clientName(context),
+        }),
       stop: ({ id, graceMs, removeVolumes }, context) =>
         calls.stop(id, { graceMs, removeVolumes, by: clientName(context) }),
       list: () => calls.list(),

@@ -58,6 +58,9 @@ export const SPAWN_FIELDS: FieldRules = [
     ttlSeconds: "free",
     ...all("free", "dryRun node constraints spread onePerNode labels"),
     ...all("refused", "homeTie"),
+    isListed(request) {
+      request.isListed = false;
+    },
     ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports internal"),
     policyJson({ policyJson }) {
       const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);

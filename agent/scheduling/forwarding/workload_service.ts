@@ -22,7 +22,7 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { redactSpec } from "../../spec/redaction.ts";
 import type { Placer } from "../placement/placer.ts";
 import { withFirst } from "../../rpc/first_message.ts";
-import { clientName, forwarded, slotHolder } from "../../rpc/principal.ts";
+import { clientName, forwarded, principalOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import type { ScheduleStates } from "../cron/schedule_states.ts";
 import { parseArgs, parseEnv } from "../../spec/container_options.ts";
@@ -35,6 +35,7 @@ import { clusterLogs, type LogSearch } from "./log_search.ts";
 import { forwardPort, MAX_FORWARDED } from "./port_forward.ts";
 import { bridge, takeStart, windowSize } from "./session.ts";
 import { formatPosition, restsAfter } from "./log_position.ts";
+import { withListing } from "../../spec/labels.ts";
 
 /** Maximum number of concurrent exec and attach sessions. Further ones get `resource_exhausted`. */
 export const MAX_SESSIONS = 128;
@@ -310,7 +311,9 @@ export function clusterWorkloads(
     async *spawn(request, context) {
       const options = { signal: context.signal, by: clientName(context) };
       for await (
-        const event of streamProgress((report) => placer.spawn(request, { ...options, ...report }))
+        const event of streamProgress((report) =>
+          placer.spawn(withListing(request, principalOf(context)), { ...options, ...report })
+        )
       ) {
         yield event.case === "pull"
           ? { event: { case: event.case, value: pullProgress(event.value) } }

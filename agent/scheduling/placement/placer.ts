@@ -182,6 +182,11 @@ export class Placer {
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
       for (const lock of locks) void lock.release(nodeId);
+      if (!given.isListed && !isScheduled && Object.keys(given.labels).length > 0) {
+        response.warnings.push(
+          "The Docker socket does not show this workload or its labels, because a scoped token has spawned it.",
+        );
+      }
       return response;
     } catch (error) {
       await Promise.all(locks.map((lock) => lock.release()));

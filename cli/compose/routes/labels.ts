@@ -49,12 +49,6 @@ export function restricts(
   return restriction !== undefined && [target, ...sharers].includes(service);
 }
 
-/** Reports whether a label of Traefik or Caddy can contain hashes of passwords, or tokens. */
-export function hasCredentials(name: string): boolean {
-  return /^(traefik|caddy)[._].*(basic_?auth|digestauth|custom(request|response)headers|auth\.(basic|digest))/i
-    .test(name);
-}
-
 export function labelsOf(section: Value): Labels {
   return new Map(
     [section, entryOf(section, "deploy")].flatMap((parent) => [...entriesOf(entryOf(parent, "labels"))])

@@ -2,7 +2,6 @@ import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
 import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
 import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
-import { parseLabels } from "../../../agent/spec/mod.ts";
 import { RuntimeSelectionSchema, UlimitSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseSecurityOpt, parseUlimit, securityRequest } from "../../commands/workloads/spawn_options.ts";
 import { UsageError } from "../../exit.ts";
@@ -35,7 +34,7 @@ import {
 } from "../value.ts";
 import { readLogging } from "./logging.ts";
 import { NO_CHOICE_OF_INTERFACE } from "./network_keys.ts";
-import { hasCredentials } from "../routes/labels.ts";
+import { readDeployLabels, readLabels } from "./labels.ts";
 import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 import { shellWords } from "./shell_words.ts";
 
@@ -253,9 +252,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     }
   },
   endpoint_mode() {},
-  labels(value, { project }) {
-    project.notes.detail(value, "policies ignore deploy.labels; they match the service's labels");
-  },
+  labels: readDeployLabels,
   resources(value, draft) {
     for (const [key, entry] of entriesOf(entryOf(value, "limits"))) {
       if (key === "memory") readMemory(entry, draft);
@@ -467,21 +464,6 @@ function readFile(
       : parseRawVariableFile(text, lookup);
   } catch (error) {
     throw new UsageError(`${printable(textOf(path))}:${(error as Error).message}`, { cause: error });
-  }
-}
-
-/** Reads `labels`. Omits invalid labels, with a note for the user. */
-function readLabels(value: Value, { project, template }: ServiceDraft): void {
-  for (const [name, entry] of entriesOf(value)) {
-    if (hasCredentials(name)) continue; // omit labels with credentials, because every client can read a workload's labels
-    const label = { [name]: isNull(entry) ? "" : textOf(entry) };
-    try {
-      parseLabels({ ...template.labels, ...label });
-    } catch (error) {
-      project.notes.detail(entry, `the label is left out: ${(error as Error).message}`);
-      continue;
-    }
-    Object.assign(template.labels, label);
   }
 }
 

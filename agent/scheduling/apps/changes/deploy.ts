@@ -40,6 +40,8 @@ export interface DeployOptions
   only?: readonly string[];
   /** Names of services whose replicas are replaced even if nothing has changed. */
   recreated?: readonly string[];
+  /** Whether the services come from Compose files that the CLI of 0.4.0 has read, which dropped some labels. */
+  mayLackLabels?: boolean;
 }
 
 /**
@@ -71,6 +73,7 @@ export class Deployer {
       ...withTakenImage(service, options.takeOver),
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,
+      isListed: !options.mayLackLabels,
     }));
     checkCopies(copies);
     checkTokenSources(application.sources, { client: options.client, action });

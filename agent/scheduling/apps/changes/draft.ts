@@ -27,6 +27,7 @@ import { withHomeTies } from "../home_node/staying_services.ts";
 import type { AppChangesOptions, ApplyOptions, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current, currentOf, inheritedNamesOf, servicesOf } from "./current.ts";
 import { type NextRevision, nextRevision } from "./next_revision.ts";
+import { listedAsBefore, listingWarnings } from "./listing.ts";
 
 /** A change that has been computed and checked for data loss, but not stored. */
 export interface Draft extends NextRevision, Pick<Plan, "changes"> {
@@ -81,8 +82,9 @@ export class Drafter {
         `the limit of ${MAX_APPLICATIONS} applications is reached; remove unused ones`,
       );
     }
-    const asked = next(current);
     const before = current === undefined ? [] : servicesOf(current);
+    const asked = next(current);
+    if (client?.scope !== undefined) asked.services = listedAsBefore(asked.services, before);
     const { services, folders: guarded, warnings: dataWarnings } = await this.#guard(name, asked, options);
     const directories = {
       ...guarded,
@@ -149,6 +151,12 @@ export class Drafter {
     plan.warnings.push(...asked.warnings ?? []);
     plan.details.push(...copies.details);
     plan.warnings.push(...dataWarnings, ...images.warnings, ...copies.warnings);
+    plan.warnings.push(...listingWarnings(name, {
+      services: revision.services.map(({ service }) => service!),
+      changes,
+      store: this.#options.store,
+      isScoped: options.client?.scope !== undefined,
+    }));
     plan.lastingWarnings.push(...dataWarnings, ...copies.lastingWarnings);
     if (options.isDryRun) {
       plan.warnings.push(

@@ -7,6 +7,8 @@
 export const MAX_APPLICATIONS = 1_024;
 /** Maximum number of services in an application. */
 export const MAX_SERVICES = 128;
+/** Maximum total length of the names and values in a service's `private_labels`, in characters. */
+export const MAX_PRIVATE_LABELS_LENGTH = 65_536;
 /** Maximum total number of replicas in an application. */
 export const MAX_APP_REPLICAS = 1_024;
 /**

@@ -54,7 +54,9 @@ function actionOf(
   const others = fields.filter(({ field }) =>
     ![
       "backup",
+      "is_listed",
       "nodes",
+      "private_labels",
       "pull_policy",
       "pull_refresh_seconds",
       "stop_first",
@@ -113,6 +115,9 @@ function settingsOf(service: Service): Record<string, string> {
     }
   }
   if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
+  if ("private_labels" in settings) {
+    settings.private_labels = JSON.stringify(Object.entries(service.privateLabels).sort());
+  }
   if ("publish" in settings) settings.publish = service.template!.publish.map(publishedText).join(" ");
   if (routing !== undefined) {
     const { users, headers, routes } = routingTexts(service.template!.routing!);
@@ -165,7 +170,9 @@ function textOf(value: unknown): string {
 function shown(field: string, text = ""): string {
   if (
     text === "" ||
-    !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$|headers$)/.test(field)
+    !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$|headers$|private_labels$)/.test(
+      field,
+    )
   ) {
     return text.slice(0, MAX_TEXT);
   }
@@ -224,6 +231,6 @@ function declared({ services }: AppRevision): ServiceRelease[] {
       backup: service.declaredBackup,
       volumeCopies: declaredCopies(service),
     };
-    return { ...release, replicaIds: [], nodes: [], service: { ...service, template } };
+    return { ...release, replicaIds: [], nodes: [], service: { ...service, template, isListed: false } };
   });
 }

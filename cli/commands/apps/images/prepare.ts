@@ -13,6 +13,7 @@ import { BuildInputs, type StagedBuild } from "../consent/build_inputs.ts";
 import type { DeployFields } from "../deployment/deployment.ts";
 import type { NotePrinter } from "../deployment/notes.ts";
 import type { Interrupt } from "../../../interrupt.ts";
+import { ALL_LABELS_HEADER } from "../../../../agent/spec/labels.ts";
 
 /** Parameters for preparing an application's rollout. */
 export interface Preparation extends DeployFields {
@@ -55,7 +56,7 @@ export async function validate(
           pendingPaths: preparation.pendingPaths,
           dryRun: !onlyConverts,
         },
-        call,
+        { ...call, headers: { [ALL_LABELS_HEADER]: "1" } },
       )
     ) {
       if (event.case === "plan") volumeNodes = event.value.volumeNodes;

@@ -9,6 +9,7 @@ import { awaitManagedDirectories } from "../data/managed_directories.ts";
 import { type Attempt, attemptOf, type Planned } from "../plan/planned.ts";
 import { followRollout, type Rollout } from "../rollout/rollout.ts";
 import { checkAll } from "./prepare.ts";
+import { ALL_LABELS_HEADER } from "../../../../agent/spec/labels.ts";
 
 /**
  * Returns the call of `AppService.Deploy` for an attempt. The request is sent when {@linkcode follow} starts
@@ -19,7 +20,8 @@ export function deploy({ project, request, json, options, isDryRun, action, note
     api,
     application: project.application.name,
     action,
-    call: (callOptions) => api.client(AppService).deploy(request, callOptions),
+    call: (callOptions) =>
+      api.client(AppService).deploy(request, { ...callOptions, headers: { [ALL_LABELS_HEADER]: "1" } }),
     json: options.json,
     notes,
     isDryRun,

@@ -41,12 +41,12 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
   });
   const published = { state, ...workloadDigest(state) };
   if (published.bytes <= MAX_WORKLOAD_BYTES || source === undefined) return published;
-  const { labels } = source;
+  const { labels, isListed } = source;
   const short = create(VmSpawnRequestSchema, essentials(source));
   const cut = { ...state, proof: undefined, requestIsCut: true };
   const labelled = create(WorkloadStateSchema, {
     ...cut,
-    sourceRequest: create(VmSpawnRequestSchema, { ...short, labels }),
+    sourceRequest: create(VmSpawnRequestSchema, { ...short, labels, isListed }),
   });
   const marked = { state: labelled, ...workloadDigest(labelled) };
   if (marked.bytes <= MAX_WORKLOAD_BYTES) return marked;

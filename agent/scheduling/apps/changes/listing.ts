@@ -1,0 +1,69 @@
+/** Decides which services of a change the Docker socket lists. See agent/spec/labels.ts for the reason. */
+
+import { isDeepStrictEqual } from "node:util";
+import type { Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { allLabels } from "../../../spec/labels.ts";
+import type { AppStore } from "../app_store.ts";
+
+/** Maximum number of applications that a warning names. */
+const MAX_NAMED = 20;
+
+/** Returns the services of a scoped token's change. Only those whose labels are as `before` stay listed. */
+export function listedAsBefore(services: readonly Service[], before: readonly Service[]): Service[] {
+  return services.map((service) => ({
+    ...service,
+    isListed: before.some((each) =>
+      each.name === service.name && each.isListed && isDeepStrictEqual(allLabels(each), allLabels(service))
+    ),
+  }));
+}
+
+/**
+ * Returns the warnings of a plan about services that the Docker socket does not list: the changed services of this
+ * application and, if one of them mounts the socket, the services of other applications.
+ */
+export function listingWarnings(
+  application: string,
+  { services, changes, store, isScoped }: {
+    services: readonly Service[];
+    changes: readonly ServiceChange[];
+    store: Pick<AppStore, "names" | "desiredReleases">;
+    isScoped: boolean;
+  },
+): string[] {
+  const changed = services.filter(({ name }) =>
+    changes.some(({ service, action }) => service === name && action !== "keep")
+  );
+  const servicesOf = (name: string) => store.desiredReleases(name).map(({ service }) => service!);
+  const hasSocket = () => store.names.values().some((name) => servicesOf(name).some(mountsSocket));
+  const unlisted = changed.filter(({ isListed }) => !isListed);
+  const warnings: string[] = [];
+  if (unlisted.length > 0 && ((isScoped && unlisted.some(hasLabels)) || hasSocket())) {
+    warnings.push(
+      `The Docker socket does not list ${unlisted.map(({ name }) => name).join(", ")}, so a proxy such as ` +
+        "Traefik does not route there. It leaves out services that a scoped token has created or relabeled, or " +
+        'that version 0.4.0 has deployed. To list them, run "hypercore up" with a token without a scope.',
+    );
+  }
+  if (isScoped || !changed.some(mountsSocket)) return warnings;
+  const others = [...store.names].filter((name) =>
+    name !== application && servicesOf(name).some(({ isListed }) => !isListed)
+  );
+  if (others.length > 0) {
+    const names = others.sort().slice(0, MAX_NAMED).join(", ") +
+      (others.length > MAX_NAMED ? " and more" : "");
+    warnings.push(
+      `The Docker socket does not list all services of ${names}, because version 0.4.0 or a scoped token ` +
+        'has deployed them. To list them, run "hypercore up" in their projects.',
+    );
+  }
+  return warnings;
+}
+
+function hasLabels(service: Service): boolean {
+  return Object.keys(allLabels(service)).length > 0;
+}
+
+function mountsSocket({ template }: Service): boolean {
+  return template!.mounts.some(({ type }) => type === "docker-socket");
+}

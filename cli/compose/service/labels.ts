@@ -1,0 +1,47 @@
+import { parseLabels } from "../../../agent/spec/mod.ts";
+import { entriesOf, isNull, textOf, type Value } from "../value.ts";
+import type { ServiceDraft } from "./service_draft.ts";
+
+/** Matches the labels of Traefik and Caddy that can have password hashes or tokens, also those of plugins. */
+const PROXY_CREDENTIALS =
+  /^(traefik|caddy)[._].*(basic_?auth|digestauth|auth\.(basic|digest)|custom(request|response)headers|header_up|request_header|\.plugin\.|[._]dns\b)/i;
+/** Matches labels whose last part names a credential, such as `homepage.widget.password`. */
+const NAMED_CREDENTIALS = /[._-][a-z]*(passw(or)?d|secret|token|key|credentials?)$/i;
+/** Matches values with a URL that has a password, an Authorization header, or a password hash. */
+const CREDENTIAL_VALUES = /:\/\/[^/\s]*:[^/\s]*@|\b(Bearer|Basic) \S|\$(2[aby]|apr1)\$/;
+
+/**
+ * Reads `labels`. The template, which every client can read, gets the labels without credentials that fit its
+ * limits. The others are stored encrypted, and only the Docker socket shows them.
+ */
+export function readLabels(value: Value, { project, service, template }: ServiceDraft): void {
+  for (const [name, entry] of entriesOf(value)) {
+    const text = labelText(entry);
+    const isSecret = PROXY_CREDENTIALS.test(name) || NAMED_CREDENTIALS.test(name) ||
+      CREDENTIAL_VALUES.test(text);
+    if (!isSecret && areValid({ ...template.labels, [name]: text })) template.labels[name] = text;
+    else {
+      service.privateLabels[name] = text;
+      project.notes.detail(entry, "only the Docker socket shows this label; policies and inspect do not");
+    }
+  }
+}
+
+/** Reads `deploy.labels`, which only the Docker socket shows. A label with the same name in `labels` wins. */
+export function readDeployLabels(value: Value, { project, service }: ServiceDraft): void {
+  for (const [name, entry] of entriesOf(value)) service.privateLabels[name] ??= labelText(entry);
+  project.notes.detail(value, "policies ignore deploy.labels; they match the service's labels");
+}
+
+function labelText(entry: Value): string {
+  return isNull(entry) ? "" : textOf(entry);
+}
+
+function areValid(labels: Readonly<Record<string, string>>): boolean {
+  try {
+    parseLabels(labels);
+    return true;
+  } catch {
+    return false; // too many labels, or one that is too long or has unusual characters
+  }
+}
