@@ -15,8 +15,9 @@ export interface AllowedPath {
   path: string;
   access: "ro" | "rw" | "suid";
   /**
-   * Set if the path is allowed only for a different application. Such an entry grants no access, but the
-   * other application's workloads can create symbolic links in the path.
+   * Set if the path is allowed only for another application than the one that is being checked. Such a path
+   * may not be mounted. It is listed because the other application's workloads could plant symbolic links in
+   * it.
    */
   isForeign?: boolean;
 }
@@ -38,9 +39,9 @@ const SHARE = "share:";
 const DEVICE = "device:";
 const DOCKER_MOUNTS = "docker-mounts";
 /**
- * Matches an allowlist entry that grants nothing, and only marks a project directory from which root deploys.
- * Release 0.4.0 added the prefix `written-` if services could modify the files that root reads from that
- * directory.
+ * Matches the allowlist entry `project:/PATH`. It grants nothing, and only records that root deploys a
+ * Compose project from this directory. Release 0.4.0 wrote `written-project:/PATH` instead if the project's
+ * services could modify files that root reads when it deploys.
  */
 const PROJECT = /^(?:written-)?project:(\/.*)$/;
 
@@ -69,7 +70,10 @@ export class Allowlist {
     return refusedBy(this.#entries(), { wanted, application });
   }
 
-  /** Like {@linkcode refused}, for a caller that does not know the agent's flags. */
+  /**
+   * Returns the entries among `wanted` that the allowlist lacks, like {@linkcode refused}. For callers
+   * outside the agent: it uses the `--allow-*` flags that the agent recorded at its last start.
+   */
   recordedRefusals(wanted: readonly string[], application?: string): string[] {
     return refusedBy(Object.values(this.list()).flat(), { wanted, application });
   }
@@ -100,7 +104,10 @@ export class Allowlist {
     return { stored: readLines(this.#file), flags: readLines(`${this.#file}-by-flags`) };
   }
 
-  /** Like {@linkcode paths}, for a caller that does not know the agent's flags. */
+  /**
+   * Returns the allowed host paths, like {@linkcode paths}. For callers outside the agent: it uses the
+   * `--allow-*` flags that the agent recorded at its last start.
+   */
   recordedPaths(application?: string): AllowedPath[] {
     return pathsFor(application, Object.values(this.list()).flat());
   }
@@ -113,7 +120,10 @@ export class Allowlist {
     return writableBy(Object.values(this.list()).flat());
   }
 
-  /** Records the agent's flags for {@linkcode list}. Writes only after a change, so that an agent can start on a full disk. */
+  /**
+   * Saves the agent's `--allow-*` flags to disk, where {@linkcode list} reads them. Writes only if they have
+   * changed, so that an agent can start on a full disk.
+   */
   async recordFlags(): Promise<void> {
     if (this.list().flags.join("\n") === this.#flags.join("\n")) return;
     await this.#history.add(writableBy(this.list().flags));
@@ -151,10 +161,13 @@ export class Allowlist {
 }
 
 /**
- * Parses an allowlist entry and returns its shortest form: `/PATH[:ro|:suid]`, `device:NAME` or a privilege,
- * each with an optional `app:NAME:` before it, or `app:NAME:docker-socket`, `app:NAME:share:ADDRESS`,
- * `port:NUMBER`, `[written-]project:/PATH` or `docker-mounts`. Throws an Error with the reason if the entry is
- * invalid.
+ * Parses an allowlist entry and returns it in its shortest form. Throws an Error with the reason if the entry
+ * is invalid. The valid forms are:
+ *
+ * - `/PATH[:ro|:suid]`, `device:NAME` or a privilege. The prefix `app:NAME:` restricts these to one
+ *   application.
+ * - `app:NAME:docker-socket` and `app:NAME:share:ADDRESS`.
+ * - `port:NUMBER`, `[written-]project:/PATH` and `docker-mounts`.
  */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
@@ -295,8 +308,8 @@ function pathsFor(user: string | undefined, entries: readonly string[]): Allowed
 
 function writableBy(entries: readonly string[]): WritablePath[] {
   return entries.flatMap((entry) => {
-    // A `written-` entry means that services have mounted some part of the project directory for writing, but
-    // it does not say which part.
+    // Release 0.4.0 wrote the entry `written-project:/PATH` if services mounted some part of that project
+    // directory for writing. The entry does not say which part, so the whole directory counts as writable.
     if (entry.startsWith("written-")) {
       return [true, false].map((hasUnknownWriters) => ({
         path: projectOf(entry)!,

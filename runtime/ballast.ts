@@ -9,8 +9,8 @@ import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
 /** Name of the large ballast file in the data directory. */
 export const LARGE_FILE = "reserve";
 /**
- * Maximum size of the large ballast file, in bytes. The rest of the disk reserve is monitored, but not
- * allocated.
+ * Maximum size of the large ballast file, in bytes. If the disk reserve (the space that workloads must leave
+ * free) is larger, the excess is only monitored and not allocated.
  */
 export const MAX_LARGE_BYTES = 268_435_456;
 /** Name of the directory with the small ballast files, in the data directory. */
@@ -23,9 +23,9 @@ const FILES = 512;
  */
 const FILE_BYTES = 64 << 10;
 /**
- * For each reason to free disk space: how many ballast files are deleted at a time, and how many must remain.
- * Routine writes leave half of the ballast, because the program that filled the disk may consume all space
- * that is freed.
+ * For each reason to free disk space: how many ballast files (placeholders that occupy space) are deleted at
+ * a time, and how many must remain. Routine writes may use only half of the files. The program that filled
+ * the disk may consume whatever is freed, and some files must be left for more important writes.
  */
 const PURPOSES = {
   start: { files: 128, kept: 0 },
@@ -177,7 +177,8 @@ export class Ballast implements AsyncDisposable {
     if (disk.files > 0 && disk.ffree < files) return false;
     if (disk.bavail * disk.bsize >= files * this.#fileBytes) return true;
     if (disk.bfree * disk.bsize < files * this.#fileBytes) return false;
-    // The remaining free blocks are reserved, and only a trial allocation shows whether root may use them.
+    // The only free blocks left are those that the file system reserves for a privileged user. Try to
+    // allocate a file, to find out whether this process may use them.
     const probe = `${this.#dir}.probe`;
     try {
       return allocate([probe], files * this.#fileBytes) === 1;
@@ -202,11 +203,11 @@ export class Ballast implements AsyncDisposable {
     const isPresent = (sizeOf(path) ?? 0) === bytes;
     const { bavail, bsize } = await statfs(this.#dataDir);
     if (!isPresent && bavail * bsize <= this.#reserveBytes + 2 * bytes) return;
-    this.#lacksLargeFile = false; // even if the allocation fails, because a retry would fail too
+    this.#lacksLargeFile = false; // Do not try again even if the allocation fails, because a retry would fail too.
     if (isPresent) return;
     if (bytes === 0) return await release([path]);
     await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });
-    // `allocate` would block the event loop for too long.
+    // Allocate asynchronously. The synchronous `allocate` would block the event loop for too long.
     if (!await allocateFile(path, bytes)) {
       throw new Error(`Cannot allocate "${path}": the file system does not support it`);
     }
@@ -238,7 +239,7 @@ function allocate(paths: readonly string[], bytes: number): number {
   let count = 0;
   try {
     for (const path of paths) {
-      Deno.writeFileSync(path, new Uint8Array(), { mode: 0o600 }); // unlike `libc.open`, this reports why it failed
+      Deno.writeFileSync(path, new Uint8Array(), { mode: 0o600 }); // Create the file through Deno, which reports why a creation fails. `libc.open` does not.
       const fd = libc.open(cString(path), O_RDWR | O_CLOEXEC);
       const errno = libc.posix_fallocate(fd, 0n, BigInt(bytes));
       libc.close(fd);

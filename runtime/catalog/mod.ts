@@ -71,7 +71,7 @@ const PROGRAM_TIMEOUT_MS = 10_000;
 const KNOWN_RUNTIMES: readonly { name: string; program?: string }[] = [
   { name: DEFAULT_RUNTIME, program: "runc" },
   { name: CRUN_RUNTIME, program: "crun" },
-  { name: GVISOR_RUNTIME }, // `resolve` already runs the program
+  { name: GVISOR_RUNTIME }, // needs no `program`, because `resolve` already runs runsc
 ];
 
 /** Resolves OCI runtimes by name: checks their requirements and writes the files that their shims need. */
@@ -242,10 +242,12 @@ export class RuntimeCatalog {
 }
 
 /**
- * Returns a wrapper script for crun, which cannot create processes while both cgroup versions are mounted.
- * The script unmounts v2 in a private mount namespace. That takes milliseconds, so it is skipped for `start`,
- * which only releases the created process. The command is the seventh argument, because the shim first passes
- * three options with values.
+ * Returns a wrapper script for crun, which cannot create processes while cgroup v1 and v2 are both mounted.
+ * The script unmounts v2 in a private mount namespace before it runs crun.
+ *
+ * Unmounting takes milliseconds, so the script skips it for `crun start`, which creates no process. The
+ * script finds crun's subcommand in the seventh argument, because the shim first passes three options with
+ * values.
  */
 function hybridCrun(crun: string): string {
   const program = shellWord(crun);

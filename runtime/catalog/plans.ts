@@ -32,7 +32,7 @@ export const DEFAULT_RUNTIME = "runc";
 /** Name of the runtime crun, which starts containers faster than runc. */
 export const CRUN_RUNTIME = "crun";
 
-/** Name of the gVisor runtime, whose plan depends on the installed build; see `planGvisor`. */
+/** Name of the gVisor runtime. Its shim and arguments depend on the installed build; see `planGvisor`. */
 export const GVISOR_RUNTIME = "runsc";
 
 /** Reports whether containers of a runtime run on their own kernel instead of the host's. */
@@ -40,7 +40,10 @@ export function hasOwnKernel(name: string): boolean {
   return name === GVISOR_RUNTIME || name === VM_RUNTIME;
 }
 
-/** Returns the plan for runc, or for a runtime by its name in containerd. Throws `invalid` for invalid names and options. */
+/**
+ * Returns the name, host requirements and shim options for runc, or for a runtime that is selected by its
+ * name in containerd. Throws `invalid` for invalid names and options.
+ */
 export function planRuntime(selection: RuntimeSelection): RuntimePlan {
   const name = selection.name || DEFAULT_RUNTIME;
   if (VM_PROVIDERS.some((provider) => provider === name)) {

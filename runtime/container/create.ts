@@ -133,7 +133,8 @@ export class Creation {
         run: (signal) => this.#prepareSnapshot(signal),
         undo: () => this.#removeSnapshot(),
       },
-      // The rollback is safe while the attach still runs in the background, because `detach` waits for it.
+      // The network is attached partly in the background. A rollback during that time is safe, because
+      // `detach` first waits for the attachment to finish.
       { name: "network", run: (signal) => this.#attachNetwork(signal), undo: () => network.detach(id) },
       {
         name: "shares",
@@ -160,8 +161,8 @@ export class Creation {
     resolving.catch(() => {});
     const present = await findContainer(this.#context, id, signal);
     const phase = present && decodeRecord(present)?.phase;
-    // This operation holds the lock on the id, so an unfinished record was left by an agent that was killed
-    // during a creation or removal.
+    // This operation holds the lock on the container's id, so no other creation or removal can be in
+    // progress. A record in one of these phases was therefore left by an agent that was killed.
     if (phase === "creating" || phase === "removing") await removeContainer(this.#context, id, { signal });
     else if (present !== undefined) {
       throw new RuntimeError("already-exists", `Cannot create container "${id}": it exists already`);
@@ -380,8 +381,8 @@ export class Creation {
     // The process must not start before the network is isolated.
     await this.#attaching;
     const starting = startTask(this.#context, id, signal).then((pid) => this.#pid = pid);
-    // Wait for a virtual machine to boot. Until then, it is not listed as running, and the timeout for a
-    // client to attach does not start.
+    // Wait for a virtual machine to boot before connecting its I/O. While it boots, the container must not be
+    // listed as running, and the timeout for a client to attach must not run.
     if (this.#runtime.vm) this.#context.io.connect(id, await starting);
     await allDone([
       starting,

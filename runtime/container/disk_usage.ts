@@ -28,8 +28,10 @@ type UsageContext = Pick<EngineContext, "client" | "snapshotter" | "mounts" | "s
 
 /**
  * Returns the disk space and inodes that a container uses on the node, including deleted files that its
- * processes still have open. Throws `unavailable` while one of the container's mirrored volumes is not
- * mounted, because the volume would count as empty, and then as sudden growth when it is mounted again.
+ * processes still have open.
+ *
+ * Throws `unavailable` while one of the container's mirrored volumes is not mounted. Otherwise the volume
+ * would count as empty, and the usage would seem to jump when the volume is mounted again.
  */
 export async function diskUsage(
   context: UsageContext,
@@ -85,8 +87,8 @@ export class NodeDisks {
   readonly #context: Pick<EngineContext, "client" | "snapshotter">;
   readonly #dataDir: string;
   /**
-   * The layer and volume directories that are not on the file system of the data directory. Undefined until
-   * first determined.
+   * Those directories for writable layers and volumes that are on another file system than the agent's data
+   * directory. Undefined until they have been looked up.
    */
   #apart?: [name: string, path: string][];
 

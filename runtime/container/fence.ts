@@ -9,11 +9,15 @@ import { MANAGED_DIRECTORY_PREFIX } from "../managed_directories/store.ts";
 import { readIfThere } from "./orphaned_processes.ts";
 import watchdog from "./watchdog.sh" with { type: "text" };
 
-/** The watchdog's script without its comments, because it appears in the list of processes. */
+/**
+ * The watchdog's shell script. Its comments are stripped, because the script is passed on the command line
+ * and so appears in the output of `ps`.
+ */
 const WATCHDOG = watchdog.replace(/^ *#.*\n/gm, "");
 /**
- * Time without I/O progress after which the watchdog considers a volume stalled, in seconds. A running agent
- * drops a failed mirror sooner.
+ * Time without I/O progress after which the fencing watchdog considers a mirrored volume stalled, in seconds.
+ * If a failed mirror is the cause and the agent is running, the agent drops that mirror before this time has
+ * passed.
  */
 export const WAIT_SECONDS = 10;
 
@@ -22,15 +26,16 @@ export interface Deadline {
   /** Expiry time in milliseconds, on the clock of {@linkcode Fence.nowMs}. */
   atMs: number;
   /**
-   * Set for a mirrored volume. Each answered heartbeat of the copy `copyId` extends the deadline to `leaseMs`
-   * after the heartbeat was sent.
+   * Set for a mirrored volume, whose lease is also renewed by heartbeats of the local volume copy `copyId`.
+   * When a heartbeat is answered, the deadline moves to `leaseMs` after the time at which the heartbeat was
+   * sent.
    */
   heartbeat?: { copyId: string; leaseMs: number };
 }
 
 /**
- * Lease deadlines, by the id of a container or managed directory. Each id has at least one deadline, and is
- * fenced at the earliest one.
+ * The times at which volume leases expire, by the id of the container or managed directory that uses the
+ * volumes. Each id has at least one deadline, and is fenced at its earliest deadline.
  */
 export type Deadlines = ReadonlyMap<string, readonly Deadline[]>;
 
@@ -63,9 +68,10 @@ export interface WatchdogOptions {
 }
 
 /**
- * A fence that is enforced by a watchdog: a shell process that outlives the agent, and runs only while there
- * are deadlines. The watchdog kills a container's processes in the last second before the deadline, unless
- * the watchdog is starved of CPU. It also kills a VMM whose guest is still flushing its caches.
+ * Kills containers whose volume leases expire, by means of a watchdog: a shell process that outlives the
+ * agent, and runs only while there are lease deadlines. The watchdog kills a container's processes in the
+ * last second before the deadline, unless the watchdog is starved of CPU. It also kills a VMM whose guest is
+ * still flushing its caches.
  */
 export class WatchdogFence implements Fence {
   readonly #options: WatchdogOptions;
@@ -158,8 +164,8 @@ function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
 }
 
 /**
- * Replaces a file's content, even on a full disk. Does not sync, because no container survives a power
- * failure that would lose the file.
+ * Replaces a file's content, even on a full disk. Does not sync the file. It describes running containers, so
+ * it is not needed after a power failure.
  */
 async function replace(path: string, text: string): Promise<void> {
   try {

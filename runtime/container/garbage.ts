@@ -44,16 +44,19 @@ export async function collectGarbage(
       failures.push(error);
     }
   };
-  // Operations that start during the collection add their ids to this set, so it must be checked right before each removal.
+  // The ids of containers with an operation in progress. Operations that start during the garbage collection
+  // add their ids too, so check this set right before each removal.
   using busy = mutex.watch();
   const live = busy.seen;
   live.add(PROBE_ID);
-  // Never waits for a lock, because ids with an operation in progress are skipped.
+  // Runs `work` under the lock of a container id. This never has to wait, because ids with an operation in
+  // progress are skipped.
   const exclusively = async (id: string, work: () => Promise<void>) => {
     if (!live.has(id)) await attempt(id, () => mutex.run(id, work, { unseenBy: busy }));
   };
-  // Leases are needed only during operations, so those of ready containers are removed too. This must happen before `unfinished`
-  // adds these containers to `live`.
+  // Delete the containerd leases of all containers that have no operation in progress, because only
+  // operations need leases. Ids in `live` are skipped, so this must run before `unfinished` adds the fully
+  // created containers to `live`.
   await attempt("leases", async () => {
     for (const { id, leaseId } of await leaseOwners(context)) {
       await exclusively(id, () => deleteLease(context, leaseId));
@@ -112,15 +115,17 @@ export async function collectGarbage(
 }
 
 /**
- * Adds the ids of all ready containers to `live`. Returns the ids of containers whose creation or removal is
- * incomplete, of the probe container, and of tasks without a container record.
+ * Returns the ids of the containers that garbage collection must remove: those whose creation or removal is
+ * incomplete, a leftover test container, and tasks without a container record. Adds the ids of all other
+ * containers to `live`, the set of ids to keep.
  */
 async function unfinished(context: EngineContext, live: Set<string>): Promise<string[]> {
   const containers = await listContainers(context);
   const ids: string[] = [];
   for (const container of containers) {
     const phase = decodeRecord(container)?.phase;
-    // A container without a phase belongs to another program in this containerd namespace, and is left alone.
+    // A container without our phase label belongs to another program that uses this containerd namespace, and
+    // is left alone.
     if (container.id !== TRIAL_ID && (phase === undefined || phase === "ready")) live.add(container.id);
     else ids.push(container.id);
   }

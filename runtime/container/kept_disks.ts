@@ -43,7 +43,8 @@ export async function keepDisk(
       // No timeout, because containerd visits every file to measure the layer.
       await client.snapshots.commit(commit, { timeoutMs: NO_TIMEOUT });
     } catch (error) {
-      // An earlier attempt has completed this step if the container's snapshot no longer exists.
+      // The commit renames the container's snapshot. If that snapshot no longer exists, an earlier attempt
+      // has already committed it. If it still exists and the new name is taken, retry with another name.
       const isTaken = error instanceof RuntimeError && error.code === "already-exists";
       if (!isTaken && !isNotFound(error)) throw error;
       if (isTaken && await exists(context, commit.key)) {

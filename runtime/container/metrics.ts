@@ -92,8 +92,8 @@ export class TaskMetrics {
     } catch {
       return undefined;
     }
-    // Check the process after reading the cgroup. If the process still exists, the metrics cannot belong to a
-    // later run of the container.
+    // Check that the process still exists after reading the cgroup. If it does, the container has not been
+    // restarted in between, so the metrics belong to this process.
     const ageMs = processAgeMs(pid);
     if (ageMs === undefined) return undefined;
     const read: ContainerMetrics = { ...usage, atMs: Date.now(), pid, ageMs, isLast: false };
@@ -119,7 +119,8 @@ export class TaskMetrics {
         : findTask(this.#context, id, signal),
     ]);
     const metric = metrics.find((each) => each.id === id);
-    // A created task has used nothing yet, so the last metrics of the previous task are reported instead.
+    // A task that is created but not started has used no resources yet. Return nothing, so that the caller
+    // reports the last metrics of the container's previous task.
     if (task === undefined || task.status === Status.CREATED) return undefined;
     const usage = metric?.data === undefined ? undefined : parseUsage(metric.data);
     const isStopped = task.exitedAt !== undefined && timestampMs(task.exitedAt) > 0;

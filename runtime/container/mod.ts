@@ -156,8 +156,9 @@ export class ContainerdEngine implements ContainerEngine {
       work: async (signal) => {
         const beganMs = performance.now();
         const pid = await startTask(this.#context, id, signal);
-        // Subtract the duration of this call, because the program may already have been running for most of
-        // it.
+        // Return how long the process had been waiting before it was started, in milliseconds. This is its
+        // age minus the duration of this call, during most of which the program may already have been
+        // running.
         return Math.max(0, Math.round((processAgeMs(pid) ?? 0) - (performance.now() - beganMs)));
       },
     });
@@ -241,7 +242,8 @@ export class ContainerdEngine implements ContainerEngine {
           }
           throw error;
         });
-        // A task whose shim does not answer is listed as missing, but may well be paused.
+        // The status `no-task` is also reported if the task exists but its shim does not respond. Such a task
+        // may be paused, so it must be resumed too.
         const isSilent = status === "no-task" && await findTask(this.#context, id, signal) !== undefined;
         if (status === "paused" || isSilent) {
           await this.#context.client.tasks.resume({ containerId: id }, { signal });
@@ -253,7 +255,8 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   async list(): Promise<ContainerInfo[]> {
-    // Containers are listed before tasks, so that a starting container is never listed without its task.
+    // List containers before tasks. A task is created after its container, so a container that is listed as
+    // fully created then also has its task listed.
     const containers = await listContainers(this.#context);
     const tasks = await listTasks(this.#context);
     const taskOf = new Map(tasks.map((task) => [task.id, task]));
@@ -372,8 +375,9 @@ export class ContainerdEngine implements ContainerEngine {
    */
   async renewResolvers(host: HostResolvers, signal: AbortSignal): Promise<void> {
     for (const { id } of await listContainers(this.#context, signal)) {
-      // Hide this lock from garbage collection. Otherwise, the collection at the agent's start would consider
-      // a killed agent's leftovers busy, and skip them.
+      // Take the container's lock without marking the container as busy for garbage collection. The
+      // collection at the agent's start skips busy containers, and would otherwise miss leftovers of a killed
+      // agent.
       await this.#mutex.run(id, async () => {
         const container = await findContainer(this.#context, id, signal);
         const record = container && decodeRecord(container);

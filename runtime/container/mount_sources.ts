@@ -55,7 +55,7 @@ export async function replacedMounts(
     if (!isDirectoryMount(mount) || mount.isOfImage || isKernelPath(mount.source)) continue;
     const { base, subpath } = context.folders.split(mount);
     if (subpath === "") continue;
-    const realBase = await Deno.realPath(base).catch(() => base); // a mirrored volume may not be mounted
+    const realBase = await Deno.realPath(base).catch(() => base); // fails if `base` is on a mirrored volume that is currently not mounted
     mounts.push({
       source: posix.join(realBase, subpath),
       target: mount.destination,
@@ -80,8 +80,9 @@ export async function replacedMounts(
     node: readMountTable(),
     task,
   });
-  // Report a pending change like a deleted source without files. Root has already chosen the new source, so
-  // no confirmation is needed.
+  // A mount whose source was changed for the container's next start is reported as if the old source had been
+  // deleted and had no files. Such a report needs no confirmation, which is right because root chose the new
+  // source.
   const relinked = { cause: "deleted", location: "", hasFiles: false } as const;
   return [
     ...replaced,

@@ -38,7 +38,10 @@ const FORMAT = `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -O ${EXT
  * the inode tables later, which makes the loop device punch holes into the image.
  */
 const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
-/** Number and size in bytes of the files that {@linkcode OwnDisks.reserveSpareSpace} writes. */
+/**
+ * Number and size in bytes of the placeholder files with which {@linkcode OwnDisks.reserveSpareSpace} keeps
+ * space for a container's next start.
+ */
 const [SPARE_FILES, SPARE_FILE_BYTES] = [8, 32 << 10];
 
 /** Result of {@linkcode OwnDisks.open}. */
@@ -60,7 +63,7 @@ export class OwnDisks {
   readonly #reserve: number;
   readonly #reclaim: Reclaim | undefined;
   readonly #log: Log;
-  /** Serializes the creation of images, so that two creations do not count on the same free space. */
+  /** Serializes the creation of disk images, so that two creations do not count on the same free space. */
   readonly #creating = new Mutex();
 
   /** `reserve` is the fraction of the node's disk that a new file system must leave free. */
@@ -100,8 +103,10 @@ export class OwnDisks {
   }
 
   /**
-   * Occupies a few blocks and inodes until the next {@linkcode open}, because overlayfs cannot be mounted on a full file system. Call it
-   * between the creation of a task and its start.
+   * Writes placeholder files into a container's own file system, which occupy a few blocks and inodes until
+   * the next {@linkcode open} deletes them. This lets the container restart after it has filled its disk,
+   * because overlayfs cannot be mounted on a full file system. Call it between the creation of a task and its
+   * start.
    */
   async reserveSpareSpace(id: string): Promise<void> {
     try {
@@ -220,7 +225,8 @@ export class OwnDisks {
   #overlay(id: string, snapshot: readonly Mount[]): Mount[] {
     const [{ type, source, options }] = snapshot;
     const dir = `${this.#path(id)}/layer`;
-    // Without overlayfs, the snapshot is a directory with a copy of the image.
+    // The overlay's options for the lower layers. If the snapshotter does not use overlayfs, the snapshot is
+    // a directory with a full copy of the container image, and becomes the only lower layer.
     const kept = type === "overlay"
       ? options.filter((option) => !/^(upperdir|workdir)=/.test(option))
       : ["index=off", `lowerdir=${source}`];
@@ -243,8 +249,8 @@ export class OwnDisks {
 }
 
 async function mount(image: string, dir: string): Promise<void> {
-  // Others may traverse the directory, because the runtime opens the files in `etc` as root of the
-  // container's user namespace.
+  // Mode 0711 lets other users traverse the directory. The OCI runtime opens the files in the subdirectory
+  // `etc` as root of the container's user namespace, which is an unprivileged user on the host.
   await Deno.mkdir(dir, { recursive: true, mode: 0o711 });
   try {
     await run("mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", image, dir);
@@ -297,7 +303,10 @@ async function removeIfThere(path: string, options?: Deno.RemoveOptions): Promis
   }
 }
 
-/** Runs a program. It cannot be canceled, because a mount could then complete after its rollback. */
+/**
+ * Runs a program. The call cannot be canceled, because a canceled `mount` could still complete after the
+ * caller has rolled back.
+ */
 async function run(program: string, ...args: string[]): Promise<void> {
   const { code, stderr } = await runCommand({ program, args, timeoutMs: TIMEOUT_MS });
   if (code === 0) return;

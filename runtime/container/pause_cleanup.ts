@@ -1,7 +1,10 @@
 import type { ContainerdClient } from "../containerd/client.ts";
 import { helperEnvironment, killChild } from "../lib/command.ts";
 
-/** Interval between the agent's heartbeats to the cleanup processes of paused containers, in milliseconds. */
+/**
+ * Interval between the agent's heartbeats to the helper processes that resume paused containers if the agent
+ * dies, in milliseconds.
+ */
 const HEARTBEAT_MS = 1_000;
 /** Time without a heartbeat from the agent after which a paused container is resumed, in seconds. */
 const SILENCE_SECONDS = 10;

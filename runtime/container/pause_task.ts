@@ -4,15 +4,15 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 
 /**
- * How long to retry freezing a container, and the delay between attempts, in milliseconds. Other containers
- * may remain paused during the retries.
+ * How long to retry freezing a container, and the delay between attempts, in milliseconds. The time is short,
+ * because other containers that are paused together with this one stay paused meanwhile.
  */
 const [FREEZE_MS, FREEZE_AGAIN_MS] = [5_000, 20];
 
 /**
- * Pauses a container's task. A process cannot be frozen while it waits for a disk. With cgroups v1, runc then
- * soon gives up and lets the container run, so this function retries. Throws `unavailable` if the retries
- * fail too.
+ * Pauses a container's task, with retries. A process cannot be frozen while it waits for disk I/O. With
+ * cgroups v1, runc soon gives up on such a process and lets the container continue. Throws `unavailable` if
+ * the retries fail too.
  */
 export async function pauseTask(
   { tasks }: Pick<ContainerdClient, "tasks">,

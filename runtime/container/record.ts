@@ -49,9 +49,9 @@ export interface EngineRecord {
   vm: VmInfo | null;
   /** IP address of the container; empty if it has no network of its own. */
   address: string;
-  /** Restrictions of the container's connections; null for none. */
+  /** Restrictions of the container's connections, or null if they are unrestricted. */
   networkRules: NetworkRules | null;
-  /** Health check of the image; null for none. */
+  /** Health check of the image, or null if the image defines none. */
   healthcheck: ImageHealthcheck | null;
   /** Whether to run the container in a user namespace, on nodes that support it. */
   hasUserNamespace: boolean;
@@ -65,8 +65,9 @@ type StoredOptions =
   & Pick<ContainerSpec, "runtime" | "tty" | "stdin">;
 
 /**
- * Returns the container options to store in the record. Omits options that can be secret or large, which the
- * OCI spec already contains, and options that can change later.
+ * Returns the container options to store in containerd's record of the container. Options that can be secret
+ * or large are omitted, because the OCI spec already contains them. Options that can change later are omitted
+ * too.
  */
 export function storedOptions(spec: ContainerSpec) {
   const { env: _, args: _args, process: _process, security: _security, ulimits: _ulimits, ...plain } = spec;

@@ -60,13 +60,13 @@ export async function removeContainer(
           stopSignal: decodeRecord(container)?.stopSignal ?? DEFAULT_STOP_SIGNAL,
           graceMs: options.graceMs ?? DEFAULT_GRACE_MS,
           async beforeDelete({ pid }) {
-            detach().catch(() => {}); // awaited below
+            detach().catch(() => {}); // avoids an unhandled rejection; the promise is awaited below
             await metrics.keepLast(id, pid);
           },
           signal,
         }));
     } finally {
-      await detaching?.catch(() => {}); // thrown below
+      await detaching?.catch(() => {}); // only waits; a later step throws the error
     }
   }
   const labels = container === undefined ? {} : decodeLabels(container);

@@ -185,7 +185,8 @@ class Restart {
     const { stopSignal } = this.#record;
     const beforeDelete = ({ pid }: Process) => this.#context.metrics.keepLast(id, pid);
     await endTask(this.#context, id, { process, stopSignal, graceMs: 0, beforeDelete, signal });
-    // Orphaned processes, which containerd no longer manages, would write to the same layer.
+    // If containerd has no task for the container, orphaned processes of an earlier task may still run. Kill
+    // them, or they would write to the same writable layer as the new task.
     if (process === undefined) await killOrphanedProcesses(this.#context, id, { isOurs: true });
   }
 

@@ -184,8 +184,8 @@ export class ProbeContainer {
   }
 
   /**
-   * Writes the probe container's OCI bundle. The bundle is reused and never removed, because it contains
-   * mount points of host directories.
+   * Writes the probe container's OCI bundle. The bundle is reused and never removed: host directories are
+   * mounted inside it, so a recursive removal would be dangerous.
    */
   async #writeBundle(bundle: string): Promise<void> {
     const firstHostId = this.#options.userNamespaces.obstacle === undefined ? FIRST_HOST_ID : undefined;

@@ -12,11 +12,14 @@ export interface RuntimeProcesses {
   /** Resolves once containerd has answered a call. Throws `unavailable` or `timeout`. */
   ping(): Promise<unknown>;
   /**
-   * Returns whether a private containerd is running, or is waiting for a CPU or the disk. A containerd that
-   * hangs is asleep or stopped instead.
+   * Returns whether the containerd that the agent has started is busy: it is using a CPU, or is waiting for a
+   * CPU or the disk. This tells a slow containerd from a hanging one, whose process is sleeping or stopped.
    */
   isBusy(): Promise<boolean>;
-  /** Kills a private containerd, which the supervisor then restarts. The containers keep running. */
+  /**
+   * Kills the containerd that the agent has started, so that its supervisor restarts it. The containers keep
+   * running.
+   */
   restart(): void;
   /** Returns whether all processes of a container are known to have exited. */
   hasEnded(id: string): Promise<boolean>;

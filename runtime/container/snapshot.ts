@@ -80,8 +80,9 @@ export async function prepareSnapshot(
       { snapshotter, key: snapshotKey(id), parent: chainId, labels: { [SNAPSHOT_OWNER_LABEL]: id } },
       leaseId === undefined ? {} : inLease(leaseId),
     );
-    // Without overlayfs, the snapshot is a copy of the container image. If the image contains a file with the
-    // name of our disk image, that file must never be mounted.
+    // Without overlayfs, the snapshot is a copy of the container image. That image could contain a file with
+    // the name that we use for a container's ext4 disk image. Delete such a file, so that untrusted content
+    // is never mounted as a file system.
     await context.ownDisks.deleteImage(mounts);
     return mounts;
   };

@@ -108,7 +108,7 @@ export class TaskNamespace implements AsyncDisposable {
     this.#network = network;
     if (firstHostId === undefined) return;
     this.#ids = context.userNamespaces.mapIds(firstHostId);
-    this.#ids.catch(() => {}); // `rootfs` throws the error
+    this.#ids.catch(() => {}); // avoids an unhandled rejection; `rootfs()` awaits the promise and throws the error
   }
 
   /** Whether {@linkcode adapt} has returned a spec that differs from the original. */
@@ -137,8 +137,9 @@ export class TaskNamespace implements AsyncDisposable {
     this.#rootfs = snapshot;
     this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
     const { userNamespaces, folders, vms } = this.#context;
-    // Containers that share a range of host ids must all have the setuid filter, or all lack it. A VMM shares
-    // its ids with no other container, so only its mounts decide.
+    // Whether the container's range of host user ids requires the seccomp filter that forbids creating setuid
+    // files. All containers that share a range must agree on this filter. A VMM has a range to itself, so
+    // this is undefined for a VMM, and its mounts decide whether it gets the filter.
     const byRange = firstHostId === undefined || runtime.vm ? undefined : isFilteredRange(firstHostId);
     const isFiltered = FILTER_LABEL in labels || byRange;
     const application = applicationByLabels(labels);
@@ -148,8 +149,8 @@ export class TaskNamespace implements AsyncDisposable {
     userNamespaces.release(this.#id);
     this.#isAdapted = true;
     this.#mounted = Promise.resolve();
-    // Only runtimes that use the host's kernel support user namespaces, so that flag also tells which kernel
-    // is used.
+    // `hasUserNamespaces` is true exactly for the runtimes that run containers on the host's kernel, so it
+    // also serves as `hasHostKernel`.
     const options = { snapshot, application, isFiltered, hasHostKernel: runtime.hasUserNamespaces };
     if (runtime.vm === undefined) return this.#mount(original, options);
     // The user ids must fit into the user namespace even for a virtual machine, because virtiofsd accesses
@@ -207,7 +208,7 @@ export class TaskNamespace implements AsyncDisposable {
       ids: this.#ids!,
       netnsPath: this.#network.netnsPath,
     });
-    this.#mounted.catch(() => {}); // `rootfs` throws the error
+    this.#mounted.catch(() => {}); // avoids an unhandled rejection; `rootfs()` awaits the promise and throws the error
     return spec;
   }
 
@@ -254,7 +255,7 @@ export class TaskNamespace implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const mounted = this.#mounted;
     this.#mounted = undefined;
-    await mounted?.catch(() => {}); // `rootfs` throws the error
+    await mounted?.catch(() => {}); // only waits; `rootfs()` is what reports a failed mount
     (await this.#ids?.catch(() => undefined))?.[Symbol.dispose]();
     try {
       if (mounted !== undefined) this.#context.userNamespaces.release(this.#id);

@@ -58,14 +58,17 @@ export async function runTrial(engine: EngineContext, signal: AbortSignal): Prom
       throw new RuntimeError("failed", `the test container exited with code ${exitStatus}`);
     }
   } finally {
-    // After a failure here, garbage collection removes the rest.
+    // If this removal fails, garbage collection removes what is left of the test container.
     await remove();
     await ignoreNotFound(client.snapshots.remove({ snapshotter: context.snapshotter, key: chainId }));
     await deleteLease(context, leaseId);
   }
 }
 
-/** Returns a context that needs no image store and no volume, and keeps no metrics. */
+/**
+ * Returns the engine context for the test container that checks the runtime. The context needs no image store
+ * and no volume, and keeps no metrics.
+ */
 function trialContext(engine: EngineContext, chainId: string): EngineContext {
   const program = { type: "bind", source: LOADER, destination: SPEC.args[0], options: ["bind", "ro"] };
   const { mounts } = engine;
