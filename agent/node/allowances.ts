@@ -8,6 +8,7 @@ import {
   Allowlist,
   ALLOWLIST_FILE,
   entryFor,
+  isClusterGrant,
   opensDirectory,
   parseAllowance,
   pathEntry,
@@ -19,7 +20,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isWithin } from "../../runtime/volumes/names.ts";
 import { allowedDirectory, follow } from "../../runtime/volumes/node_paths.ts";
 
-export { ALLOWLIST_FILE, parseAllowance, projectOf, splitEntry };
+export { ALLOWLIST_FILE, isClusterGrant, parseAllowance, projectOf, splitEntry };
 
 /** The allowlist after a change, with notes about the change for the operator. */
 export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };
@@ -70,6 +71,12 @@ export async function disallow(dataDir: string, entries: readonly string[]): Pro
   const gone = stored.filter((each) => removed.some((entry) => withdraws(entry, each)));
   await allowlist.remove(gone);
   const warnings = gone.map(subjectOf).map(splitEntry).flatMap(({ application, what: path }) => {
+    if (!path.startsWith("/")) {
+      const isStillAllowed = allowlist.recordedRefusals([path], application).length === 0;
+      return isStillAllowed
+        ? `warning: ${application ?? "workloads"} can still use ${path}, because another entry allows it`
+        : [];
+    }
     const own = allowlist.recordedPaths(application).filter(({ isForeign }) => !isForeign);
     const outer = allowedDirectory({ path, access: "ro" }, own);
     return outer === undefined

@@ -4,6 +4,7 @@ import {
   type AllowedPath,
   Allowlist,
   entryFor,
+  isClusterGrant,
   opensDirectory,
   parseAllowance,
   pathEntry,
@@ -33,7 +34,7 @@ import { fileIdOf, WriteHistory } from "../../runtime/write_history.ts";
 import { type DeclaredPath, DeclaredPaths } from "../../runtime/declared_paths.ts";
 import { ManagedMounts } from "../../runtime/managed_directories/mod.ts";
 
-export { allowCommand, deleteOldDirectory, entryFor, PlainCopy, subjectOf };
+export { allowCommand, deleteOldDirectory, entryFor, isClusterGrant, PlainCopy, subjectOf };
 export type { DeclaredPath, Destination, ManagedDirectory };
 export { IDS_PER_CONTAINER } from "../../runtime/userns/id_ranges.ts";
 export { type IdMaps, mountAtPrivatePath } from "../../runtime/userns/private_mount.ts";
@@ -80,6 +81,11 @@ export class RootAccess {
     const path = subjectOf(entry);
     const keysDir = await Deno.realPath(this.dataDir);
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;
+  }
+
+  /** Returns the entries for devices and privileges, among `wanted`, that the application lacks on this node. */
+  missingGrants(wanted: readonly string[]): string[] {
+    return this.#allowlist.recordedRefusals(wanted, this.application);
   }
 
   /**

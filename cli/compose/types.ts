@@ -102,6 +102,7 @@ export interface ExternalAccess {
    * - on this machine: a `file` or directory, a `variable` of the user's environment, an option of a `build`
    * - in the cluster: an `application`, `secret`, `volume` or `network`
    * - on a node: a directory (`folder`), a `device`, or a `privilege` that weakens isolation
+   * - only for root: a `grant` that the application does not have yet; see agent/spec/grants.ts
    * - only if a workload could have written the Compose files: a symbolic `link` out of a writable path, or a
    *   new `mount` of a host path
    */
@@ -117,7 +118,8 @@ export interface ExternalAccess {
     | "network"
     | "folder"
     | "device"
-    | "privilege";
+    | "privilege"
+    | "grant";
   name: string;
   /**
    * The paths to which a host directory or device resolves on the nodes. Absent if no symbolic links are

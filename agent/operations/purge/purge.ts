@@ -269,6 +269,7 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     wantsCopies: false,
     trustsTokens: false,
     rootMounts: [],
+    grants: [],
     // The nodes still allow an application with this name to mount the host paths.
     hasReservedPaths: limitsTokens(stored),
     updatedImages: [],

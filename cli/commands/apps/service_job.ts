@@ -39,6 +39,7 @@ import { followRollout } from "./rollout/rollout.ts";
 import { withExistingBuilds } from "./project/up_flags.ts";
 import { originOf, planSeeding, seedPaths } from "./mounts/seeded.ts";
 import { sendImage } from "./mounts/sent_image.ts";
+import { giveGrants, grantsParagraph } from "./consent/grants.ts";
 
 /**
  * Starts the job of `hypercore run SERVICE` from the current Compose files, after starting the service's
@@ -88,6 +89,7 @@ export async function startServiceJob(
   await recordDisks(mounts.rows, mounting);
   await using allowed = new AsyncDisposableStack();
   allowed.defer(await allowPaths(mounts.allowances, mounting));
+  allowed.defer(await giveGrants(mounts.grants, mounting));
   const code = await provide(read, { name, dependencies, action, options, api, io });
   // Keep the allowlist entries even after a failure, because the dependencies may use the same paths.
   allowed.move();
@@ -178,7 +180,11 @@ async function askForJob(
   const hostMounts = hostMountsOf(mounts, { ...job, typedPaths: typed.map(({ facts }) => facts?.realPath) });
   const consent = await reviewConsent({ ...project, reaches }, { ...job, hostMounts });
   const paths = shownPaths(mounts, { ...job, reaches: consent.reaches });
-  const paragraphs = [consentParagraph(consent, { hasPathRows: true }), pathsParagraph(paths, project)];
+  const paragraphs = [
+    consentParagraph(consent, { hasPathRows: true }),
+    pathsParagraph(paths, project),
+    grantsParagraph(mounts, job),
+  ].filter((each) => each !== undefined);
   await grantConsent([consent], { ...job, paragraphs });
 }
 

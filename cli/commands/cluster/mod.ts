@@ -12,7 +12,6 @@ import {
   argument,
   clientCommand,
   collected,
-  dataDirOption,
   jsonOption,
   parsed,
 } from "../../options/mod.ts";
@@ -355,19 +354,20 @@ function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
 function addNodeCommands(node: Command, io: Io, finish: Finish): void {
   addSshCommands(node, io, finish);
   const allowances =
-    "/PATH, /PATH:ro, /PATH:suid, app:NAME:/PATH (for one application), device:NAME, port:NUMBER, docker-mounts, host-network, host-pid or privileged";
-  node.command("allow").description(
+    "/PATH, /PATH:ro, /PATH:suid, device:NAME, host-network, host-pid or privileged, each for one application if it follows app:NAME:; " +
+    "port:NUMBER; docker-mounts; app:NAME:docker-socket or app:NAME:share:ADDRESS, which apply to all nodes";
+  addLocalOptions(node.command("allow")).description(
     "allow workloads to use a path, device, port or privilege of this machine; without arguments, list what is allowed",
   )
     .argument("[what...]", allowances)
-    .addOption(dataDirOption())
     .action(async (texts, options) => {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: true }, io));
     });
-  node.command("disallow").description("withdraw a permission given with `node allow` or `deploy`")
+  addLocalOptions(node.command("disallow")).description(
+    "withdraw a permission given with `node allow` or `deploy`",
+  )
     .argument("<what...>", allowances)
-    .addOption(dataDirOption())
     .action(async (texts, options) => {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));

@@ -1,22 +1,46 @@
-import { allow, disallow, parseAllowance, projectOf, splitEntry } from "../../../agent/node/allowances.ts";
+import {
+  allow,
+  disallow,
+  isClusterGrant,
+  parseAllowance,
+  projectOf,
+  splitEntry,
+} from "../../../agent/node/allowances.ts";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printDone } from "../../output/done.ts";
 import { formatLines, formatTable, printable } from "../../output/mod.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { connectApi } from "../../client/mod.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { isRootOnNode } from "../apps/deployment/root.ts";
+
+type AllowOptions = ClientOptions & { isAllowed: boolean };
 
 /**
- * Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`. Changes this machine's allowlist, and prints
- * it.
+ * Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`. Changes and prints this machine's allowlist and the
+ * grants that apply to all nodes. The allowlist can be changed while the agent is down.
  */
 export async function changeAllowlist(
   texts: string[],
-  { dataDir, isAllowed }: { dataDir: string; isAllowed: boolean },
+  options: AllowOptions,
   io: Io,
 ): Promise<number> {
-  const allowances = texts.map(parse);
-  const change = () => (isAllowed ? allow : disallow)(dataDir, allowances);
+  const { dataDir, isAllowed } = options;
+  const { ofCluster = [], ofNode = [] } = Object.groupBy(
+    texts.map(parse),
+    (entry) => isClusterGrant(splitEntry(entry).what) ? "ofCluster" : "ofNode",
+  );
+  let grants = ofCluster.length > 0 ? await changeGrants({}, options, io) : [];
+  const unknown = isAllowed ? undefined : ofCluster.find((entry) => !grants.includes(entry));
+  if (unknown !== undefined) {
+    throw new CommandError(
+      `Cannot disallow "${unknown}": it is not in the list that "hypercore node allow" prints`,
+    );
+  }
+  const change = () => (isAllowed ? allow : disallow)(dataDir, ofNode);
   const { stored, flags, notes } = await checkDataFormat(dataDir).then(change).catch(
     (error) => {
       const message = error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied
@@ -25,19 +49,47 @@ export async function changeAllowlist(
       throw new CommandError(message, undefined, { cause: error });
     },
   );
+  if (ofCluster.length > 0) {
+    grants = await changeGrants(isAllowed ? { added: ofCluster } : { removed: ofCluster }, options, io);
+  } else if (texts.length === 0) {
+    grants = await changeGrants({}, options, io).catch(() => {
+      notes.push(
+        "note: the grants that apply to all nodes are not listed, because the agent did not respond",
+      );
+      return [];
+    });
+  }
   const rows = [
     ...stored.map((each) => [each, userOf(each), authorOf(each)]),
     ...flags.map((each) => [each, userOf(each), "agent setting"]),
+    ...grants.map((each) => [each, `${userOf(each)}, on all nodes`, authorOf(each)]),
   ];
   await io.out(formatTable(["ALLOWED", "FOR", "BY"], rows));
   await io.err(formatLines(notes));
-  if (texts.length > 0) await printDone("Updated the allowlist of this node.", io);
+  if (texts.length > 0) {
+    await printDone(`Updated the allowlist of ${ofCluster.length > 0 ? "the cluster" : "this node"}.`, io);
+  }
   return exitCode.ok;
+}
+
+/** Calls `AppService.ChangeGrants` on this machine's agent, and returns all grants. Throws `CommandError`. */
+async function changeGrants(
+  change: { added?: string[]; removed?: string[] },
+  options: AllowOptions,
+  io: Io,
+): Promise<string[]> {
+  const action = "Cannot change the grants that apply to all nodes";
+  if (!isRootOnNode({ options, io })) {
+    throw new CommandError(`${action}: run the command as root on a node whose agent is running`);
+  }
+  const api = connectApi(options, io);
+  return (await api.client(AppService).changeGrants(change).catch(api.failure(action))).grants;
 }
 
 function authorOf(entry: string): string {
   if (projectOf(entry) !== undefined) return "deploy";
-  return splitEntry(entry).what.startsWith("/") ? "node allow or deploy" : "node allow";
+  const { application, what } = splitEntry(entry);
+  return application !== undefined || what.startsWith("/") ? "node allow or deploy" : "node allow";
 }
 
 function userOf(entry: string): string {

@@ -71,7 +71,9 @@ export async function reviewConsent(
 ): Promise<Consent> {
   const stored = await readConsent(project, inquiry.io);
   const given = new Set(stored.allowed);
-  const isNew = (reach: ExternalAccess) => keysOf(reach).some((key) => !given.has(key));
+  // A grant is listed only while it is missing. It needs new consent even if root gave it before and withdrew it.
+  const isNew = (reach: ExternalAccess) =>
+    reach.kind === "grant" || keysOf(reach).some((key) => !given.has(key));
   const ownIfNew = await mayHaveForgedName(project, { ...inquiry, stored })
     ? project.ownByDirectory
     : project.ownIfNew;
@@ -99,7 +101,7 @@ export async function reviewConsent(
   // Remember links that are harmless now, so that they stay allowed with the same target if a service later
   // gets write access to their directory.
   const remembered = [
-    ...asked,
+    ...asked.filter(({ kind }) => kind !== "grant"),
     ...linked.map(linkAccess),
     ...createsApplication || forgeable === undefined ? ownIfNew : [],
   ];
@@ -226,6 +228,18 @@ const ACCESS_DESCRIPTIONS: Readonly<Record<ExternalAccess["kind"], string>> = {
   mount: "newly mounts",
   device: "uses the node's device",
   privilege: "weakens its isolation with",
+  grant: "is granted",
+};
+
+/** What each kind of grant gives. The key is the part of the grant's name before the first colon. */
+const GRANT_EFFECTS: Readonly<Record<string, string>> = {
+  "device": "on this node",
+  "host-network": "on this node: all of the node's network interfaces and local ports",
+  "host-pid": "on this node: access to the node's processes",
+  "privileged": "on this node: as much control as root has",
+  "docker-socket":
+    "on every node: read access to the names, labels, addresses, statistics and logs of the containers of all applications",
+  "share": "on every node: the node's kernel connects to that server",
 };
 
 /**
@@ -237,9 +251,10 @@ function accessesText(reaches: readonly PlannedAccess[]): string {
     const users = usedBy.length === 0
       ? ""
       : ` (${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"})`;
+    const effect = kind === "grant" ? ` ${GRANT_EFFECTS[reach.name.split(":")[0]]}` : "";
     return `${isNew ? "!" : "="} ${ACCESS_DESCRIPTIONS[kind]} ${
       printable(shownName(reach), Infinity)
-    }${users}\n`;
+    }${users}${effect}\n`;
   }).join("");
 }
 

@@ -26,6 +26,8 @@ export interface Preparation extends DeployFields {
   copies?: number;
   /** See `DeployRequest.pending_paths`. */
   pendingPaths?: string[];
+  /** See `DeployRequest.pending_grants`. */
+  pendingGrants?: string[];
   notes: NotePrinter;
   io: Io;
 }
@@ -54,6 +56,7 @@ export async function validate(
           takeOver,
           onlyConverts,
           pendingPaths: preparation.pendingPaths,
+          pendingGrants: preparation.pendingGrants,
           dryRun: !onlyConverts,
         },
         { ...call, headers: { [ALL_LABELS_HEADER]: "1" } },

@@ -38,6 +38,7 @@ import { planKeptMounts } from "./kept.ts";
 import type { SentImage } from "./sent_image.ts";
 import { GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
+import { type Grant, grantAccess, planGrants } from "../consent/grants.ts";
 
 /** What a deployment or job does for its mounts. */
 export interface MountPlan {
@@ -55,6 +56,8 @@ export interface MountPlan {
   /** Missing host paths that the deployment creates. */
   readonly missing: readonly string[];
   readonly allowances: readonly Allowance[];
+  /** The grants, other than host paths, that root gives with this deployment. */
+  readonly grants: readonly Grant[];
   /** The part of the prompt about mounts of other applications' managed directories. */
   readonly sharing: Paragraph | undefined;
 }
@@ -147,7 +150,7 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
 async function useRows(
   decided: readonly PathRow[],
   mounting: Mounting,
-): Promise<Pick<MountPlan, "rows" | "missing" | "sharing" | "copies" | "images" | "unseeded">> {
+): Promise<Pick<MountPlan, "rows" | "missing" | "grants" | "sharing" | "copies" | "images" | "unseeded">> {
   const { project, known, services } = mounting;
   await refuseSecondName(decided, mounting);
   const missing = planMissingPaths(decided, mounting);
@@ -159,12 +162,14 @@ async function useRows(
   useCopies(project, copies);
   if (!mounting.isAtHome) project.reaches = accessesOfCopies(rows, project);
   useSharedVolumes(mounting);
-  project.reaches = await accessesWith(rows, mounting);
+  const grants = planGrants(mounting);
+  project.reaches = [...await accessesWith(rows, mounting), ...grants.map(grantAccess)];
   project.mountedPaths = resolvedPathsOf(rows);
   project.notes = [...project.notes, ...missingFileNotes(rows, missing)];
   return {
     rows,
     missing,
+    grants,
     copies,
     images,
     unseeded,

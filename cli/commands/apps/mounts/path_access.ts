@@ -16,7 +16,8 @@ export async function accessesWith(rows: readonly PathRow[], mounting: Mounting)
   const root = rootAccess(mounting);
   const local = rows.filter(({ facts }) => mounting.isAtHome && facts !== undefined);
   const reaches = local.flatMap((row) => accessOf(row, { rows: local, mounting }) ?? []);
-  for (const reach of mounting.project.reaches) {
+  // Skip the grants of an earlier plan for the same project, because each plan determines them again.
+  for (const reach of mounting.project.reaches.filter(({ kind }) => kind !== "grant")) {
     const path = nodePathOf(reach);
     if (local.some((row) => row.path === path)) continue;
     const target = path && await root?.realPath(path);

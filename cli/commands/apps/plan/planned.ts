@@ -67,6 +67,7 @@ export function attemptOf<P extends Planned>(planned: P): P & Attempt {
     takeOver: migration?.takeOver,
     dryRun: isDryRun,
     pendingPaths: isDryRun ? pendingPaths(mounts, { isDryRun }) : [],
+    pendingGrants: isDryRun ? mounts.grants.map(({ name }) => name) : [],
   });
   return { ...planned, request: clone(DeployRequestSchema, request) };
 }

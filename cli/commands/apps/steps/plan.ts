@@ -17,6 +17,7 @@ import { planMounts } from "../mounts/mod.ts";
 import { pathsParagraph, shownPaths, unmanagedDirectoryParagraph } from "../mounts/plan_text.ts";
 import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
 import type { Migration, Planned } from "../plan/planned.ts";
+import { grantsParagraph } from "../consent/grants.ts";
 
 /**
  * What planning needs to know from Docker. It is implemented in ../../migration/, once for a plain `up` and
@@ -72,6 +73,7 @@ export async function plan<M extends Migration | undefined>(
   const showsAccesses = reaches.needsConsent || options.verbose || options.dryRun;
   const paragraphs = [
     showsAccesses ? reaches : undefined,
+    grantsParagraph(mounts, deployment),
     copying,
     pathsParagraph(paths, project),
     await unmanagedDirectoryParagraph(mounts, deployment),

@@ -16,6 +16,7 @@ import { allowPaths, createPaths, recordDeclaredPaths } from "../mounts/bind_mou
 import { recordDisks } from "../mounts/replaced.ts";
 import { offerHttps } from "../plan/https_offer.ts";
 import type { Execution } from "./execution.ts";
+import { giveGrants } from "../consent/grants.ts";
 
 type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
 
@@ -37,10 +38,11 @@ export async function prepareImagesAndData(
   for (const each of attempts) await offerHttps(each);
   await using allowed = new AsyncDisposableStack();
   for (const each of attempts) allowed.defer(await allowPaths(each.mounts.allowances, each));
+  for (const each of attempts) allowed.defer(await giveGrants(each.mounts.grants, each));
   const checked = await checkAll(attempts);
   for (const each of attempts) await createPaths(each.mounts.missing, each);
   await seedVolumes(checked, { copyLocks, hooks });
-  // The paths stay allowed from here on, because replicas that mount them may keep running after a failed
+  // The paths and grants stay allowed from here on, because replicas that use them may keep running after a failed
   // rollout.
   allowed.move();
   for (const each of attempts) await recordProjectDirectory(each);
@@ -103,7 +105,8 @@ async function checkAndBuild(
   }
   const directories = [...managedPlan.folders, ...migration?.volumeDirectories ?? []];
   const changesData = mounts.images.length + builds.length > 0 || migration !== undefined ||
-    mounts.missing.length + mounts.allowances.length > 0 || hasCopies(project.application);
+    mounts.missing.length + mounts.allowances.length + mounts.grants.length > 0 ||
+    hasCopies(project.application);
   if (directories.length === 0 && (isDryRun || !changesData)) return [];
   const { build, validate } = await import("../images/prepare.ts");
   const preparation = {

@@ -1,0 +1,106 @@
+/**
+ * Plans and stores the grants, other than host paths, that root gives to an application; see
+ * agent/spec/grants.ts. The user's answer comes from `grantConsent`, before {@linkcode giveGrants} is called.
+ */
+
+import { allowCommand, entryFor, isClusterGrant } from "../../../../agent/node/root_access.ts";
+import { namedNode, unpinnedPaths } from "../../../../agent/spec/directories.ts";
+import { clusterGrants } from "../../../../agent/spec/grants.ts";
+import { nodeGrants } from "../../../../agent/spec/host_privileges.ts";
+import { AppService, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ExternalAccess } from "../../../compose/types.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Mounting } from "../deployment/deployment.ts";
+import type { Paragraph } from "../deployment/question.ts";
+import { rootAccess } from "../deployment/root.ts";
+import type { Allowance } from "../mounts/bind_mounts.ts";
+
+/** A grant that the application does not have yet. */
+export interface Grant {
+  /** The allowlist entry without `app:NAME:`, such as `host-network` or `docker-socket`. */
+  readonly name: string;
+  /** Names of the services that need the grant. */
+  readonly services: readonly string[];
+}
+
+/** Returns the missing grants of the deployed services. Returns none unless the user is root on a node. */
+export function planGrants(mounting: Mounting): Grant[] {
+  const { node, nodeId, folders } = mounting.known;
+  const root = rootAccess(mounting);
+  if (root === undefined) return [];
+  const needs = deployedServices(mounting).flatMap(({ name: service, template }) => {
+    const mayRunHere = [undefined, node, nodeId].includes(namedNode(template!));
+    return [
+      ...mayRunHere ? root.missingGrants(nodeGrants(template!)) : [],
+      ...clusterGrants(template!).filter((name) => !folders?.grants.includes(name)),
+    ].map((name) => ({ name, service }));
+  });
+  return Array.from(
+    Map.groupBy(needs, ({ name }) => name),
+    ([name, all]) => ({ name, services: [...new Set(all.map(({ service }) => service))] }),
+  );
+}
+
+/** Returns a grant as an item of the consent prompt. */
+export function grantAccess({ name, services }: Grant): ExternalAccess {
+  return { kind: "grant", name, usedBy: services.map((service) => `services.${service}`) };
+}
+
+/**
+ * Returns the part of the prompt that says where new grants apply, with the command that other nodes need.
+ * Returns undefined if nothing is granted.
+ */
+export function grantsParagraph(
+  { grants, allowances }: { grants: readonly Grant[]; allowances: readonly Allowance[] },
+  mounting: Mounting,
+): Paragraph | undefined {
+  const { project: { application }, known } = mounting;
+  const lines = [];
+  if (grants.length > 0) {
+    lines.push(`The grants are for "${application.name}" only. "hypercore node disallow" withdraws them.`);
+  }
+  const needs = deployedServices(mounting).map(({ name, template }) => {
+    const paths = allowances.filter(({ source }) => unpinnedPaths(template!).includes(source));
+    const isNew = paths.length > 0 || grants.some((each) => nodeGrants(template!).includes(each.name));
+    return { name, entries: isNew ? [...nodeGrants(template!), ...paths.map(({ entry }) => entry)] : [] };
+  }).filter(({ entries }) => entries.length > 0);
+  if (needs.length > 0 && !known.isOnlyNode) {
+    const entries = needs.flatMap(({ entries }) => entries.map((entry) => entryFor(application.name, entry)));
+    lines.push(
+      `Before another node than ${known.node} can run ${
+        needs.map(({ name }) => name).join(", ")
+      }, run this on that node:`,
+      `  ${allowCommand(...new Set(entries))}`,
+    );
+  }
+  if (lines.length === 0) return undefined;
+  return { text: "", needsConsent: false, general: lines.map((line) => printable(line, Infinity)) };
+}
+
+/** Stores grants for the application. Returns a function that withdraws them. Throws `CommandError`. */
+export async function giveGrants(grants: readonly Grant[], mounting: Mounting): Promise<() => Promise<void>> {
+  const { project: { application }, api, action, io } = mounting;
+  const names = grants.map(({ name }) => name);
+  const ofNode = names.filter((name) => !isClusterGrant(name));
+  const ofCluster = names.filter(isClusterGrant).map((name) => entryFor(application.name, name));
+  await using undo = new AsyncDisposableStack();
+  if (ofNode.length > 0) undo.defer(await rootAccess(mounting)!.allow(ofNode).catch(api.failure(action)));
+  if (ofCluster.length > 0) {
+    const apps = api.client(AppService);
+    await apps.changeGrants({ added: ofCluster }).catch(api.failure(action));
+    undo.defer(async () => {
+      await apps.changeGrants({ removed: ofCluster }).catch(() => {
+        const warning = `warning: these grants remain: ${
+          ofCluster.join(" ")
+        }; "hypercore node disallow" withdraws them`;
+        return io.err(formatLines([warning]));
+      });
+    });
+  }
+  const kept = undo.move();
+  return () => kept.disposeAsync();
+}
+
+function deployedServices({ project: { application }, services }: Mounting): Service[] {
+  return application.services.filter(({ name }) => services.length === 0 || services.includes(name));
+}
