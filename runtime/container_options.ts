@@ -29,8 +29,8 @@ export interface VolumeMount extends MountPoint {
 }
 
 /**
- * Read-only mount of a file or directory that is shipped in an image, as the path `IMAGE_ENTRY` of the
- * image's top layer.
+ * Read-only mount of a file or directory that is delivered in an OCI image. The content is at the path
+ * `IMAGE_ENTRY` in the image's top layer.
  */
 export interface ImageMount extends MountPoint {
   type: "image";
@@ -51,7 +51,10 @@ export interface BindMount extends MountPoint {
   propagation?: "rslave" | "rshared";
 }
 
-/** Mount of an NFS or CIFS share. A {@linkcode RamFile} with the same target contains the mount options. */
+/**
+ * Mount of an NFS or CIFS share. The mount options are passed separately, as an in-memory file ({@linkcode
+ * RamFile}) with the same target.
+ */
 export interface ShareMount extends MountPoint {
   type: "share";
   /** Address of the share, such as `nfs://10.0.0.5/export`. */
@@ -102,8 +105,8 @@ export interface SecurityOptions {
   /** Capabilities such as `CAP_CHOWN`. They replace the default set. */
   capabilities?: readonly string[];
   /**
-   * Whether root also has the capability NET_RAW, as by default in Docker. Unlike the entries of
-   * `capabilities`, other users do not get it.
+   * Whether the container's root user has the capability NET_RAW, as by default in Docker. Other users in the
+   * container do not get NET_RAW from this option, whereas they do get the capabilities in `capabilities`.
    */
   hasRawSockets?: boolean;
   /** Whether the root file system is read-only. */
@@ -159,7 +162,7 @@ export interface ExtraHost {
 export interface DeviceRequest {
   /** Path of a device or of a directory with devices, or a CDI name such as `nvidia.com/gpu=all`. */
   source: string;
-  /** Path in the container; empty for a CDI name. */
+  /** Path of the device in the container. Empty if `source` is a Container Device Interface (CDI) name. */
   target: string;
   /** Permitted access: `r` (read), `w` (write) or both. */
   access: string;

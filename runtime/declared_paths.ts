@@ -1,8 +1,9 @@
 import { ignoreMissing, makeDirectory, writeAtomically } from "./lib/files.ts";
 
 /**
- * Maximum number of resolved paths that are stored for one mount. The older paths are needed after a rollback
- * or a failed deployment.
+ * Maximum number of resolved paths that are stored for one mount whose host path contains symbolic links.
+ * Earlier resolutions are kept because the service may still mount one of them after a rollback or a failed
+ * deployment.
  */
 export const MAX_TARGETS = 32;
 
@@ -25,9 +26,11 @@ export interface DeclaredPath {
 }
 
 /**
- * The host paths that were resolved on this node when root deployed an application. They are stored so that
- * `restart` can resolve them again. The resolved paths get added to the allowlist, so this list is a file in
- * the data directory, which neither the API nor another node can change.
+ * Stores the host paths that an application's Compose file declared when root deployed it on this node, so
+ * that `restart` can resolve their symbolic links again.
+ *
+ * The resolved paths are added to the allowlist, so whoever can change this list can mount any path. The list
+ * is therefore a file in the data directory, which neither the API nor another node can change.
  */
 export class DeclaredPaths {
   readonly #directory: string;

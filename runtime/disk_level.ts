@@ -29,8 +29,9 @@ export interface DiskLevels {
 }
 
 /**
- * The disk space and inodes that a container uses on the node's file systems. A container's own file system
- * is not counted, because its size is fixed.
+ * The disk space and inodes that a container uses on the node's file systems. If the container has a disk
+ * limit, its dedicated file system is not counted, because that space is allocated in advance and cannot
+ * grow.
  */
 export interface DiskUsage {
   /** Usage of the container's writable layer. */
@@ -41,7 +42,10 @@ export interface DiskUsage {
   other: DiskAmount;
 }
 
-/** A disk limit includes one inode for every this many bytes. */
+/**
+ * Bytes per inode of a container's disk limit. A limit of N bytes also allows N divided by this number of
+ * inodes.
+ */
 export const BYTES_PER_INODE = 8_192;
 
 /**
@@ -54,8 +58,8 @@ export const EXT4_FEATURES =
   "sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
 
 /**
- * Minimum number of inodes to keep free, capped at a quarter of all inodes. A workload could exhaust a
- * smaller reserve before it can be stopped.
+ * Minimum number of inodes that workloads must leave free, capped at a quarter of all inodes. With fewer, a
+ * workload could use up the rest before the agent can stop it.
  */
 const MIN_RESERVE_INODES = 32_768;
 

@@ -138,9 +138,9 @@ export interface ContainerEngine extends AsyncDisposable {
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
-   * Finds a container's log for {@linkcode logs}, by the container's id. The log of a removed container can
-   * also be found by the name of its {@linkcode LogOwner}, unless the container was a replica. If several
-   * removed containers had the same name, returns the log of the last one.
+   * Finds a container's log for {@linkcode logs}, by the container's id. If the container was removed and was
+   * not a replica of a service, its log can also be found by the workload's name ({@linkcode LogOwner}). If
+   * several removed containers had the same name, returns the log of the last one.
    */
   findLog(idOrName: string): Promise<FoundLog | undefined>;
   /** Returns the logs of all containers, also of removed ones, unordered. Performs no I/O. */
@@ -212,7 +212,7 @@ export interface ContainerSpec extends OciOptions {
   imageDigest?: string;
   /** Signature rules that the image must satisfy. They are checked only at creation, because restarts use the same digest. */
   signatures?: readonly SignatureRule[];
-  /** Maximum number of open connections; absent for no limit. */
+  /** Maximum number of open connections. If absent, there is no limit. */
   connectionsLimit?: number;
   /**
    * Size in bytes of a dedicated file system for the container's writable layer and generated files in /etc.
@@ -240,7 +240,10 @@ export interface ContainerSpec extends OciOptions {
    * name servers of the host.
    */
   dns?: readonly string[];
-  /** DNS search domains that replace the host's search domains; `.` for none. */
+  /**
+   * DNS search domains that replace the host's search domains. The single entry `.` means that there are no
+   * search domains.
+   */
   dnsSearch?: readonly string[];
   /** Supplementary groups of all processes in the container, by name in the image or by number. */
   groups?: readonly string[];
@@ -305,7 +308,7 @@ export interface ContainerInfo {
   vm?: VmInfo;
   labels: Record<string, string>;
   status: ContainerStatus;
-  /** Pid of the init process; zero without a task. */
+  /** Pid of the container's init process, or zero if the container has no containerd task. */
   pid: number;
   /** Exit code of a stopped task. */
   exitCode?: number;
@@ -492,9 +495,11 @@ export interface ExecOptions {
   isDetached?: boolean;
   /**
    * Set if the process runs a health check. Such a process does not count against the limits on exec
-   * processes, and replaces the container's previous health check process. A `shell` needs `stdin` and
-   * survives a restart of the agent: an exec with the same `args` then returns the same shell, with its
-   * unread output.
+   * processes, and replaces the container's previous health check process.
+   *
+   * The value `shell` marks a long-lived shell that reads check commands from stdin, so `stdin` must be set.
+   * It survives a restart of the agent: an exec with the same `args` then returns the existing shell, with
+   * its unread output.
    */
   healthCheck?: "command" | "shell";
   signal?: AbortSignal;

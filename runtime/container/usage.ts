@@ -29,7 +29,8 @@ export async function measureContainers(
     if (index > 0 && index % BATCH === 0) await nextTurn();
     try {
       const clockUs = Math.round(performance.now() * 1000);
-      // This file is not kept open, because that would keep the network namespace alive.
+      // Unlike the cgroup files, this file is closed after each read. An open descriptor would keep the
+      // container's network namespace alive.
       const network = parseNetwork(Deno.readTextFileSync(`/proc/${pid}/net/dev`));
       measured.set(id, { clockUs, ...read(files, root, `${namespace}/${id}`), ...network });
     } catch {
@@ -117,7 +118,8 @@ export class OpenFileCache implements Disposable {
         kept.readMs = performance.now();
         return text;
       } catch {
-        // The open file was removed. Reopen the path, which may refer to a new file.
+        // The read failed because the cached open file was removed. Reopen the path, which may now refer to a
+        // new file.
         this.#open.delete(path);
         kept.file.close();
       }

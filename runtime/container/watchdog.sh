@@ -22,10 +22,12 @@ is_renewed() {
   read -r sent <"$1" && [ "$sent" -gt $(($2 - $3)) ]
 }
 
-# end_waiting_volumes STATE_DIR NOW_SECONDS "(COPY_ID)…": kills the front-end daemon of each listed volume
-# copy that is stalled. A copy is stalled if its loop device has had pending requests since an earlier call,
-# and has completed none; see the kernel's Documentation/block/stat.rst. Otherwise, without an agent, the
+# end_waiting_volumes STATE_DIR NOW_SECONDS "(COPY_ID)…": for each listed volume copy whose I/O is stalled,
+# kills the daemon that serves its block device, so that the I/O fails. Otherwise, while no agent runs, the
 # processes that wait for the volume could not die, and every `sync` on the machine would hang.
+#
+# A copy is stalled if its loop device has had pending requests since an earlier call, and has completed
+# none; see the kernel's Documentation/block/stat.rst.
 end_waiting_volumes() {
   [ "$2" -ge "${next_look:-0}" ] || return
   next_look=$(($2 + stall_seconds)) waited=$waiting waiting=
@@ -40,10 +42,15 @@ end_waiting_volumes() {
   done
 }
 
-# Arguments: ID COPY_DIR. Unmounts the live mount of a managed directory, which exposes the failing mount
-# below it. If the volume is mirrored, also kills the front-end daemon, so that nothing waits for a mirror
-# any more, and shuts the file system down without a flush (FS_IOC_SHUTDOWN), so that open files fail too.
-# Does nothing if the directory has no live mount.
+# Cuts off access to a managed directory, which is a host directory whose files are stored in a volume.
+# Arguments: ID COPY_DIR.
+#
+# The volume is mounted on top of a FUSE mount that fails every access, so unmounting the volume makes new
+# accesses fail. For a mirrored volume, this also kills the daemon that serves the block device, so that
+# nothing waits for a mirror. It then shuts the file system down without a flush (FS_IOC_SHUTDOWN), so that
+# open files fail too.
+#
+# Does nothing if the volume is not mounted on the directory.
 unmount_managed_directory() {
   live_mounts=$(grep -a " - fuse.$1 [^ ]* [^ ]*,user_id=0," /proc/self/mountinfo | while read -r failing _; do
     grep -a "^[0-9]* $failing " /proc/self/mountinfo
@@ -65,8 +72,9 @@ while [ -e "$1" ]; do
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     expired="$expired($copy)"
     case $id in "$managed_prefix"*) ;; *) [ -d "$2/$id" ] || continue ;; esac
-    # Confirm the line by reading it again. The heartbeat record is overwritten in place, and so is the
-    # deadline file on a full disk, so a read can return a mix of two versions.
+    # Before acting on an expired deadline, confirm its line by reading the deadline file again. That file
+    # (on a full disk) and the heartbeat record are overwritten in place, so a single read can return a mix
+    # of two versions.
     grep -qx "$deadline $id $copy $seconds" "$1" || continue
     is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     case $id in "$managed_prefix"*) unmount_managed_directory "$id" "$3/mirrors/$copy" & continue ;; esac

@@ -41,8 +41,9 @@ const RETRIED: ReadonlySet<RuntimeErrorCode> = new Set(["unavailable", "timeout"
 const MARKER_BACKOFF = { firstMs: 2, maxMs: 50 };
 
 /**
- * Maximum number of events that are buffered until the subscription is known to be active. Further events are dropped. No
- * information is lost, because the consumer reconciles after `resync`.
+ * Maximum number of events that are buffered until the subscription is known to be active. Further events are
+ * dropped. That is harmless, because the consumer then gets a `resync` event and rereads the state of all
+ * tasks.
  */
 export const MAX_EARLY_EVENTS = 1_024;
 
@@ -85,7 +86,8 @@ async function* subscription(client: EventSource, signal: AbortSignal): AsyncGen
     .map((filter) => `namespace==${client.namespace},${filter}`);
   const marked = new AbortController();
   const marking = publishUntil(client, marker, AbortSignal.any([scope, marked.signal]));
-  // If publishing a marker fails, the subscription ends with the same error.
+  // Marker events are published to detect when the subscription is active. If publishing one fails, end the
+  // subscription with the same error.
   marking.catch((error) => end.abort(error));
   try {
     const early: TaskEvent[] = [];
@@ -122,7 +124,10 @@ async function publishUntil(client: EventSource, topic: string, signal: AbortSig
   }
 }
 
-/** Payload of the marker event; containerd accepts only payloads of known types. */
+/**
+ * Payload of the marker event, which is published only to detect that a subscription is active. containerd
+ * accepts only payloads of known types.
+ */
 const MARKER = anyMessage(
   ContainerCreateSchema,
   create(ContainerCreateSchema, { id: "hypercore-subscribed" }),

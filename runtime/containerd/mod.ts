@@ -53,9 +53,9 @@ export interface ContainerdInfo {
 }
 
 /**
- * Default timeout for containerd to start, in milliseconds. The timeout is long because a second attempt
- * would be just as slow: with less than 1% of a core, containerd needs more than 30 s. If a private
- * containerd exits instead, that is noticed at once.
+ * Default timeout for containerd to start, in milliseconds. It is long because containerd needs more than 30
+ * s on a machine that gives it less than 1% of a core, and a retry would be just as slow. If a containerd
+ * that the agent has started exits, that is noticed at once, without this timeout.
  */
 export const START_TIMEOUT_MS = 120_000;
 
@@ -98,8 +98,8 @@ export class ContainerdSupervisor implements AsyncDisposable {
   constructor(options: ContainerdSupervisorOptions) {
     this.#options = options;
     this.#externalFile = `${options.dataDir}/external-containerd`;
-    // A socket in the data directory belongs to the private containerd; any other may belong to another
-    // program.
+    // The socket for the agent's own containerd. Use the configured socket only if it is in the data
+    // directory, because a socket elsewhere may belong to another program's containerd.
     this.#privateSocket = options.socket.startsWith(`${options.dataDir}/`)
       ? options.socket
       : `${options.dataDir}/containerd.sock`;

@@ -41,7 +41,8 @@ const PROBE_INTERVAL_MS = 10;
 
 /** Returns containerd's version, or undefined if containerd does not respond. */
 export async function probe(client: ContainerdClient, signal?: AbortSignal): Promise<string | undefined> {
-  // While containerd starts, this check takes a fraction of the CPU time of a failed connection attempt.
+  // Check for the socket file first. While containerd is still starting, this takes a fraction of the CPU
+  // time of a failed connection attempt.
   if (!existsSync(client.socket)) return undefined;
   try {
     return (await client.version.version({}, { signal, timeoutMs: PROBE_TIMEOUT_MS })).version;

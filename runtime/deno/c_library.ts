@@ -34,7 +34,7 @@ const FUNCTIONS = {
   ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32" },
   listen: { parameters: ["i32", "i32"], result: "i32" },
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
-  malloc_trim: { parameters: ["usize"], result: "i32", optional: true }, // musl lacks it
+  malloc_trim: { parameters: ["usize"], result: "i32", optional: true }, // optional, because musl lacks this function
   mkdirat: { parameters: ["i32", "buffer", "u32"], result: "i32" },
   mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
   mount: { parameters: ["buffer", "buffer", "buffer", "u64", "buffer"], result: "i32" },

@@ -38,8 +38,8 @@ function readIfExists(file: URL): Uint8Array | undefined {
 }
 
 /**
- * Modules that {@linkcode nodeModule} cannot load lazily, because they are classes or their methods need the module itself as
- * `this`.
+ * Node modules that are imported eagerly. {@linkcode nodeModule} cannot wrap them for lazy loading, because
+ * they are classes or their methods need the module itself as `this`.
  */
 const LOADED: Readonly<Record<string, unknown>> = { "node:events": EventEmitter, "node:process": process };
 
@@ -54,7 +54,7 @@ function nodeModule(id: string): unknown {
     module ??= process.getBuiltinModule(id)!;
     return Reflect.get(module, name);
   };
-  // The proxy is the prototype of the returned object, because esbuild's `__toESM` keeps the prototype but otherwise copies only
-  // own properties, of which a proxy has none.
+  // Return an object that inherits from the lazy-loading proxy, not the proxy itself. esbuild's `__toESM`
+  // copies a module's own properties, of which the proxy has none, but it does keep the prototype.
   return Object.create(new Proxy({}, { get }));
 }

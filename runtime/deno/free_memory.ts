@@ -23,7 +23,10 @@ export function returnFreeMemory(): Disposable {
   };
 }
 
-/** Runs a full garbage collection. V8 only has a function for it in contexts that are created with `--expose-gc`. */
+/**
+ * Runs a full garbage collection. V8 exposes its `gc` function only in contexts that are created while the
+ * flag `--expose-gc` is set.
+ */
 export function collectGarbage(): void {
   setFlagsFromString("--expose-gc");
   try {

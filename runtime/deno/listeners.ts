@@ -57,7 +57,7 @@ export function setOptionsOnListeners(
     for (const [level, option, value] of options) {
       const bytes = typeof value === "number" ? bytesOf(value) : value;
       if (libc.setsockopt(fd, level, option, bytes, bytes.length) === 0) continue;
-      if (!isListener(fd, bound, protocol)) break; // another thread has just closed the listener
+      if (!isListener(fd, bound, protocol)) break; // not an error if another thread has just closed the listener
       throw new Error(`Cannot set the options of port "${port}": setsockopt ${level} ${option} failed`);
     }
   }
@@ -95,8 +95,8 @@ export function listenPlain(
 
 /**
  * Sets whether more sockets can bind to a UDP port that this process has open. The new sockets must set
- * `reuseAddress`. Share a port only for the duration of a bind, because the sockets of other users could
- * otherwise receive the port's datagrams.
+ * `reuseAddress`. Turn sharing off again right after the bind: while it is on, other users can bind the port
+ * too and receive its datagrams.
  */
 export function shareUdpPort(port: number | Bound, isShared: boolean): void {
   setOptionsOnListeners(port, [[SOL_SOCKET, SO_REUSEADDR, isShared ? 1 : 0]], "udp");
@@ -106,8 +106,8 @@ function trySetOptions(
   port: number,
   { options, consequence }: { options: readonly SocketOption[]; consequence: string },
 ): void {
-  // Two separate calls, because a call ends at the first option that fails: an unsupported additional option must not prevent the
-  // default options.
+  // Set the default socket options and the caller's additional options in separate calls. A call stops at the
+  // first option that fails, and an unsupported additional option must not keep the defaults from being set.
   for (const [each, text] of [[OPTIONS, consequence], [options, "cannot set a socket option"]] as const) {
     if (each.length === 0) continue;
     try {

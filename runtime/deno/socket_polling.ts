@@ -20,8 +20,9 @@ export function pollSocketsEveryTurn(): void {
     Deno.env.set(POLL_INTERVAL_VARIABLE, "1");
     executeAgain();
   } finally {
-    // Unset the variable so that workers keep Deno's default. Nearly all of a worker's work comes from
-    // sockets, so a worker that does not poll soon becomes idle, and polls then.
+    // Unset the variable, so that only the main thread polls its sockets in every turn and worker threads
+    // keep Deno's default. Workers cannot starve their sockets: nearly all of their work comes from sockets,
+    // so without polling they soon become idle, and an idle thread polls.
     Deno.env.delete(POLL_INTERVAL_VARIABLE);
   }
 }

@@ -23,8 +23,8 @@ type Endpoints = Pick<Deno.Conn, "localAddr" | "remoteAddr">;
  */
 export class SocketScan {
   /**
-   * Bound during construction, so that a missing C library makes the constructor fail rather than a later
-   * scan.
+   * The C function is looked up during construction, so that a missing C library makes the constructor fail
+   * rather than a later scan.
    */
   readonly #getpeername = libc.getpeername;
   readonly #address = new Uint8Array(ADDRESS_BYTES);

@@ -84,7 +84,7 @@ export interface ContainerRoot extends Disposable {
   stat(path: string): Promise<{ isDirectory: boolean; isFile: boolean }>;
   /**
    * Runs GNU tar with `args` in a directory, and yields its output. The entry `name` must exist in the
-   * directory. For `isExact`, see {@linkcode checkTar}.
+   * directory. With `isExact`, throws if tar had to pad a file with zeros; see {@linkcode checkTar}.
    */
   pack(
     directory: string,
@@ -131,8 +131,8 @@ export function checkTar(
     );
   }
   const lines = errors.split("\n").filter((line) => line !== "");
-  // tar exits with 1 if files changed while it read them. The message prefix distinguishes this from a failure of another program
-  // in the command.
+  // GNU tar exits with 1 if files changed while it read them, which is not a failure. Other programs in the
+  // command can also exit with 1, so accept that code only if all messages start with tar's name.
   if (code === 0 || (code === 1 && lines.every((line) => line.startsWith(`${program}: `)))) return;
   const reason = lines[0]?.replace(`${program}: `, "") ?? `tar exited with code ${code}`;
   // tar reports only "File exists" if it could not remove the old entry, so the error lists the possible
