@@ -72,7 +72,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     assert.deepEqual(listed(), LABELS);
     await write(PUBLIC);
     assert.match((await cli("up", { token })).all, /Docker socket does not list web/);
-    await cli("scale shop web=2");
+    await cli("scale shop/web=2");
     assert.equal(listed(), undefined);
     await cli("up");
     assert.deepEqual(listed(), PUBLIC);
