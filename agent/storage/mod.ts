@@ -87,11 +87,13 @@ export async function openLocalStorage(
 
 export interface StorageRecordsOptions {
   member: Member;
-  /** Frees disk space. Called before a vote is written to a full disk. */
+  /**
+   * Frees disk space. Called before this node's Paxos vote on a volume's register is written to a full disk.
+   */
   makeSpace: () => Promise<void>;
   /**
-   * Components that are opened later. Gossip opens after the vote store, because it announces this node's
-   * voter id.
+   * Components that are opened later. Gossip membership opens after the store of this node's Paxos votes,
+   * because it announces that store's id.
    */
   later: { readonly membership: SerfMember };
 }
@@ -101,11 +103,14 @@ export interface StorageRecords {
   registers: Registers;
   backupRecords: BackupRecords;
   imageRecords: ImageRecords;
-  /** Id under which this node votes on volumes. */
+  /** Id under which this node votes (as a Paxos acceptor) on changes to the volumes' registers. */
   voterId: string;
 }
 
-/** Opens the records of the storage subsystem, and this node's votes on volumes. */
+/**
+ * Opens the cluster records of the storage subsystem, and the store of this node's Paxos votes on the
+ * volumes' registers.
+ */
 export async function openStorageRecords(
   { nodeId, stack, log }: NodeContext,
   { member: { dir, records, network }, makeSpace, later }: StorageRecordsOptions,

@@ -70,7 +70,10 @@ export interface MirrorsOptions
   records: Pick<Records, "get" | "put">;
   volumes: NodeVolumes;
   apps: ServiceGroups & ServiceDependencies & VolumeWriters;
-  /** Moves a workload, together with its group, to any other node. Yields the steps of the move. */
+  /**
+   * Moves a workload to any other node, together with the workloads that share its volumes. Yields the steps
+   * of the move.
+   */
   move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
   eligibility: GroupEligibility;
   registry: Registry;
@@ -91,8 +94,8 @@ export interface Mirrors extends Feature {
   outdatedVolumes(): string[];
   groups: VolumeGroups;
   /**
-   * Closes all mounts and exports for a shutdown of the machine, after the workloads have stopped. Never
-   * throws.
+   * Closes all mounts and NBD exports of volume copies for a shutdown of the machine, after the workloads
+   * have stopped. Never throws.
    */
   shutDown(): Promise<void>;
 }

@@ -38,7 +38,8 @@ export async function askMirrors(
   }));
   const idleTimesOf = (value: Register): IdleTime[] => {
     if (isEvicted(value)) return [Infinity];
-    // Before the first mount, the primary sends no heartbeat writes, so an idle mirror proves nothing.
+    // Skip a volume that is not mounted. Its primary sends no heartbeat writes, so a mirror that receives no
+    // writes would not prove that the primary has stopped.
     if (!value.mirroring!.lineage?.mountId) return [];
     return mirrorsInSync(value).flatMap(({ id }) => times.get(id) ?? []);
   };
@@ -63,8 +64,8 @@ export function idleTimes(
 }
 
 /**
- * If this node's export has closed, returns a live in-sync mirror whose export is still open. Only such a
- * copy can be mounted without a comparison.
+ * If the NBD export of this node's copy has closed, returns a live in-sync mirror whose export is still open.
+ * Only a copy with an open export can take over without first being compared with the others.
  */
 export async function findReadierMirror(
   context: MirrorContext,
@@ -95,8 +96,8 @@ async function askNode(
 }
 
 /**
- * Returns the longest of the mirrors' idle times. One idle mirror proves that the primary has stopped,
- * because every write waits for all mirrors.
+ * Returns the longest time for which any mirror has received no write. One idle mirror proves that the
+ * primary has stopped serving, because every write waits for all mirrors.
  */
 function longest(times: readonly IdleTime[]): IdleTime {
   const known = times.filter((time) => typeof time === "number");

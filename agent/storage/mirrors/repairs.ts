@@ -56,13 +56,16 @@ const [ASKED_AT_ONCE, MAX_ROUNDS] = [4, 8];
 /** Key under which failures of adding and removing copies are recorded. */
 const PLACEMENT = "placement";
 
-/** The next change to a volume's copies, based on what is known about its group so far. */
+/**
+ * The next change to a volume's list of copies, based on what is known so far about the nodes and about the
+ * volumes that fail over with it.
+ */
 interface Plan {
   change: CopyChange | undefined;
   group: MirroredGroup;
   /**
-   * Whether the change adds a copy on a freely chosen node, rather than one that the group or a move
-   * determines.
+   * Whether the change adds a copy on a freely chosen node. False if a move, or the placement of the volumes
+   * that fail over with this one, determines the node.
    */
   isChoice: boolean;
 }
@@ -95,13 +98,14 @@ export class Repairs {
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
   /**
-   * Ids of the mirrors that the other copies outvoted in the latest comparison. They stay disputed, but cast
-   * no doubt on the primary's copy.
+   * Ids of the mirrors that differed in the latest comparison while the other copies agreed with each other.
+   * They stay marked as possibly damaged (disputed), but cast no doubt on the primary's copy.
    */
   #outvoted: string[] = [];
   /**
-   * Allows one comparison at a time. A second would mistake the first one's unfinished result for an old
-   * dispute.
+   * Allows one comparison of the copies at a time. A comparison marks differing mirrors as disputed before it
+   * has decided which copy is wrong, and a second comparison would mistake those marks for old, unresolved
+   * damage.
    */
   readonly #comparing = new Semaphore(1);
   #movePeer: MovePeer | undefined;
@@ -285,8 +289,9 @@ export class Repairs {
       differences.set(mirror.id, blocks);
       await mount.change(recordComparison(primary, { id: mirror.id, isEqual: blocks.length === 0 }));
     }
-    // Use a majority only if no dispute is open. A copy that was made during a dispute merely repeats the
-    // primary's data, so it proves nothing.
+    // Let a majority of the copies decide which one is wrong only if no earlier damage is unresolved. A
+    // mirror that was created since that damage merely repeats the primary's data, so its agreement proves
+    // nothing.
     const { outvoted, undecided } = isRoutine
       ? verdictOf(differences)
       : { outvoted: [] as string[], undecided: new Set([...differences.values()].flat()).size };
@@ -323,9 +328,11 @@ export class Repairs {
   }
 
   /**
-   * Returns whether a copy has finished its resync for the move of a volume without mirrors, and is waiting
-   * for the workloads to stop. It does not join the in-sync set yet, because writes would then wait for a
-   * majority if its node failed.
+   * Returns whether a temporary copy, made to move a volume that has no mirrors, has finished its resync and
+   * is waiting for the workloads to stop.
+   *
+   * The copy does not join the in-sync set yet. If its node failed, writes would be blocked until a majority
+   * of voters had dropped it, and such a volume should work without a majority.
    */
   #awaitsStop(id: string): boolean {
     const mount = this.#mount;
@@ -362,8 +369,8 @@ export class Repairs {
     const { eligible, signal } = this.#context;
     const plan = () => this.#plan(this.#mount.value, known);
     const { change, group, isChoice } = plan();
-    // Wait for the nodes' answers only before removing a copy, because they decide which copy is surplus. A
-    // slow mirror must not hold up other repairs.
+    // Ask the mirrors' nodes whether they could run the volume's workloads. Wait for the answers only before
+    // removing a copy, because they decide which copy is surplus. A slow node must not hold up other repairs.
     const answers = eligible.ask(group, group.nodeIds);
     if (change === undefined) return;
     if (change.kind === "remove") await answers;
@@ -379,8 +386,8 @@ export class Repairs {
 
   async #apply({ change, group }: Plan): Promise<void> {
     if (change?.kind === "add") {
-      // Any node may store a new copy. But a copy on an ineligible node is replaced only by a node that has
-      // confirmed its eligibility.
+      // A missing copy may go to any node. But a copy whose node cannot run the volume's workloads is
+      // replaced only by a copy on a node that has confirmed that it can.
       const candidates = change.candidates.filter(({ id }) =>
         !change.replacesIneligible || !this.#context.eligible.isDue(group, id)
       );
@@ -512,7 +519,8 @@ export class Repairs {
     const { allocatedBytes: dataBytes } = await mount.copy.usage();
     await this.#context.nodes.requireSpace(copy, { dataBytes, signal: scope.signal });
     using operation = this.#context.operations.begin(mount.name, { kind: "catch-up", node: copy.nodeName });
-    // The data path may still include this copy, if an earlier change of the register was interrupted.
+    // Writes may still be sent to this copy if an earlier change of the register was interrupted, so drop it
+    // first.
     await mount.dropFailedMirrors();
     let lackingBytes = Infinity;
     try {

@@ -32,7 +32,10 @@ const [WATCH_MS, ANSWER_MS] = [500, 30_000];
 export class RestoredImages implements ImageRestores {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
-  /** Ids of the mirrors of restored data that a restore by this agent still needs. */
+  /**
+   * Ids of the mirrors that were created for the data of a running restore. They must not be removed as
+   * abandoned.
+   */
   readonly #needed = new Set<string>();
 
   constructor(context: MirrorContext, held: HeldVolumes) {
@@ -50,8 +53,9 @@ export class RestoredImages implements ImageRestores {
   ): Promise<DiskImage> {
     const { files } = this.#context;
     const dataBytes = content.sizeBytes ?? 0;
-    // A volume whose primary is this node keeps its size, and thus its inodes. Any other volume is sized to
-    // fit this node's disk.
+    // Choose the size of the restored disk image. If this node is the volume's primary, the volume keeps its
+    // size, and thus its number of inodes. Otherwise a volume without a configured size is sized to fit this
+    // node's disk.
     const sizeBytes = growsByItself({ mirroring }) && this.#held.find(name) === undefined
       ? firstSize(dataBytes, [await files.freeBytes(), mirroring.sizeBytes || Infinity])
       : Math.max(mirroring.sizeBytes, leastSize(dataBytes));
@@ -63,8 +67,8 @@ export class RestoredImages implements ImageRestores {
       if (reason !== undefined) throw refusal(name, { action: "restore", reason });
     };
     await guarded(async (signal) => {
-      // Use epoch 0, which precedes the volume's history, so that the mirrors of an abandoned image do not
-      // count as diverged.
+      // Use epoch 0, which precedes the volume's history. If the restore is abandoned, the mirrors of this
+      // image are then deleted, instead of being kept as copies with writes that the volume lacks.
       await primary.mount([], { mountId: randomId(), epoch: 0 });
       await primary.bind(`${dir}/data`);
       await content.fill(dir, signal);
@@ -171,20 +175,22 @@ export class RestoredImages implements ImageRestores {
     if (copy !== undefined) await files.moveTo(copy.id, store.path(name));
     await directory.dropMountPoint();
     if (await exists(imageIn(store.path(name)))) return true;
-    // An interrupted conversion can leave plain files behind.
+    // An interrupted conversion between a directory and a disk image can leave the volume's files behind as a
+    // plain directory.
     if (!await directory.hasPlainFiles()) return false;
     await directory.unmark();
     return true;
   }
 
   /**
-   * Removes the staged mirrors of failed restores from the registers, including those of a previous agent or
-   * primary. Their nodes then delete the files.
+   * Removes from the registers the mirrors that failed restores have created for their data, including
+   * restores by a previous agent or primary. The mirrors' nodes then delete the files.
    */
   async dropAbandoned(): Promise<void> {
     const isNeeded = ({ id }: MirrorCopy) => this.#needed.has(id);
     for (const { mount } of this.#held.list()) {
-      // Skip reserved volumes, because a new epoch would void the offer of a restore in progress.
+      // Skip a volume that is reserved for an operation. Removing mirrors starts a new epoch, which would
+      // abort a restore that is about to commit.
       if (stagedOf(mount.value).every(isNeeded) || this.#context.directories.reserved.has(mount.name)) {
         continue;
       }
@@ -199,9 +205,9 @@ export class RestoredImages implements ImageRestores {
   }
 
   /**
-   * Chooses the mirrors for restored data. Prefers the nodes of the current mirrors, which also have the rest
-   * of the group, if they have space. Other nodes are used only to reach `min_copies`. `takenBytes` has the
-   * space that other volumes will need, by node id.
+   * Chooses the nodes for the mirrors of restored data. Prefers the nodes of the current mirrors if they have
+   * space, because they also have the volumes that fail over with this one. Other nodes are used only to
+   * reach `min_copies`. `takenBytes` has the space that other volumes will need, by node id.
    */
   async #chooseMirrors(
     register: Register,

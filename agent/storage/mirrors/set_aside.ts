@@ -6,9 +6,9 @@ import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 
 /**
- * Sets a copy aside by hard-linking its file into a new volume, which takes no extra space, and emits an
- * event. The caller then removes the copy. With `hasDiverged`, `check` reports the new volume until an
- * operator removes it.
+ * Preserves a volume copy that is about to be removed, by hard-linking its file into a new volume, which
+ * takes no extra space. Emits an event. With `hasDiverged` (the copy has writes that the volume lacks),
+ * `hypercore check` reports the new volume until an operator removes it.
  */
 export async function setAside(
   { files, store, directories, note }: MirrorContext,

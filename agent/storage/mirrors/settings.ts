@@ -41,13 +41,14 @@ export const DEFAULT_KEY = "volume-default/copies";
 /** Smallest cluster that still has a majority after the loss of one node. */
 const MIN_NODES = 3;
 /**
- * The most data that a deployment converts between stopping a replica and starting its successor. Larger
- * volumes are converted in advance.
+ * The largest volume that a deployment converts to a disk image between stopping a replica and starting its
+ * successor. Larger volumes are converted in advance.
  */
 export const SMALL_DATA = { bytes: 16 << 20, inodes: 1_000 };
 /**
- * How long an offer may spend measuring plain directories, in milliseconds. For larger directories, the free
- * space is checked only before their conversion.
+ * How long this node may spend measuring the size of plain directories when it is asked whether it can run a
+ * workload, in milliseconds. For directories that take longer, the free space is checked only before they are
+ * converted to disk images.
  */
 const OFFER_MS = 2_000;
 
@@ -154,12 +155,14 @@ export class SettingsManager {
           );
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
-          // A volume that was just seeded may still need its conversion, because another workload of the
-          // group may already have changed its settings.
+          // Whether the volume was just filled with initial data, and is still a plain directory. It must be
+          // converted to a disk image even if this start changes no settings, because another workload that
+          // shares it may already have changed them.
           const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
             (await store.get(name))?.workload === "";
-          // Defer the mirrors of a volume that is being seeded, because only its workloads determine the best
-          // nodes for them. `min_copies` cannot wait for the workloads, though.
+          // Do not create mirrors yet for a volume that is being filled with initial data. Mirrors belong on
+          // nodes that can run the volume's workloads, which do not exist yet. With a `min_copies` above 1,
+          // the mirrors are needed at once, though.
           const defersMirrors = filling !== undefined && request.minCopies < 2;
           if (defersMirrors) volume.defersMirrorsUntil = filling.signal;
           if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
@@ -174,8 +177,8 @@ export class SettingsManager {
         }, { signal });
       }
       for (const [name, minimum] of minimums) {
-        // Skip a volume that another workload of the group is creating. That workload sets the volume's
-        // minimum.
+        // Skip a new volume that this workload does not mount. Another workload is creating it, and will set
+        // its `min_copies`.
         if (!volumeNames(request.mounts).includes(name) && await this.#isNew(name)) continue;
         await this.#starts.run(name, () => this.#setMinimum(name, { ...minimum, signal }), { signal });
       }
@@ -183,10 +186,12 @@ export class SettingsManager {
   }
 
   /**
-   * Sets the number of copies, the minimum number of copies and the snapshots for a volume's group, and the
-   * size of the volume itself. A value that is zero or absent stays unchanged. Resolves with the names of the
-   * group's volumes once their copies are in sync. If the change is not possible, throws `precondition` and
-   * changes nothing.
+   * Changes the mirror settings of a volume. The number of copies, the minimum number of copies and snapshot
+   * support apply to all volumes that fail over with it. The size applies only to the volume itself. A value
+   * that is zero or absent stays unchanged.
+   *
+   * Resolves with the names of the affected volumes once their copies are in sync. If the change is not
+   * possible, throws `precondition` and changes nothing.
    */
   async set(
     name: string,
@@ -236,8 +241,9 @@ export class SettingsManager {
           ...before,
           wanted,
           snapshots,
-          // Record a workload's request for one copy, which is not stored for a plain volume. Otherwise the
-          // next start would treat it as a new request, and undo this change.
+          // If a workload asks for one copy, record that request now; a plain directory has no settings in
+          // which it was stored. Otherwise the workload's next start would treat it as a new request, and
+          // undo this change.
           requested: before.requested || (asksForOne ? 1 : 0),
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];
@@ -251,8 +257,8 @@ export class SettingsManager {
         await this.#setMinimum(each, { minCopies, requestedMin, signal });
       }
     };
-    // Lower minimums first, because a volume that is waiting for copies can be mounted only with the lower
-    // one. Raise them last, because that needs the copies.
+    // If `min_copies` decreases, set it first, because a volume that is waiting for copies can be mounted
+    // only with the lower value. If it increases, set it last, because the new copies must exist by then.
     await setMinimums(names.filter((each) => minCopies < minCopiesOf(groups.own(each))));
     if (minCopies === 0 || copies > 0 || sizeBytes > 0 || asked !== undefined) {
       await this.#apply(changes, async () => {
@@ -479,8 +485,8 @@ export class SettingsManager {
   }
 
   /**
-   * Adds a volume's size to the space that its `group` needs on this node and on each new mirror. Returns the
-   * reason if the totals do not fit.
+   * Returns why the nodes lack the space for a volume's new settings, or undefined if they have it. `group`
+   * accumulates the bytes that all volumes checked so far need on this node and on each new mirror.
    */
   async #blocker(
     name: string,

@@ -10,7 +10,7 @@ import type { Repairs } from "./repairs.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /**
- * Chooses the size of a volume that has no configured size. This is the driver of `core/growth.ts`.
+ * Chooses the size of a volume that has no configured size, by applying the rules in `core/growth.ts`.
  * `Conversions` performs the resize.
  */
 export class Sizing {
@@ -40,7 +40,8 @@ export class Sizing {
     const mount = this.#mount;
     const { value } = mount;
     if (!growsByItself(value) || level === undefined) return;
-    // Do not grow an unused single image, such as one that a restore has replaced.
+    // Do not grow a disk image that has no mirrors and that no workload uses, such as one that a restore has
+    // replaced.
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
     // Grow only while all copies are in sync. A missing copy's disk may be full, and growing would invalidate
     // its dirty bitmap.

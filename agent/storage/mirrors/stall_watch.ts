@@ -6,8 +6,8 @@ import type { MirrorContext } from "./context.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /**
- * A volume counts as stalled if its last acknowledged heartbeat is older than this many milliseconds. A dead
- * mirror is dropped sooner.
+ * A volume counts as stalled if its last acknowledged heartbeat write is older than this many milliseconds. A
+ * dead mirror is dropped sooner, so it does not cause this state.
  */
 export const STALLED_MS = 12_000;
 /** Matches the prefix of a volume's error message that only repeats that it accepts no writes. */
@@ -30,13 +30,13 @@ export class StallWatch implements Disposable {
   }
 
   /**
-   * Sets or clears the stall mark on the volume's workloads. `cause` is the volume's problem, if known. A
-   * healthy volume is measured only every few seconds.
+   * Marks the volume's workloads as stalled if the volume accepts no writes, and clears that mark otherwise.
+   * `cause` is the volume's problem, if known. A healthy volume is measured only every few seconds.
    */
   async look(cause = "a disk or a mirror does not respond"): Promise<void> {
     const isMarked = this.#marked.size > 0;
     if (!isMarked && performance.now() - (this.#wellMs ?? -Infinity) < STALLED_MS) return;
-    // After a forced unmount, the stall lasts until the next mount.
+    // After a forced unmount, keep the workloads marked as stalled until the volume is mounted again.
     if (isMarked && !this.#mount.isOpen && hasImage(this.#mount.value)) return;
     const waitedMs = await this.#measure();
     if (waitedMs < STALLED_MS) this.#clear();
@@ -48,7 +48,8 @@ export class StallWatch implements Disposable {
    * throws.
    */
   async interrupted(cause: string): Promise<void> {
-    // A mount that has failed may have no record of its heartbeats.
+    // Find out how long writes have been waiting. That can fail, because a broken mount may have no record of
+    // its heartbeat writes.
     const waitedMs = await Promise.try(() => this.#mount.copy.primary.unansweredMs()).catch(() => Infinity);
     this.#mark(cause, waitedMs < Infinity ? Math.max(0, waitedMs) : 0);
   }
@@ -76,7 +77,7 @@ export class StallWatch implements Disposable {
   #mark(cause: string, waitedMs: number): void {
     const reason = `volume "${this.#mount.name}" accepts no writes: ${cause.replace(PREAMBLE, "")}`;
     for (const workload of this.#running()) {
-      // Leave the mark alone if another of the workload's volumes stalled first.
+      // Do not overwrite the workload's stall state if another of its volumes stalled first.
       if (workload.stall !== undefined && !this.#marked.has(workload)) continue;
       this.#marked.add(workload);
       workload.setStall(

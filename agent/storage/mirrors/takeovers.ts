@@ -19,8 +19,9 @@ import { askMirrors, findReadierMirror } from "./primary_writes.ts";
 /** How often a queued takeover checks whether it may begin, in milliseconds. */
 const POLL_MS = 50;
 /**
- * How long this node leaves a takeover to another mirror that needs no comparison, in milliseconds. The wait
- * is limited, because that mirror's node may be unable to run the workload.
+ * How long this node leaves a volume's takeover to another mirror that can mount it at once, without
+ * comparing the copies, in milliseconds. The wait is limited, because that mirror's node may be unable to run
+ * the workload.
  */
 const DEFER_MS = 10_000;
 
@@ -39,8 +40,8 @@ export class Takeovers {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
   /**
-   * Until when volumes may be taken from a reachable node that a witness has blamed, by node id, in monotonic
-   * milliseconds.
+   * Until when this node may take over the volumes of a primary that is still reachable, but that a witness
+   * has found at fault for stalled writes. By node id, in monotonic milliseconds.
    */
   readonly #blamedUntilMs = new Map<string, number>();
   /**
@@ -55,9 +56,11 @@ export class Takeovers {
   }
 
   /**
-   * Takes over the volumes of a failed node's workload and of its group, either all or none. Throws
-   * `precondition` if that would lose writes, if their primary still serves them, or if one no longer exists.
-   * Throws `unavailable` without a majority. `signal` cancels only the wait in the takeover queue.
+   * Takes over the volumes of a failed node's workload, and of the workloads that share volumes with it,
+   * either all or none. `signal` cancels only the wait in the takeover queue.
+   *
+   * Throws `precondition` if that would lose writes, if their primary still serves them, or if one no longer
+   * exists. Throws `unavailable` without a majority.
    */
   async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">, signal?: AbortSignal): Promise<void> {
     const { groups, nodeId } = this.#context;
@@ -137,14 +140,17 @@ export class Takeovers {
   }
 
   /**
-   * Starts taking over the workloads of a primary that a witness has blamed, for the volumes of which this
-   * node has in-sync copies.
+   * Starts taking over the workloads of a primary that a witness has found at fault for stalled writes.
+   * Applies only to the volumes of which this node has in-sync copies.
    */
   relieve({ holder, witness }: { holder: string; witness: string }): void {
     this.#relieve(holder, (value) => witnessesOf(value).includes(witness));
   }
 
-  /** Starts taking over one workload and its group from a primary whose agent keeps restarting. */
+  /**
+   * Starts taking over one workload, with the workloads that share its volumes, from a primary whose agent
+   * keeps restarting.
+   */
   relieveOf(primary: string, request: VmSpawnRequest): void {
     const group = this.#context.groups.ofWorkload(requestedVolumes(request), request.replica);
     this.#relieve(primary, (value) => group.some(({ id }) => id === value.id));
@@ -183,8 +189,8 @@ export class Takeovers {
     const { nodes, groups } = this.#context;
     await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });
     const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
-    // If the old primary resumes the workloads after this check, its new mount changes the epoch, which makes
-    // the promotion fail.
+    // Confirm that the workloads are still stopped. If the old primary resumes them after this check, its new
+    // mount changes the epoch, which makes the promotion fail.
     await confirm?.();
     signal.throwIfAborted();
     await this.take(values, { isUnchanged: true });
@@ -226,14 +232,17 @@ export class Takeovers {
   }
 
   /**
-   * Returns the mirrored volumes of a workload and its group whose primary is another node, as far as this
-   * node knows.
+   * Returns the mirrored volumes whose primary is another node, among those of a workload and those that fail
+   * over with them. Uses this node's cached registers.
    */
   heldElsewhere(request: Pick<VmSpawnRequest, "mounts" | "replica">): Register[] {
     return this.#context.groups.heldElsewhere(requestedVolumes(request), request.replica);
   }
 
-  /** Returns whether the volumes of a move are disk images. Either all of its named volumes are, or none. */
+  /**
+   * Returns whether the volumes of a move are disk images. A move transfers either only disk images or only
+   * plain directories, not counting anonymous volumes.
+   */
   areMirrored(names: readonly string[]): boolean {
     return this.#context.groups.ofWorkload(names).some(hasImage);
   }

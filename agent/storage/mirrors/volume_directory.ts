@@ -23,20 +23,26 @@ export class VolumeDirectory {
   }
 
   /**
-   * Returns whether the directory is marked as mirrored. If so, only the register tells where the current
-   * data is.
+   * Returns whether the volume's directory has the marker file `mirrored`. If so, only the register tells
+   * whether the current data is in the disk image or in a plain directory.
    */
   async isMarkedAsMirrored(): Promise<boolean> {
     return (await this.#store.get(this.name))?.isMirrored === true;
   }
 
-  /** Returns whether the directory belongs to the copy `copyId` and holds plain files rather than a mount. */
+  /**
+   * Returns whether the volume's directory belongs to the copy `copyId`, and contains the volume's files
+   * directly rather than a mounted disk image.
+   */
   async isPlain(copyId: string): Promise<boolean> {
     const volume = await this.#store.get(this.name);
     return volume?.copy?.id === copyId && !volume.isMirrored;
   }
 
-  /** Marks the directory as mirrored, and moves its plain files from `data` to `plain`. */
+  /**
+   * Prepares the volume's directory for mounting a disk image: marks it as mirrored, and moves the volume's
+   * files from the subdirectory `data` to `plain`.
+   */
   async mark(): Promise<void> {
     await this.#store.mark(this.name, "mirrored", true);
     await Deno.rename(this.data, this.plain).catch(ignoreMissing);
@@ -44,8 +50,8 @@ export class VolumeDirectory {
   }
 
   /**
-   * Moves the plain files back to `data` and clears the mirrored mark, reversing {@linkcode mark}. Nothing
-   * may be mounted.
+   * Makes the volume a plain directory again: moves its files from the subdirectory `plain` back to `data`,
+   * and removes the `mirrored` marker. Reverses {@linkcode mark}. Nothing may be mounted.
    */
   async unmark(): Promise<void> {
     await Deno.rename(this.plain, this.data).catch(ignoreMissing);
@@ -53,7 +59,10 @@ export class VolumeDirectory {
     await this.#store.mark(this.name, "mirrored", false);
   }
 
-  /** Deletes the plain files, in the background. */
+  /**
+   * Deletes the subdirectory `plain`, which has the volume's files outside the disk image during a
+   * conversion. The deletion runs in the background.
+   */
   async dropPlain(): Promise<void> {
     const deleteData = await this.#store.hideDirectory(this.plain);
     deleteData().catch((error) =>
@@ -71,7 +80,10 @@ export class VolumeDirectory {
     }
   }
 
-  /** Returns whether the directory contains plain files. Valid only after {@linkcode dropMountPoint}. */
+  /**
+   * Returns whether the volume's directory contains files outside the disk image, as left by an interrupted
+   * conversion. Valid only after {@linkcode dropMountPoint}.
+   */
   async hasPlainFiles(): Promise<boolean> {
     return await exists(this.plain) || await exists(this.data);
   }

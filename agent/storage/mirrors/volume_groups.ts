@@ -42,9 +42,9 @@ export class VolumeGroups {
   }
 
   /**
-   * Returns the group of a volume: the registers of its volumes, and the spawn requests of their workloads
-   * with `workloadId` set. Jobs are left out, because they do not fail over. `key` stays the same while the
-   * group's volumes are being created.
+   * Returns the group of a volume (the volumes that fail over with it): their registers, and the spawn
+   * requests of their workloads with `workloadId` set. Jobs are left out, because they do not fail over.
+   * `key` identifies the group, and stays the same while its volumes are being created.
    */
   of(name: string): { key: string; volumes: Register[]; members: VmSpawnRequest[] } {
     const { manager, apps, records, nodeId } = this.#options;
@@ -58,7 +58,10 @@ export class VolumeGroups {
     return { key, members, volumes: names.flatMap((each) => held.find(({ name }) => name === each) ?? []) };
   }
 
-  /** Returns the mirrored volumes of a workload and its group whose primary is another node. */
+  /**
+   * Returns the mirrored volumes whose primary is another node, among those that a workload mounts and those
+   * that fail over with them.
+   */
   heldElsewhere(mounted: readonly string[], replica?: Replica): Register[] {
     return this.ofWorkload(mounted, replica).filter((value) =>
       hasImage(value) && value.copyId !== "" && this.own(value.name) === undefined
@@ -66,8 +69,8 @@ export class VolumeGroups {
   }
 
   /**
-   * Returns the registers of the existing volumes that a workload mounts, and of the other volumes of its
-   * group, on any node.
+   * Returns the registers of the existing volumes that a workload mounts, and of the volumes that fail over
+   * with them, on any node.
    */
   ofWorkload(
     mounted: readonly string[],

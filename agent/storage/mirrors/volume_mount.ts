@@ -47,8 +47,8 @@ import { askWitnesses } from "./witness.ts";
 /** Time without a response after which a mirror counts as failed, in milliseconds. */
 const STALL_MS = 2_500;
 /**
- * How long workloads wait for a comparison of all data if one copy alone could serve them, in milliseconds.
- * This is enough for a small volume.
+ * How long a mount waits for a full comparison with a mirror if the volume could be mounted without that
+ * mirror, in milliseconds. This is enough for a small volume.
  */
 const FULL_PASS_MS = 1_000;
 /**
@@ -61,8 +61,8 @@ const REMOUNT_MS = 3_000;
 /** Delay before retrying a mount that failed for lack of disk space, in milliseconds. */
 const NO_SPACE_MS = 30_000;
 /**
- * After a search for the faulty one among several mirrors, another stall within this many milliseconds is
- * blamed on all of them.
+ * When writes stall with several mirrors, the primary reconnects to all of them to find the faulty one. If
+ * writes stall again within this many milliseconds, it counts all of them as failed instead.
  */
 const REOPEN_MS = 15_000;
 
@@ -70,7 +70,8 @@ const REOPEN_MS = 15_000;
 export class CopiesMissingError extends RuntimeError {}
 
 /**
- * Mounts a volume on its primary, and changes its set of mirrors. This is the driver of `core/protocol.ts`.
+ * Mounts a volume on its primary, and changes its set of mirrors. It performs the effects that the procedures
+ * in `core/protocol.ts` yield.
  */
 export class VolumeMount {
   readonly name: string;
@@ -83,8 +84,8 @@ export class VolumeMount {
   /** Set while this node's copy is fetching a mirror's data before the mount. */
   fetching: Fetch | undefined;
   /**
-   * The kind of data path in use, set while the volume is mounted. If its reason concerns a mirror, it names
-   * that mirror's node.
+   * How writes are replicated to the mirrors, and why that method was chosen. Set while the volume is
+   * mounted. If the reason concerns a mirror, it names that mirror's node.
    */
   dataPath: DataPath | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
@@ -93,7 +94,10 @@ export class VolumeMount {
   readonly #turn = new Mutex();
   /** Set while the volume is mounted. The unmount aborts it. */
   #mounted: AbortController | undefined;
-  /** Whether a procedure failed halfway, so that writes may be blocked until another one completes. */
+  /**
+   * Whether a change of the mount or its mirrors failed halfway, so that writes may be blocked until another
+   * such change completes.
+   */
   #isUnfinished = false;
   /**
    * Whether this agent has seen the copy receive current data, which proves that no disk snapshot has rolled
@@ -106,9 +110,15 @@ export class VolumeMount {
    * retry.
    */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
-  /** The state of the witnesses' verdicts. Set while in-sync mirrors are not responding. */
+  /**
+   * The witnesses' verdicts so far on whether this node or its mirrors are at fault. Set while in-sync
+   * mirrors are not responding.
+   */
   #suspicion: StallVerdicts | undefined;
-  /** Earliest time of the next search for the faulty mirror, in monotonic milliseconds. */
+  /**
+   * Earliest time at which the primary may again reconnect to all mirrors to find the one that stalls writes,
+   * in monotonic milliseconds.
+   */
   #reopenAtMs = 0;
 
   /** `replace` performs the protocol's `replace` effect, which adds copies in place of the given ones. */
@@ -184,8 +194,8 @@ export class VolumeMount {
     if (this.isOpen) return;
     await this.#turn.runExclusive(async () => {
       if (this.isOpen || !isWanted()) return;
-      // A disk snapshot from before the conversion has brought the plain files back, so mark the directory as
-      // mirrored again.
+      // The machine was reverted to a disk snapshot from before the volume became a disk image, so the volume
+      // looks like a plain directory. Mark the directory as mirrored again.
       if (
         hasImage(this.value) && isPrimary(primary, this.value) && await directory.isPlain(primary.copyId)
       ) {
@@ -248,7 +258,8 @@ export class VolumeMount {
       const isMounted = this.isOpen ||
         (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();
-      // A sole copy's unmount is not recorded in the register, because its next mount continues this one.
+      // The unmount of a volume without mirrors is not recorded in the register. Its next mount reuses the
+      // identity of this one, and so needs no majority.
       if (isMounted) {
         await (isSoleCopy(this.value)
           ? this.#perform({ kind: "unmount" })
@@ -269,9 +280,9 @@ export class VolumeMount {
   }
 
   /**
-   * Checks the data path, and continues without the mirrors that have failed. Returns the state that it
-   * found, or undefined if the volume is not open. Throws if writes are still blocked, unless a witness has
-   * said that they should wait.
+   * Checks the replication of writes, and continues without the mirrors that have failed. Returns the state
+   * that it found, or undefined if the volume is not mounted. Throws if writes are still blocked, unless a
+   * witness has said that they should wait.
    */
   async dropFailedMirrors(): Promise<PrimaryState | undefined> {
     const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());
@@ -304,13 +315,14 @@ export class VolumeMount {
   }
 
   /**
-   * Removes a copy from the register, and immediately from the data path too. Otherwise writes would wait for
-   * its closed export.
+   * Removes a copy from the register, and immediately stops replicating writes to it. Otherwise writes would
+   * hang once the copy's node closes its NBD export.
    */
   async remove(id: string): Promise<void> {
     const update = removeCopy(this.primary, id);
     const inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
-    // Do not take the lock in this case, because a mount in progress calls this while holding it.
+    // If the volume is not mounted or the copy is not in sync, change only the register. Do not take the
+    // lock, because a mount in progress calls this while holding it.
     if (!this.isOpen || !inSync().includes(id)) return void await this.change(update);
     await this.#turn.runExclusive(async () => {
       await this.change(update);
@@ -337,8 +349,8 @@ export class VolumeMount {
    * next mount.
    */
   async grow(): Promise<boolean> {
-    // Check first that all mirrors respond. Growing gives each mirror a new export, and if only some get
-    // theirs, writes wait until the rest do or are dropped.
+    // Check first that all mirrors respond. Growing replaces each mirror's NBD export, and if that succeeds
+    // for only some mirrors, writes wait until it succeeds for the rest or they are dropped.
     const { nodes, signal } = this.#context;
     const asked = mirrorsInSync(this.value);
     if (asked.length > 1) await allDone(asked.map((each) => nodes.room(each, signal)));
@@ -380,8 +392,9 @@ export class VolumeMount {
   }
 
   /**
-   * Makes the data path agree with the register. Does not drop unresponsive mirrors if that needs a witness's
-   * verdict, but returns the pending change as `drop`.
+   * Makes writes go to exactly the mirrors that the register lists as in sync, and drops those that have
+   * failed. If dropping unresponsive mirrors needs a witness's verdict, returns the pending change as `drop`
+   * instead.
    */
   async #checkMirrors(): Promise<{ state?: PrimaryState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
@@ -389,8 +402,8 @@ export class VolumeMount {
     if (state.kind === "read-only") await this.#recordError();
     if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
     if (state.kind === "serving" && state.isGuess && performance.now() >= this.#reopenAtMs) {
-      // Reopen all exports to find the faulty mirror. A mirror whose disk hangs cannot replace its export, so
-      // only that one is dropped.
+      // Reopen the NBD exports of all mirrors to find the faulty one. A mirror whose disk hangs cannot reopen
+      // its export, so only that one is dropped.
       this.#reopenAtMs = performance.now() + REOPEN_MS;
       await this.#run(shrinkInSync(this.primary, state.peers));
       return { state };
@@ -403,8 +416,9 @@ export class VolumeMount {
       return { state, drop: { epoch: this.value.epoch, kept } };
     }
     const retriesAll = needsBackEnd && kept?.length === 0 && this.#needsVerdict;
-    // Retry all mirrors rather than drop the last ones. An unfinished procedure may have closed their
-    // exports, so their silence proves nothing.
+    // With `retriesAll`, reconnect to all mirrors instead of dropping the last ones. An earlier change that
+    // failed halfway may have closed their NBD exports, so their silence does not prove that they have
+    // failed.
     if (kept !== undefined || needsBackEnd) {
       await this.#run(shrinkInSync(this.primary, retriesAll ? state.peers : kept ?? state.peers));
     }
@@ -426,7 +440,8 @@ export class VolumeMount {
    */
   async #hasUnrecordedError(): Promise<boolean> {
     if (isErrorOnRecord(this.value) || !await this.copy.primary.hasErrors()) return false;
-    // Ignore the error flag after an interrupted fetch, because the superblock then comes from a mirror.
+    // Ignore the file system's error flag if copying a mirror's data to this node was interrupted, because
+    // the superblock then comes from that mirror.
     return !(await this.copy.mirror.inspect()).stamp?.isIncomplete;
   }
 
@@ -460,8 +475,9 @@ export class VolumeMount {
   }
 
   /**
-   * Returns the identity of a sole copy's last mount, which the register still has, so that the copy can be
-   * mounted again without a majority. Returns undefined if that is not possible.
+   * For a volume without mirrors, returns the identity of its last mount, which the register still has.
+   * Reusing that identity lets the volume be mounted again without a majority. Returns undefined if that is
+   * not possible.
    */
   async #continuedMount(): Promise<MountIdentity | undefined> {
     if (!isSoleCopy(this.value)) return undefined;
@@ -649,8 +665,8 @@ export class VolumeMount {
   async #perform(effect: Effect): Promise<Result | void> {
     switch (effect.kind) {
       case "change":
-        // Skip the register change for a mounted sole copy. It can only be replacing its back end, which
-        // concerns no other copy.
+        // Skip the register change for a mounted volume without mirrors. The only procedure that can be
+        // running replaces the local storage daemon, which concerns no other copy.
         if (this.isOpen && isSoleCopy(this.value)) return { value: this.value };
         return { value: await this.change(effect.update) };
       case "inspect-own":

@@ -49,14 +49,17 @@ export async function askWitnesses(
   return result;
 }
 
-/** Lets this node's mirrors take over from a faulty primary. Implemented by `Takeovers`. */
+/**
+ * Lets this node's mirrors take over from a primary that is at fault for stalled writes. Implemented by
+ * `Takeovers`.
+ */
 interface Successor {
   relieve(verdict: { holder: string; witness: string }): void;
 }
 
 /**
- * Judges for other nodes whether they or their mirrors are at fault when writes stall. This is the driver of
- * `core/verdict.ts`.
+ * Judges for other nodes whether they or their mirrors are at fault when writes stall. It takes the
+ * measurements, and applies the rules in `core/verdict.ts`.
  */
 export class Witness {
   readonly #context: MirrorContext;

@@ -11,7 +11,10 @@ import type { NodeSources } from "../../../runtime/volumes/node_sources.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 
-/** How often a running copy checks that it is not using up the disk's reserve, in milliseconds. */
+/**
+ * How often to check that copying a host directory into a volume is not using up the disk's reserved free
+ * space, in milliseconds.
+ */
 export const SPACE_CHECK_MS = 500;
 
 export interface DirectoryCopiesOptions {
@@ -28,7 +31,10 @@ type Step = "catchUp" | "finish";
  */
 export class DirectoryCopies {
   readonly #options: DirectoryCopiesOptions;
-  /** Functions that run the remaining steps of the copies whose first pass is done, by volume name. */
+  /**
+   * For each directory that has been copied into a volume once, a function that runs a further incremental
+   * pass or the final one. By volume name.
+   */
   readonly #prepared = new Map<string, (step: Step, signal: AbortSignal) => Promise<void>>();
 
   constructor(options: DirectoryCopiesOptions) {
@@ -36,8 +42,8 @@ export class DirectoryCopies {
   }
 
   /**
-   * Implements `NodeFolderService.Precopy`. Calls `onPrepared` after the first pass, and then keeps the copy
-   * open until `signal` aborts.
+   * Copies a host directory into a new volume; implements `NodeFolderService.Precopy`. Calls `onPrepared`
+   * after the first pass, and then stays ready for further passes until `signal` aborts.
    */
   async run(
     request: PrecopyRequest,
@@ -50,7 +56,8 @@ export class DirectoryCopies {
     signal.throwIfAborted();
     let steps: Promise<unknown> = Promise.resolve();
     this.#prepared.set(name, async (step, call) => {
-      // Allow no further pass after the final one, because workloads may then write to the volume.
+      // Allow no further copying of the directory after the final pass, because workloads may then write to
+      // the volume.
       if (step === "finish") this.#prepared.delete(name);
       using scope = new AbortScope([signal, call]);
       await (steps = steps.then(async () => {
@@ -64,7 +71,7 @@ export class DirectoryCopies {
     onPrepared();
     await once(signal, "abort");
     this.#prepared.delete(name);
-    // Wait for running steps. Their errors go to their own callers.
+    // Wait for the copy passes that are still running. Their errors go to their own callers.
     await Promise.allSettled([steps]);
   }
 

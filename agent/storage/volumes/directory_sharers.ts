@@ -31,15 +31,16 @@ export class DirectorySharers implements Disposable {
   readonly #options: DirectorySharersOptions;
   readonly #polling: Disposable;
   /**
-   * What each managed directory showed at the last check, by path: the device and inode of a directory, or
-   * {@linkcode AWAY}.
+   * The directory that was mounted at each managed path at the last check, by path: its device and inode, or
+   * {@linkcode AWAY} if the files were not on this node.
    */
   #shown = new Map<string, string>();
   readonly #interruptions = new Map<Workload, Promise<void>>();
 
   /**
-   * Must be called before this agent mounts any managed directory, because the watchdog may have unmounted
-   * one since the previous agent ran.
+   * Must be called before this agent mounts any managed directory. It has to see the state that the running
+   * workloads were left with, because the watchdog may have unmounted a directory since the previous agent
+   * ran.
    */
   constructor(options: DirectorySharersOptions) {
     this.#options = options;
@@ -54,8 +55,9 @@ export class DirectorySharers implements Disposable {
   }
 
   /**
-   * Interrupts the workloads that still use files which their path no longer shows, and resolves once they
-   * have stopped. Also called before a start, so that the new workload is not interrupted.
+   * Interrupts the workloads whose bind mounts still refer to files that a managed directory no longer shows,
+   * and resolves once they have stopped. Also called before a workload starts, so that an earlier change does
+   * not interrupt the new workload.
    */
   async refresh(): Promise<void> {
     const before = this.#shown;

@@ -42,8 +42,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Records that this node releases its copies of these volumes. It mounts them again only after it has
-   * itself started the next epoch.
+   * Records that this node releases its copies of these volumes for a move. It mounts them again only after
+   * it has aborted the move by starting a new epoch.
    */
   async release(names: readonly string[]): Promise<void> {
     const { store, copies } = this.#options;
@@ -74,9 +74,12 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Resolves a move whose sender `from` was declared lost. With `isKept`, the received copies become current,
-   * either all or none. The sender may have written more since, so this is reported like a restore. Copies
-   * that do not become current are set aside. Throws `unavailable` while the outcome is unknown. Idempotent.
+   * Resolves a move whose sender `from` was declared lost. Throws `unavailable` while the outcome is unknown.
+   * Idempotent.
+   *
+   * With `isKept`, the copies received from the sender become the volumes' current data, either all or none.
+   * The sender may have written more since it sent them, so this is reported like a restore. Copies that do
+   * not become current are set aside.
    */
   async acceptAbandoned(
     names: readonly string[],
@@ -105,7 +108,10 @@ export class Handover implements VolumeHandover {
     return volumes.flatMap((each) => each?.copy ? { id: each.copy.volumeId, atMs: each.createdAtMs } : []);
   }
 
-  /** Makes received copies unavailable to workloads; see {@linkcode IncomingVolumes.withdraw}. */
+  /**
+   * Makes the volume copies that a move has sent to this node unavailable to workloads; see {@linkcode
+   * IncomingVolumes.withdraw}.
+   */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void> {
     const { taken, copies } = this.#options;
     return copies.lockAll(names, async () => {
@@ -165,8 +171,8 @@ export class Handover implements VolumeHandover {
         );
         if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
       }
-      // Keep the copies even if another update won. They are then outdated, but are set aside because they
-      // may have the newest data.
+      // Keep the received copies even if a competing update of the registers has won. They then count as
+      // outdated, but are set aside instead of deleted, because they may have the newest data.
       for (const { name } of received) await taken.accept(name, from);
       for (const name of names) copies.settleSoon(name);
       const volumes = await Promise.all(names.map((name) => store.get(name)));

@@ -26,8 +26,8 @@ const PREFIX = "home/";
 const ASSIGNED_PREFIX = "app-home/";
 const FAILBACK_PREFIX = "failback/";
 /**
- * Key prefix of the records `moved-away/APP/GROUP`, each of which names the home node from which an operator
- * has moved that group.
+ * Key prefix of the records `moved-away/APP/GROUP`. Such a record says that an operator has moved a group of
+ * replicas off its home node, so that the group must not fail back. It names that home node.
  */
 const MOVED_PREFIX = "moved-away/";
 
@@ -51,8 +51,8 @@ export interface GroupOfHome {
 }
 
 /**
- * The managed directories that root has set up on this node. A new `askedAtMs` makes this node the home node,
- * unless root has made a later request on another node.
+ * The managed directories of an application that root has set up on this node. `askedAtMs` is the time of
+ * root's request. The node with the latest request becomes the application's home node.
  */
 export interface HomeNodeClaim {
   node: string;
@@ -154,8 +154,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the failback group that contains one of these volumes. Returns undefined if there is none, or if
-   * its home node is lost.
+   * Returns the group of replicas and volumes that fail back to a home node together, and that contains one
+   * of these volumes. Returns undefined if there is none, or if its home node is lost.
    */
   groupWith(names: readonly string[]): GroupOfHome | undefined {
     const hasOne = ({ volumes }: HomeGroup) => volumes.some((name) => names.includes(name));
@@ -179,8 +179,9 @@ export class HomeNodeRecords {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
       if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank };
-      // Outrank records with future times, so that a node whose clock was far ahead does not stay the home
-      // node forever.
+      // The claim with the highest rank, normally its time, determines the home node. Rank the new claim
+      // above any that are dated in the future, so that a node whose clock was far ahead does not stay the
+      // home node forever.
       const future = others.map(({ rank }) => rank + 1).filter((rank) => rank > Date.now());
       return { ...asked, rank: Math.max(claim.askedAtMs, ...future) };
     });
@@ -214,8 +215,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Deletes this node's failback records, and the marks of explicit moves, for applications that no longer
-   * have a home node.
+   * For applications that no longer have a home node, deletes this node's failback records, and the records
+   * that say that an operator has moved replicas off the home node.
    */
   async forgetGroups(homes: readonly Home[]): Promise<void> {
     const { nodeId, records } = this.#options;
@@ -228,12 +229,18 @@ export class HomeNodeRecords {
     }
   }
 
-  /** Returns whether an operator has moved a group off its home node since root last chose that home node. */
+  /**
+   * Returns whether an operator has moved a group of replicas off its home node since root last chose that
+   * home node.
+   */
   isMovedAway(moved: GroupOfHome): boolean {
     return this.#options.records.get(markKey(moved))?.value?.toHex() === markOf(moved.home).toHex();
   }
 
-  /** Sets or clears the mark that an operator has moved a group off its home node. */
+  /**
+   * Sets or clears the record that an operator has moved a group of replicas off its home node, which
+   * prevents its failback.
+   */
   async setMovedAway(moved: GroupOfHome, isMoved: boolean): Promise<void> {
     const { records } = this.#options;
     await (isMoved ? records.put(markKey(moved), markOf(moved.home)) : records.remove(markKey(moved)));
@@ -255,9 +262,9 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the failback groups of an application's home node. A new home node inherits the groups with
-   * managed directories from the former one, because the application's services may no longer say which
-   * volumes belong together.
+   * Returns the groups of replicas and volumes that fail back together to an application's home node. A new
+   * home node inherits the groups with managed directories from the former one, because the application's
+   * services may no longer say which volumes belong together.
    */
   #groupsOf(application: string, { nodeId, askedAtMs }: Pick<Home, "nodeId" | "askedAtMs">): HomeGroup[] {
     const { records } = this.#options;

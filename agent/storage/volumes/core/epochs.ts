@@ -13,8 +13,8 @@ import type { Register, Span, Update, Voter } from "./register.ts";
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
 /**
- * The fields of a register that record restores: the time of the restored data, and which backups belong to a
- * discarded timeline.
+ * The fields of a register that record restores: the time of the restored data, and which backups contain
+ * changes that a restore has rolled back.
  */
 export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs" | "keptSpans">;
 
@@ -22,8 +22,8 @@ export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replac
 export const NO_REWIND: Rewind = { restoredAtMs: 0, replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
 
 /**
- * Maximum number of `keptSpans` in a register. The backups in older spans then count as belonging to a
- * discarded timeline.
+ * Maximum number of `keptSpans` in a register: the time spans whose backups are ancestors of the current data
+ * despite later restores. Beyond this, the oldest spans are dropped, and their backups count as rolled back.
  */
 export const MAX_KEPT_SPANS = 8;
 
@@ -61,8 +61,8 @@ export function firstValue(
 
 /**
  * Returns the restore history after a volume is rolled back to its data from `atMs`. `untilMs` must be at
- * least the time of the volume's newest backup. A backup counts as discarded unless the history proves that
- * it is an ancestor of the restored data.
+ * least the time of the volume's newest backup. In the result, a backup counts as rolled back unless the
+ * history proves that it is an ancestor of the restored data.
  */
 export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilMs: number }): Rewind {
   const { replacedAfterMs, replacedUntilMs, keptSpans } = before;
@@ -70,8 +70,8 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
     return { ...next, replacedAfterMs: atMs, keptSpans: [] };
   }
-  // An operator is restoring a backup from a discarded timeline. Its only known ancestors are the backups
-  // from before the first restore.
+  // An operator is restoring a backup that an earlier restore had rolled back. Its only known ancestors are
+  // the backups from before the first restore.
   if (isReplaced(before, atMs)) {
     return { ...next, replacedAfterMs, keptSpans: [{ afterMs: atMs - 1, untilMs: atMs }] };
   }
@@ -82,8 +82,8 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
 }
 
 /**
- * Returns whether the backup from `atMs` belongs to a timeline that a restore has discarded. `node lost` uses
- * such a backup only if there is no other.
+ * Returns whether the backup from `atMs` contains changes that a restore has since rolled back. The command
+ * `node lost` uses such a backup only if there is no other.
  */
 export function isReplaced(
   { replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
@@ -181,9 +181,9 @@ function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pi
 }
 
 /**
- * Invalidates the primary's copy, for `node lost`. The volume has no current copy until a backup, or the copy
- * from an interrupted move, takes over. The `holder` field stays set, so that no empty volume can take the
- * name meanwhile.
+ * Invalidates the primary's copy, for the command `node lost`. The volume has no current copy until it is
+ * restored from a backup, or from the copy that an interrupted move has left. The `holder` field stays set,
+ * so that no empty volume can take the name meanwhile.
  */
 export function abandon(current: Register): Register | undefined {
   return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);
@@ -192,8 +192,8 @@ export function abandon(current: Register): Register | undefined {
 /** Records that the primary of an epoch has waited out the lease of its predecessor. */
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
-    // Accept later epochs of the same primary. Mounts and repairs of a mirrored volume start new epochs too,
-    // but only a takeover brings a new lease to wait for.
+    // Also accept a later epoch of the same primary. Mounts and repairs of a mirrored volume start new epochs
+    // too, but only a takeover by another node creates a new lease that must be waited out.
     const isContinued = hasImage(current) && current.holder === holder &&
       current.mirroring!.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&

@@ -6,9 +6,9 @@
  * new primary without an in-sync copy (`node lost`) waits longer than that after its takeover. The voters
  * need no timers, and clocks only need to run at about the same rate.
  *
- * A heartbeat also renews the lease. It is a write that all copies in the data path have acknowledged. Only
- * such a copy can take over, and it closes its export before it mounts. So none had mounted when the write
- * was sent.
+ * A heartbeat also renews the lease. It is a write that all in-sync mirrors have acknowledged. Only such a
+ * mirror can take over, and it stops accepting the old primary's writes before it mounts the volume. So the
+ * acknowledgement proves that no mirror had taken over when the write was sent.
  *
  * @module
  */
@@ -38,8 +38,8 @@ export function waitMsOf({ priorLeaseMs }: Pick<Register, "priorLeaseMs">): numb
 }
 
 /**
- * Returns when a lease ends that the register `value` has confirmed, if the primary asked at `askedMs` for a
- * duration of `leaseMs`.
+ * Returns the time at which a lease ends. The primary requested the lease at `askedMs` for a duration of
+ * `leaseMs`, and `value` is the register value that confirmed it.
  */
 export function leaseEndMs(
   value: Register,
@@ -81,8 +81,8 @@ export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): nu
 }
 
 /**
- * Returns a voter's response to a lease renewal: a version string ("stamp") for each leased register of
- * `primary` that has no pending change.
+ * Returns a voter's response when the node `primary` renews its leases. For each leased volume of that node,
+ * it has a string that identifies the register's current value. Registers with a pending change are left out.
  */
 export function confirmedStamps(votes: readonly Vote[], primary: string): string[] {
   return votes.filter(({ chosen, accepted }) =>
@@ -92,8 +92,8 @@ export function confirmedStamps(votes: readonly Vote[], primary: string): string
 }
 
 /**
- * Returns whether a majority of a register value's voters has confirmed it. `answers` has each voter's
- * stamps, by voter id.
+ * Returns whether a majority of a register's voters has confirmed that `value` is current. `answers` has the
+ * strings with which each voter has identified its current values, by voter id.
  */
 export function isConfirmed(value: Register, answers: ReadonlyMap<string, ReadonlySet<string>>): boolean {
   const stamp = stampOf(value);

@@ -33,7 +33,10 @@ export function copiesOf(register: Register | undefined): MirrorCopy[] {
   return register?.mirroring?.copies ?? [];
 }
 
-/** Returns the mirrors of the disk image that a restore is preparing. */
+/**
+ * Returns the mirrors that a running restore has created for the restored disk image. They are not yet copies
+ * of the volume.
+ */
 export function stagedOf(register: Register): MirrorCopy[] {
   return register.mirroring?.staged ?? [];
 }
@@ -51,8 +54,8 @@ export function wantsImage(
 }
 
 /**
- * Returns whether a volume is a disk image without mirrors, which it is only to support snapshots. It has a
- * second copy only during a move, and never fails over to that copy.
+ * Returns whether a volume is configured to have no mirrors, and is a disk image only to support snapshots.
+ * It has a second copy only during a move, and never fails over to that copy.
  */
 export function isSingleImage(register: Register | undefined): boolean {
   return hasImage(register) && register!.mirroring!.wanted === 1 && wantsImage(register!.mirroring);
@@ -192,9 +195,11 @@ export function copyAlarm(
 }
 
 /**
- * Returns a warning if a workload requests a number of copies that its volumes will not get. That happens if
- * `volume set` has changed the number since the same request was applied. The volume's node cannot
- * distinguish a repeated request from a restart, which must not undo `volume set`.
+ * Returns a warning if a workload requests a number of copies that its volumes will not get.
+ *
+ * That happens if `hypercore volume set` has changed the number, and the workload still requests what it
+ * requested before. An unchanged request is ignored, because it looks the same as a restart, which must not
+ * undo `volume set`.
  */
 export function overriddenCopies(
   volumes: readonly Register[],
@@ -241,8 +246,8 @@ export function mirrorWarnings(register: Register): string[] {
 }
 
 /**
- * Returns an alert if the volume `name` preserves a diverged mirror of another volume. The alert lasts until
- * the volume `name` is removed.
+ * Returns an alert if the volume `name` was created to preserve a mirror with writes that its own volume
+ * lacks. The alert lasts until the volume `name` is removed.
  */
 export function divergence(name: string): { text: string; remedy: string } | undefined {
   const origin = divergedFrom(name);

@@ -36,9 +36,15 @@ export interface Register {
   name: string;
   /** Time of the volume's creation, in milliseconds since 1970. */
   createdAtMs: number;
-  /** Number of forced reconfigurations, which replace lost voters without a majority. A later generation outranks all earlier values. */
+  /**
+   * Number of forced reconfigurations of this register, each of which replaced lost voters without a
+   * majority. A value with a higher generation outranks all values with a lower one.
+   */
   generation: number;
-  /** Random tie-breaker between generations that were forced concurrently; empty for the first generation. */
+  /**
+   * Random tie-breaker in case two nodes force a reconfiguration of the voters at the same time, and so
+   * arrive at the same `generation`. Empty for the first generation.
+   */
   founder: string;
   /** Increases by one with each change of the register. */
   version: number;
@@ -61,9 +67,9 @@ export interface Register {
    */
   restoredAtMs: number;
   /**
-   * Backups in the interval (`replacedAfterMs`, `replacedUntilMs`] belong to timelines that restores have
-   * discarded, except those in `keptSpans`. Both are in milliseconds since 1970, and zero if there was no
-   * restore.
+   * Start of the interval (`replacedAfterMs`, `replacedUntilMs`] whose backups contain changes that restores
+   * have rolled back, except for the backups in `keptSpans`. Both times are in milliseconds since 1970, and
+   * zero if there was no restore.
    */
   replacedAfterMs: number;
   replacedUntilMs: number;
@@ -124,8 +130,9 @@ export interface Mirroring {
   /** The size that the volume's file system should have, in bytes. */
   sizeBytes: number;
   /**
-   * The configured size in bytes, or `NO_LIMIT`. It is less than `sizeBytes` if the volume had already grown
-   * beyond it. Zero or absent for a plain directory.
+   * The configured size in bytes, or `NO_LIMIT` if none is configured. It is less than `sizeBytes` if the
+   * volume had already grown beyond it. If the volume is a plain directory rather than a disk image, this is
+   * zero or absent.
    */
   limitBytes?: number;
   /**
@@ -134,8 +141,8 @@ export interface Mirroring {
    */
   copies: MirrorCopy[];
   /**
-   * Mirrors of the disk image that a restore is preparing. They have no effect until that image replaces
-   * `copies`.
+   * Mirrors that a running restore has created for the restored disk image. They have no effect until the
+   * restore commits and they replace `copies`.
    */
   staged?: MirrorCopy[];
   /**
@@ -143,7 +150,10 @@ export interface Mirroring {
    * that were never acknowledged.
    */
   isClean: boolean;
-  /** Copies that were made before this epoch may have acknowledged writes that the volume lacks. */
+  /**
+   * The epoch of the latest forced takeover or restore. Copies that were made before this epoch may have
+   * acknowledged writes that the volume lacks.
+   */
   sinceEpoch: number;
   /**
    * Time of the latest comparison of the copies, in milliseconds since 1970. `differingBlocks` counts the
@@ -176,8 +186,8 @@ export interface Mirroring {
   /** The history of the volume's mounts. Absent before the first mount. */
   lineage?: Lineage;
   /**
-   * The nodes that could not start the group's workloads. Set on the first volume of a group, from when it is
-   * passed to another node until the workloads run.
+   * The nodes that took over this volume and then could not start its workloads. Kept until the workloads
+   * run. Among volumes that fail over together, only the first has this field.
    */
   failedStart?: FailedStart;
 }
@@ -185,8 +195,8 @@ export interface Mirroring {
 /** The nodes that were the primary of a volume and could not start one of its workloads. */
 export interface FailedStart {
   /**
-   * Key of the serving revision, or the id of a standalone workload. If this changes, all nodes may try
-   * again.
+   * Identifies what failed to start: the key of the application's serving revision, or the id of a standalone
+   * workload. If this changes, all nodes may try again.
    */
   revision: string;
   nodeIds: string[];
@@ -194,11 +204,16 @@ export interface FailedStart {
 
 /** The mounts that have led to the current data of a mirrored volume. */
 export interface Lineage {
-  /** The first epoch that the lineage covers. Nothing is known about the mounts of earlier epochs. */
+  /**
+   * The first epoch that the history of mounts covers. Nothing is known about the mounts of earlier epochs.
+   */
   sinceEpoch: number;
   /** Id of the latest mount. Empty after a clean unmount. */
   mountId: string;
-  /** For each past mount, the last stamp that is part of the current data, oldest first. */
+  /**
+   * For each past mount, the last version stamp (epoch and write counter) whose writes are part of the
+   * current data, oldest first.
+   */
   ends: Stamp[];
 }
 
@@ -245,7 +260,10 @@ export interface Vote {
   accepted?: { ballot: Ballot; value: Register };
 }
 
-/** A request to a voter: with `ballot` to promise, with `ballot` and `value` to accept, with neither to report its vote. */
+/**
+ * A Paxos request to a voter. With only `ballot`, it asks for a promise. With `ballot` and `value`, it asks
+ * the voter to accept the value. With neither, the voter only reports its vote.
+ */
 export interface VoteRequest {
   /**
    * A value that is known to be chosen. A voter that is behind adopts it, so a new voter needs no other
@@ -297,9 +315,9 @@ export function majorityOf({ voters }: Pick<Register, "voters">): number {
 }
 
 /**
- * Forces a reconfiguration to a single voter, without a vote. The result outranks whatever the former voters
- * choose, so this is safe only after an operator has declared them lost. A value that a transaction has
- * locked stays locked.
+ * Forces a reconfiguration of a register to a single voter, without a vote. The result outranks whatever the
+ * former voters choose, so this is safe only after an operator has declared them lost. If a transaction has
+ * locked the register, it stays locked.
  */
 export function nextGeneration(
   value: Register,
@@ -315,15 +333,21 @@ export function nextGeneration(
   };
 }
 
-/** Asks the driver to send a request to all voters of `request.base`, and to continue with their answers, one per voter. */
+/**
+ * Yielded by a Paxos operation to make its caller send a request to all voters of `request.base`. The caller
+ * resumes the operation with their answers, one per voter.
+ */
 export interface Poll {
   request: VoteRequest;
   /**
-   * Number of rounds that were lost to other proposers. The driver first waits for a random time that grows
-   * with this number.
+   * Number of Paxos rounds that were lost to other proposers. Before sending the request, the caller waits
+   * for a random time that grows with this number.
    */
   conflicts: number;
-  /** Reports whether the driver can continue without the remaining answers. */
+  /**
+   * Returns whether the votes received so far suffice, so that the caller need not wait for the remaining
+   * voters.
+   */
   isEnough(votes: readonly Vote[]): boolean;
 }
 

@@ -21,8 +21,8 @@ export interface DiskImage {
 }
 
 /**
- * A primary's consent to an in-place restore. Any later epoch voids it, so every mount, move and failover
- * does.
+ * A primary's consent to switch a volume to its restored data, in the prepare phase of an in-place restore.
+ * It is valid only for one epoch, so any mount, move or failover voids it.
  */
 export interface Offer {
   /** The register's value after the primary has stopped the workloads and unmounted the volume. */
@@ -40,8 +40,9 @@ export interface Offer {
 }
 
 /**
- * Replaces all copies of a volume with the restored ones, so that no former mirror can take over. Rejected if
- * the offer is void, or has fewer than `minCopies` copies.
+ * Commits an in-place restore: replaces all copies of a volume with the restored ones, so that no former
+ * mirror can take over. Rejected if the epoch has changed since the primary's offer, or if the offer has
+ * fewer than `minCopies` copies.
  */
 export function acceptOffer({ register: known, copyId, image, ...times }: Offer): Update {
   return (current) => {
@@ -61,7 +62,8 @@ export function acceptOffer({ register: known, copyId, image, ...times }: Offer)
 export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskImage): Register {
   const own = { id: value.copyId, nodeId: value.holder, nodeName: value.holderName };
   const before = value.mirroring ?? SINGLE_IMAGE;
-  // An image from another volume has that volume's epochs in its stamp, so continue with a higher epoch.
+  // An image that came from another volume still has that volume's epoch in its version stamp, so continue
+  // with a higher epoch.
   const epoch = Math.max(value.epoch, (stamp?.epoch ?? 0) + 1);
   const mirroring = {
     ...before,
@@ -79,7 +81,7 @@ export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskIm
     errorCount: 0,
   };
   if (mirrors.length > 0) delete mirroring.awaitsFirstMirror;
-  // Set `hasOldCopies` so that the record outlives the volume. A mirror that is down then still learns of the
-  // volume's removal.
+  // Set `hasOldCopies`, so that the volume's record is kept after the volume is removed. A mirror that is
+  // down at that time can then still learn of the removal.
   return { ...value, epoch, mirroring, hasOldCopies: true };
 }

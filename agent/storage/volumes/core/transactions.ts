@@ -17,8 +17,8 @@ export interface Change {
 }
 
 /**
- * A procedure that yields changes to different registers. The driver applies them concurrently, and passes
- * back the resulting values. Without a majority, the driver abandons the procedure.
+ * A generator that yields changes to different registers. Its caller applies them concurrently, and passes
+ * back the resulting values. Without a majority, the caller abandons the generator.
  */
 export type Changes<T> = Generator<Change[], T, Register[]>;
 
@@ -75,8 +75,9 @@ function* lockAll(
   changes: readonly Change[],
   step: Pick<Transaction, "id" | "volumes">,
 ): Changes<Register[] | TransactionOutcome> {
-  // Lock at most one version. If a retry after a lost response locked the register again, the node that had
-  // aborted the transaction would still unlock the other registers.
+  // Remember which version of each register was locked, and never lock a later one. After a lost response, a
+  // retry could otherwise lock a register again although another node has aborted the transaction, and is
+  // unlocking its other registers.
   const versions = new Map<string, number>();
   const locks = changes.map(({ id, update }): Change => ({
     id,
@@ -139,8 +140,8 @@ function* endStep(
     yield others.map((id) => ({ id, update: undo }));
     return;
   }
-  // Every volume gets the longest prior lease of the group, because until that lease ends, part of the group
-  // can still run on the old primary.
+  // Every volume of the transaction gets the longest of their former primaries' leases to wait for, because
+  // until that lease ends, some of their workloads can still run on the old primary.
   const { priorLeaseMs } = decision;
   const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
   yield others.map((id) => ({ id, update: complete }));
