@@ -37,7 +37,7 @@ const OWN_STATE_DIR = /^\/run\/hypercore($|[-/])/;
 export interface HostLeftover {
   /** Kind and name for the user, such as `address 192.168.127.1`. */
   name: string;
-  /** Removes the trace from the machine. Throws an Error with the reason. */
+  /** Removes this leftover from the machine. Throws an Error with the reason. */
   remove(): Promise<unknown>;
 }
 
@@ -57,7 +57,7 @@ export interface HostLeftoverOptions {
 
 /**
  * Returns whether any container in this containerd namespace still has processes. If so, the agent's firewall
- * rules and other traces must stay, because they isolate the container.
+ * rules and its other leftovers on the host must not be removed, because they isolate the container.
  */
 export async function hasContainers(containerdNamespace: string): Promise<boolean> {
   for (const parent of await parentCgroups(containerdNamespace)) {
@@ -95,7 +95,8 @@ export async function findHostLeftovers(options: HostLeftoverOptions): Promise<H
 }
 
 /**
- * Returns a trace for each of the floating addresses that a stopped agent has left assigned to this machine.
+ * Returns a {@linkcode HostLeftover} for each of the floating IP addresses that a stopped agent has left
+ * assigned to this machine.
  */
 export async function findFloatingLeftovers(addresses: readonly string[]): Promise<HostLeftover[]> {
   const leftovers: HostLeftover[] = [];
@@ -121,8 +122,8 @@ type NetworkLeftoverOptions = Pick<
  * containers must already be stopped.
  */
 export async function removeSubnet(options: NetworkLeftoverOptions): Promise<void> {
-  // Delete the links explicitly. A network namespace that is still in use would keep its link, and no
-  // firewall table would isolate it any more.
+  // Delete the containers' veth interfaces explicitly. If a process still uses a container's network
+  // namespace, the interface would otherwise remain after the firewall table that isolates it is gone.
   for (const { hostInterface } of await new NetworkRecords(`${options.dataDir}/network/records`).links()) {
     await mustRun(options.run ?? runCommand)("ip", "link", "delete", hostInterface).catch((error) => {
       if (!/Cannot find device|No such device/.test(String(error))) throw error;
@@ -164,8 +165,8 @@ async function findNetworkLeftovers(options: NetworkLeftoverOptions): Promise<Ho
   for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
     if (line.includes(` ${tableName(subnet)}_`)) {
       add(`nft ${line}`, async () => {
-        // Disable IPv6 forwarding before the table is deleted, or the machine would forward packets for
-        // anyone.
+        // Disable IPv6 forwarding before the agent's nftables table is deleted. Without the table's rules,
+        // the machine would forward packets for anyone.
         if (line.endsWith("_ipv6")) await new Ipv6Routing({ dataDir, run }).disable();
         await must("nft", "delete", line);
       });
@@ -174,7 +175,8 @@ async function findNetworkLeftovers(options: NetworkLeftoverOptions): Promise<Ho
   const table = ["table", "inet", tableName(subnet)];
   if (await succeeds("nft", "list", ...table)) {
     add(`nft ${table.join(" ")}`, async () => {
-      // Disable forwarding before the table is deleted, or the machine would forward packets for anyone.
+      // Disable IP forwarding before the agent's nftables table is deleted. Without the table's rules, the
+      // machine would forward packets for anyone.
       await new Routing({ dataDir, run, writeSysctl: options.writeSysctl ?? writeSysctl, log: silentLog })
         .disable();
       await must("nft", "delete", ...table);

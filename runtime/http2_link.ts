@@ -6,15 +6,15 @@ import { AbortScope } from "./lib/async.ts";
 /** Options for {@linkcode Http2Link}. Times are in milliseconds. */
 export interface Http2LinkOptions {
   /**
-   * Keepalive interval: the peer is pinged if nothing was received from it for this time. Applies during calls and before a new
-   * call. No pings by default.
+   * Keepalive interval: the peer is pinged if nothing was received from it for this time. This is checked
+   * while calls are in flight, and before a new call starts. If absent, no pings are sent.
    */
   pingIntervalMs?: number;
   /** Ping timeout, after which the connection is closed; 15 s by default. */
   pingTimeoutMs?: number;
   /**
-   * Grace period after a ping timeout. Calls to these paths wait `ms` longer before they fail, and continue
-   * if the peer answers the ping in that time.
+   * Gives selected calls more time after a ping has timed out. Calls whose HTTP path is in `paths` wait `ms`
+   * longer before they fail, and continue if the peer answers the ping in that time.
    */
   grace?: { paths: ReadonlySet<string>; ms: number };
   /** Idle timeout, after which a connection without calls is closed; none by default. */
@@ -167,8 +167,8 @@ export class Http2Link {
     this.#pingTimer = setTimeout(async () => {
       const isDue = performance.now() - this.#aliveMs >= pingIntervalMs;
       if (isDue) await (this.#verifying ??= this.#verify()).catch(() => {});
-      // Schedule from now after a ping. A closing connection rejects each ping at once, which would otherwise
-      // cause a busy loop.
+      // Schedule the next ping relative to now, not to the last received data. A closing connection rejects
+      // each ping at once, so the next ping would otherwise be due immediately, in a busy loop.
       if (this.#streams.size > 0 && !this.#session.destroyed) {
         this.#watch(isDue ? performance.now() : this.#aliveMs);
       }

@@ -12,9 +12,10 @@ import { FSYNC_SCRIPT } from "./perl_calls.ts";
 const TAR = "/bin/tar";
 const EXDEV = 18;
 /**
- * Shell code that precedes a script in the sandbox. It replaces `sync FILE` and `mv -fT FROM TO` with the
- * plain system calls, because the mv of uutils fails in a working directory outside the root. The Perl code
- * is piped in, because `perl -e` would need /dev/null.
+ * Shell code that is prepended to scripts that run in the file access sandbox. It redefines `sync FILE` and
+ * `mv -fT FROM TO` as plain system calls made through Perl. The `mv` of the Rust coreutils (uutils) would
+ * fail here, because the sandbox's working directory is outside its root directory. The Perl code is piped
+ * in, because `perl -e` needs /dev/null, which the sandbox lacks.
  */
 const PRELUDE = String.raw`PATH=/bin
 sync() { printf %s '${FSYNC_SCRIPT}' | perl - "$1"; }
@@ -84,8 +85,8 @@ export function hostRoot(
       });
       await untilAborted(tar.feed(archive), signal);
       checkTar(TAR, await tar.ended());
-      // Sync the whole file system instead of each file, because the container can change the tree
-      // concurrently.
+      // Sync the whole file system instead of each extracted file. Opening the files by path would be unsafe,
+      // because the container can change the tree concurrently.
       await syncFileSystem(directory.path, signal);
     },
     async run(path, { script, args, replaces, input, sizeBytes, signal }) {
@@ -145,8 +146,9 @@ const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid";
 interface Namespaces {
   user?: string;
   /**
-   * The container's mount namespace. The kernel protects only mount points in the caller's own namespace, so
-   * replacing a file from outside would remove the mount on it.
+   * The container's mount namespace. A program must enter it before replacing files: the kernel refuses to
+   * replace a mount point only if the mount is in the caller's own namespace. From outside, the replacement
+   * would succeed and remove the container's mount.
    */
   mount?: string;
 }

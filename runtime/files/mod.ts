@@ -72,8 +72,8 @@ export class ContainerFiles implements FileAccess {
     { signal }: { signal?: AbortSignal } = {},
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     using root = await this.#enter(id, path, { mayHaveEnded: true });
-    // Abort the read when the container exits. Otherwise the reader would prevent a clean unmount of the
-    // volume's disk image, which counts as a crash.
+    // Abort the read when the container exits. Otherwise the reading process would keep the volume's disk
+    // image from being unmounted cleanly, and the volume would later look as if its node had crashed.
     using running = root.runsOnImage ? this.#whileRunning(id, signal) : undefined;
     const { parent, name } = splitPath(path);
     // A slash at the end of a path follows a symbolic link to a directory.

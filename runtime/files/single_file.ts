@@ -20,12 +20,12 @@ const MAX_LINKS = 8;
 const CLEAN_UP_MS = 30_000;
 
 /**
- * Shell script that replaces the file $1 with stdin, which must have $3 bytes. $2 is the name of the
- * temporary file, and $4 the owner of a new file. The script works with the host's programs and with BusyBox,
- * and prints the reason for a failure as its last line.
+ * Shell script that atomically replaces the file $1 with stdin, which must have $3 bytes. $2 is the name of
+ * the temporary file, and $4 the owner if the file is new. The script works with the host's programs and with
+ * BusyBox, and prints the reason for a failure as its last line.
  *
- * The mode has five digits. With fewer, chmod would preserve the setgid bit of a directory that a workload
- * has briefly put at the path.
+ * The mode for chmod is written with five digits, which makes chmod clear the setgid bit of a directory too.
+ * That matters if a workload swaps the temporary file for a directory.
  */
 const REPLACE = /* sh */ `file=./$1 draft=./$2 size=$3 owner=$4 mode=00644
 refuse() { echo "$1" >&2; exit 1; }

@@ -43,7 +43,8 @@ export async function openStoppedRoot(
       using target = root.openInRoot(each.destination);
       await mount(pid, ["--rbind", source.path, target.path]);
     } catch (error) {
-      // Skip a mount whose mount point is missing, because it was in a tmpfs such as /dev.
+      // Skip a volume or host directory whose mount point does not exist in the stopped container. Such a
+      // mount point was inside a tmpfs, such as /dev, which vanished when the container stopped.
       if (!(error instanceof PathError && error.code === "not-found")) throw error;
     }
   }

@@ -61,8 +61,9 @@ export async function ingest(options: IngestOptions): Promise<{ digest: string; 
   if (digest === undefined) return await ingestUnknown(options);
   const result = await ingestKnown({ ...options, digest });
   if (!result.existed || await keepIfIntact(client, digest, signal)) return result;
-  // The blob is registered in containerd, but its file is damaged or missing. containerd accepts the data for
-  // a registered blob only if the write does not declare the digest.
+  // The blob is registered in containerd, but its file is damaged or missing. To replace the file, write the
+  // blob without declaring its digest. If the digest is declared, containerd rejects the write because the
+  // blob is already registered.
   const written = await ingestUnknown({
     ...options,
     digest: undefined,
@@ -353,7 +354,8 @@ async function abandon(client: ContainerdClient, ref: string, because: unknown):
     await client.content.abort({ ref });
   } catch (error) {
     if (isNotFound(error)) return;
-    // The original error is thrown instead, because it is more helpful. containerd deletes the ingest together with its lease.
+    // Ignore a failure to abort the ingest (the unfinished upload). The caller throws the error that caused
+    // the abort, which is more helpful, and containerd deletes the ingest together with its lease anyway.
     if (error instanceof RuntimeError && because instanceof Error) return;
     throw error;
   }

@@ -42,9 +42,9 @@ export async function syncBlobNames(client: ContainerdClient, signal?: AbortSign
 }
 
 /**
- * Removes unfinished downloads whose key file was lost in a power failure, because containerd can never find
- * them again. Running downloads are not affected, because containerd writes the key before it creates the
- * data file.
+ * Removes unfinished downloads from containerd's content store if a power failure has lost the `ref` file
+ * that names them. containerd can never find such a download again. Running downloads are not affected,
+ * because containerd writes the `ref` file before it creates the data file.
  */
 export async function removeNamelessIngests(client: ContainerdClient, signal?: AbortSignal): Promise<void> {
   const root = await visibleRoot(client, signal);

@@ -42,9 +42,10 @@ export interface LoadOptions {
   name?: string;
   signal?: AbortSignal;
   /**
-   * Set if the sender is untrusted, and must not gain access to other users' images by naming their digests.
-   * Maps blob digest to diff id for the layers that the sender already has access to. The archive must
-   * contain all other blobs, and an index is reduced to the manifest for this platform.
+   * Set if the sender of the archive is untrusted. Lists the layers that the sender already has access to, as
+   * a map from blob digest to diff id. Only these layers may be omitted from the archive, so that the sender
+   * cannot obtain other users' images by naming their digests. If this is set, an image index is reduced to
+   * the manifest for this node's platform.
    */
   knownLayers?: ReadonlyMap<string, string>;
   /**
@@ -131,7 +132,8 @@ class Load {
         for (const name of names[i]) await this.#register(top, { image: name, onName, knownLayers });
         registered.push(...names[i]);
       } catch (error) {
-        // If the archive has separate images for several platforms, the others are skipped.
+        // `not-found` means that this image is for another platform. Skip it, because an archive can have a
+        // separate image for each platform.
         if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
         failure ??= error;
       }
@@ -168,8 +170,8 @@ class Load {
     };
     const selected = await selectImage(top, { image, host, source });
     if (knownLayers !== undefined && selected.indexes.length > 0) {
-      // Register only the selected manifest instead of the index, because a node on another platform would
-      // follow index entries that were not checked.
+      // For an untrusted archive, register only this platform's manifest instead of the whole index. Only
+      // that manifest is checked here, and a node on another platform would use one of the unchecked ones.
       return await this.#register(selected.manifest, { image, onName, knownLayers });
     }
     const { parsed } = selected.manifest;

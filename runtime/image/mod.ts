@@ -56,8 +56,9 @@ export { StallGuard } from "./retry.ts";
 export type * from "./types.ts";
 
 /**
- * Timeout for resolving a tag at a registry, in milliseconds. The caller holds an application's lock
- * meanwhile, so this is shorter than the time for which other changes wait for that lock.
+ * Timeout for resolving a tag at a registry, in milliseconds. The caller holds an application's lock during
+ * the lookup. The timeout is shorter than the time that other changes wait for that lock, so that a slow
+ * registry does not make them fail.
  */
 const RESOLVE_MS = 8_000;
 
@@ -200,7 +201,8 @@ export class ImageStore implements AsyncDisposable {
     const check = (digest: string) => {
       return checkSignatures({ reference, digest }, rules, { client, registry, signal });
     };
-    // The signatures are checked before the download, and again if the tag has moved since.
+    // Check the signatures of the expected digest before the download. If the tag turns out to point at
+    // another digest after the download, that digest is checked too.
     const expected = options.digest ?? reference.digest ?? await this.#currentDigest(reference, signal);
     let labels = await check(expected);
     const image = await this.#ensure(reference, options);

@@ -8,7 +8,9 @@ export interface Platform {
   variant?: string;
 }
 
-/** Maps non-standard architecture names, which some builders use, to the names in the OCI specification. */
+/**
+ * Maps non-standard architecture names, which some image builders use, to the names in the OCI specification.
+ */
 const ARCHITECTURES: Readonly<Record<string, string>> = {
   "x86_64": "amd64",
   "x86-64": "amd64",

@@ -195,8 +195,9 @@ class Pull {
           isSparse: from.onlyMembers,
         },
       });
-    // Prefer the variant that other nodes already have. The index of a loaded image can list further variants
-    // that exist neither on a node nor in a registry.
+    // If the image's index came from another node, first select among the platform variants that other nodes
+    // have. The index of an image that was loaded from an archive can list variants that exist neither on a
+    // node nor in a registry.
     const onlyMembers = this.#source.isFromMembers(top.digest);
     const selected = await select({ onlyMembers }).catch((error) => {
       if (!onlyMembers || this.request.signal.aborted) throw error;

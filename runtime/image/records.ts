@@ -123,13 +123,14 @@ export async function registerImage(
   await syncBlobNames(client, signal);
   const top = image.indexes[0] ?? image.manifest;
   const target = { mediaType: top.mediaType, digest: top.digest, size: BigInt(top.bytes.length) };
-  // A loaded image ends up without an origin label, because containerd drops labels whose value is empty.
+  // Label a pulled image with its origin. An image that was loaded from an archive ends up without this
+  // label, because containerd drops labels whose value is empty.
   const record = { name: image.name, target, labels: { [ORIGIN_LABEL]: image.isPulled ? "pulled" : "" } };
   if (await createImage(client, record, signal)) return;
   const { image: previous } = await client.images.get({ name: image.name }, { signal });
   const { target: replaced, labels } = previous!;
   if (replaced!.digest === target.digest) {
-    if (image.isPulled) return; // an image that was loaded stays marked as loaded
+    if (image.isPulled) return; // the same image is already registered; if it came from an archive, a pull must not relabel it as pulled
   } else {
     const { registry, repository } = parseReference(image.name);
     const name = `${registry}/${repository}@${replaced!.digest}`;
@@ -178,11 +179,14 @@ export async function recordsOfVersion(
 
 /**
  * Label that marks the images which {@linkcode removeUnusedImages} may delete. The value is `pulled` for an
- * image from a registry, and `replaced` for an old version of a loaded image.
+ * image from a registry, and `replaced` for an old version of an image that was loaded from an archive.
  *
- * Loaded images and the images of other containerd clients have no such label, because they may not exist in
- * any registry. The latest build of a service can be deleted without the label. An earlier build, which a
- * recovery loads before the revision that needs it, gets the label when it is first used.
+ * Current loaded images and the images of other containerd clients have no such label, because they may not
+ * exist in any registry.
+ *
+ * Images that were built for a service are special. The latest build may be deleted even without the label.
+ * An earlier build gets the label only when it is first used, because a recovery loads it before the revision
+ * that needs it exists.
  */
 const ORIGIN_LABEL = "hypercore.engine/origin";
 /**
@@ -191,8 +195,8 @@ const ORIGIN_LABEL = "hypercore.engine/origin";
  */
 const USED_LABEL = "hypercore.engine/used";
 /**
- * Minimum time since an image was last used before it may be deleted, in milliseconds. By then, the workload
- * or revision that needs the image is known.
+ * Minimum time since an image was last used before it may be deleted, in milliseconds. This protects a newly
+ * pulled or loaded image until the workload or application revision that needs it has been recorded.
  */
 export const KEPT_IMAGE_MS = 120_000;
 
@@ -217,8 +221,9 @@ export async function touchImages(
   for (const image of (await client.images.list({}, { signal })).images) {
     const { name, target } = image;
     if (!(isDeletable(image) || isBuilt(name)) || !isUsed(stored(image))) continue;
-    // Set only one label, so that the origin label is not overwritten if a load has replaced the image
-    // meanwhile. An earlier build that has no origin label yet gets one.
+    // Update only a single label, so that the label with the image's origin is not overwritten if the image
+    // has been replaced meanwhile. An earlier build of a service that has no origin label yet gets that label
+    // now, which allows its deletion later.
     const [label, value] = isDeletable(image) ? [USED_LABEL, "1"] : [ORIGIN_LABEL, "replaced"];
     const request = {
       image: { name, target, labels: { [label]: value } },
@@ -245,8 +250,8 @@ export async function removeUnusedImages(
     // meanwhile.
     const isGarbage = await findGarbage();
     if (isGarbage === undefined) break;
-    // The absolute difference is used because a time of use far in the future comes from a clock that was
-    // wrong.
+    // Find the images that have not been used recently. Take the absolute value of the age: a time of use far
+    // in the future was recorded by a wrong clock, and must not protect the image.
     const unused = (await client.images.list({}, { signal })).images.filter(isDeletable).filter((image) =>
       Math.abs(nowMs() - usedAtMs(image)) > KEPT_IMAGE_MS && isGarbage(stored(image))
     );

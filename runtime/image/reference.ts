@@ -142,8 +142,8 @@ export function parseRegistry(text: string): string {
 }
 
 /**
- * Reports whether a reference names an image that exists only in the cluster: a build, or an image that
- * carries the files of a deployed path.
+ * Reports whether a reference names an image that exists only in the cluster and in no registry: an image
+ * that was built for a service, or one that packages local files which a Compose file mounts.
  */
 export function isBuilt(reference: string): boolean {
   return reference.startsWith(`${BUILT_REGISTRY}/`);

@@ -117,8 +117,9 @@ export class RegistryClient implements Disposable {
   }
 
   /**
-   * Fetches a manifest or index by tag or digest from the first endpoint that has it. `endpoint` is the
-   * endpoint that served the image's index; the mirrors before it are skipped.
+   * Fetches a manifest or index by tag or digest. Tries the registry's mirrors in order, and then the
+   * registry itself. If `endpoint` is set to the server that provided the image's index, the search starts
+   * there.
    */
   manifest(
     reference: Reference,
@@ -329,7 +330,8 @@ export class RegistryClient implements Disposable {
         token = undefined;
         continue;
       }
-      // The retry authenticates again, because a user may have logged in to get a higher rate limit.
+      // After "429 Too Many Requests", drop the cached token so that the retry authenticates again. A user
+      // may have logged in meanwhile to get a higher rate limit.
       if (status === 429) this.#tokens.delete(tokenKey);
       throw refusal(exchange.response, reference, path, token?.kind);
     }

@@ -90,8 +90,8 @@ class Save {
     }
     let hasManifest = false;
     for (const entry of depth < MAX_INDEX_DEPTH ? parseIndex(bytes, name) : []) {
-      // Skip attestations. They are unreferenced once an image is loaded, so garbage collection could delete
-      // them while they are read.
+      // Skip attestation manifests, which have the platform "unknown". containerd keeps no reference to them
+      // once an image is loaded, so garbage collection could delete them while they are read.
       if (entry.platform?.os === "unknown") continue;
       const inner = await this.#document(entry.digest);
       if (inner !== undefined && await this.#addTree(inner, depth + 1)) hasManifest = true;
