@@ -10,13 +10,15 @@ const INOTIFY = "fs.inotify.max_user_instances";
 const NEIGHBOURS = "net.ipv4.neigh.default.gc_thresh3";
 
 /**
- * Minimum values of kernel parameters for a node with the maximum number of containers.
+ * Minimum values of kernel parameters for a node with the maximum number of containers. The defaults are too
+ * low for these reasons:
  *
- * - The inotify instances of a user namespace also count for the user who created it, so all containers share
- *   root's 128.
- * - One table holds the neighbours of all network namespaces, 1,024 by default, and each link of a container
- *   takes two entries.
- * - All containers share the receive buffer of the name server, whose size is capped by `rmem_max`.
+ * - inotify instances in a user namespace also count against the user who created the namespace. All
+ *   containers therefore share root's default limit of 128.
+ * - The neighbour (ARP) table is shared by all network namespaces and has 1,024 entries by default. Each veth
+ *   pair of a container takes two entries.
+ * - The DNS queries of all containers share one receive buffer of the node's name server, whose size is
+ *   capped by `rmem_max`.
  */
 export const KERNEL_MINIMUMS: Readonly<Record<string, number>> = {
   [INOTIFY]: 16_384,
@@ -65,7 +67,8 @@ export async function enableListenerMigration(): Promise<void> {
  * containers on the machine.
  */
 export async function kernelLimitUses(containers: number, root = ""): Promise<KernelLimitUse[]> {
-  // The first column of each CPU's line is the size of the whole table.
+  // The statistics of the kernel's neighbour (ARP) table have one line per CPU. The first column of each line
+  // is the number of entries in the whole table, so one line is enough.
   const entries = /\n([\da-f]+) /.exec(await readIfExists(`${root}/proc/net/stat/arp_cache`) ?? "")?.[1] ??
     "0";
   // Estimate the inotify instances. With cgroups v2, containerd's shim uses one per container to watch for

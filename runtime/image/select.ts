@@ -40,9 +40,14 @@ export interface SelectedImage {
 }
 
 /**
- * Selects the image for the host's platform. Tries the entries of an index in this order: those for a suitable platform, those
- * without a platform, artifacts. Skips an entry that is absent or not an image, or whose configuration is for another platform. If all
- * entries fail, throws the first error. If the index has entries for other platforms only, throws `not-found` with these platforms.
+ * Selects the image for the host's platform from an image index.
+ *
+ * Tries the index entries for a suitable platform first, then the entries without a platform, then OCI
+ * artifacts. Skips an entry if its content is missing, if it is not an image, or if its configuration is for
+ * another platform.
+ *
+ * If all entries fail, throws the first error. If the index has entries only for other platforms, throws
+ * `not-found` and lists these platforms.
  */
 export async function selectImage(
   top: Document,

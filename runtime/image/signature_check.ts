@@ -36,9 +36,12 @@ export interface SignatureCheckOptions {
 }
 
 /**
- * Checks an image's signatures against each rule. Passes the result to the rule's `judge`, which throws to refuse the image.
- * Searches the cached signatures first, then the registry. Returns containerd labels that cache the valid signatures from the
- * registry. The caller must add these labels to the image's content.
+ * Checks an image's signatures against each signature rule. Looks at the signatures cached on this node
+ * first, then asks the registry. Passes the result to the rule's `judge` callback, which throws to refuse the
+ * image.
+ *
+ * Returns containerd labels that hold the valid signatures found in the registry. To cache these signatures,
+ * the caller must add the labels to the image's content.
  */
 export async function checkSignatures(
   image: SignedImage,
@@ -160,7 +163,10 @@ function decode(text: string): ImageSignature {
 
 /** Maximum number of manifests and blobs that are read to find an image's signatures. Further ones are ignored. */
 export const MAX_SIGNATURE_DOCUMENTS = 128;
-/** Maximum size of a signature's blob, in bytes. Larger blobs are skipped, because they are attestations. */
+/**
+ * Maximum size of a signature's blob, in bytes. Signatures are small, so a larger blob is taken to be an
+ * attestation, such as a scan result, and is skipped.
+ */
 export const MAX_SIGNATURE_BYTES = 65_536;
 
 const SIMPLE_SIGNING = "application/vnd.dev.cosign.simplesigning.v1+json";

@@ -95,7 +95,8 @@ export class ImageBench implements AsyncDisposable {
   /** Mounts the image's file system read-only and calls `look` with the mount point. */
   async withFiles<T>(image: UnpackedImage, look: (dir: string) => T | Promise<T>): Promise<T> {
     const key = `view-${crypto.randomUUID()}`;
-    // The label protects the view from the garbage collection that follows the removal of an image.
+    // Create a read-only view of the snapshot. Its label keeps containerd from deleting the view in the
+    // garbage collection that follows the removal of an image.
     const { mounts } = await this.client.snapshots.view({
       snapshotter: SNAPSHOTTER,
       key,

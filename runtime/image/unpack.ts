@@ -16,8 +16,8 @@ import { leaseSnapshot } from "./lease.ts";
 import type { Descriptor } from "./manifest.ts";
 
 /**
- * Label of a layer's snapshot that stores the fingerprint of the files right after unpacking. See {@linkcode
- * fingerprintOf}.
+ * Label of a layer's snapshot with a hash of the names, sizes and times of its files right after unpacking.
+ * It is used to detect later damage; see {@linkcode fingerprintOf}.
  */
 const FINGERPRINT_LABEL = "hypercore.engine/fingerprint";
 
@@ -122,8 +122,9 @@ async function unpackLocked(context: UnpackContext, layer: LayerToUnpack): Promi
 }
 
 /**
- * Repairs a committed snapshot if its files no longer match the fingerprint. The repair happens in place,
- * because a snapshot cannot be removed while containers or other layers are based on it.
+ * Repairs the snapshot of an unpacked layer if its files no longer match the hash that was recorded after
+ * unpacking. The repair happens in place, because a snapshot cannot be removed while containers or other
+ * layers are based on it.
  */
 async function repairIfDamaged(
   context: UnpackContext,
@@ -131,7 +132,7 @@ async function repairIfDamaged(
   fingerprint?: string,
 ): Promise<void> {
   const { client, snapshotter, signal } = context;
-  if (fingerprint === undefined) return; // no fingerprint: another containerd client unpacked this layer
+  if (fingerprint === undefined) return; // without a recorded hash of the files there is nothing to compare; another containerd client unpacked this layer
   const dir = await committedDirectory(context, layer.chainId);
   if (dir === undefined || await fingerprintOf(dir, signal) === fingerprint) return;
   await withFiles(context, layer, async (intact) => {

@@ -38,7 +38,10 @@ export class AttachSession implements ProcessSession {
   readonly #detach = new AbortController();
   readonly #ended = new AbortController();
   readonly #onAbort = () => this.#close();
-  /** Offset in the log at which the output of the container's next process begins. */
+  /**
+   * Offset in the log at which this session stops reading, because the output of the restarted container
+   * begins there. Infinity until the container restarts.
+   */
   #limit = Infinity;
 
   constructor(options: AttachSessionOptions) {
@@ -147,7 +150,8 @@ export class AttachedSessions {
 
   /**
    * Passes the exit code of a container's process to the attached sessions before the container restarts.
-   * Otherwise a session that is still reconnecting to containerd would wait for the next process to exit.
+   * Otherwise a session that is still reconnecting to containerd would miss this exit, and would wait for the
+   * restarted process to exit instead.
    */
   exited(id: string, code = LOST_EXIT_CODE): void {
     for (const session of this.#sessions.get(id) ?? []) session.exited(code);

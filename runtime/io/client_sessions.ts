@@ -88,8 +88,8 @@ export class ClientSessions implements Disposable {
   }
 
   /**
-   * Attaches a client to a container's session. Returns undefined if the session had a client before, or the container has no
-   * pipes.
+   * Attaches a client to the piped output of a container. Only one client can ever attach. Returns undefined
+   * if one has attached before, or if the container's output is not piped.
    */
   async take(id: string, options: AttachOptions): Promise<ClientSession | undefined> {
     return await this.#sessions.get(id)?.take(options);

@@ -23,7 +23,10 @@ const TRIM_MARGIN_BYTES = 32 << 10;
 
 interface KeptLog extends ContainerLog {
   removedMs: number;
-  /** Disk space in bytes of the log and of the side files with its base offset and timestamps. */
+  /**
+   * Disk space in bytes of the log and its two metadata files, which store the offset of the first untrimmed
+   * byte and the timestamps of the lines.
+   */
   bytes: number;
   /**
    * The open log, set on first use. All readers share this object, so that they notice when the log is
@@ -86,8 +89,9 @@ export class EndedLogs {
     return this.#locks.run(id, async () => {
       try {
         const earlier = this.#newest((log) => log.id === id);
-        // Keep the earlier log. An agent that restarts during a removal creates a new, empty log although the
-        // real log has already been retained.
+        // If the log is empty and a log of this container is already retained, keep the retained one. This
+        // happens if the agent restarts during a removal: the new agent creates an empty log although the
+        // real log has already been moved.
         if ((await Deno.stat(path)).size === 0 && earlier !== undefined) return;
         const log = { id, ...owner, removedMs: Math.max(Date.now(), (earlier?.removedMs ?? 0) + 1) };
         await moveLog(path, this.#path(log));

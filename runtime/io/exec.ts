@@ -23,14 +23,15 @@ const SIGKILL = 9;
 export const CHECK_PREFIX = "check-";
 
 /**
- * Prefix of the exec ids of processes, other than health checks, whose whole process group must be killed
- * with them. The prefix lets a restarted agent know that too.
+ * Prefix of the exec id of a process whose whole process group must be killed when the process is killed.
+ * Storing this in the id lets a restarted agent do the same. Health checks have a different prefix.
  */
 export const GROUP_PREFIX = "group-";
 
 /**
- * Name of the file that stores the {@linkcode shellKey} of a health check's shell, in the directory of the
- * shell's FIFOs. The file is written once the shell runs.
+ * Name of the file that identifies the long-lived shell that runs a container's health checks, by a hash of
+ * its arguments ({@linkcode shellKey}). The file is in the directory of the shell's FIFOs, and is written
+ * once the shell runs.
  */
 const SHELL_FILE = "shell";
 
@@ -64,8 +65,9 @@ export interface ExecContext {
   execId: string;
   relay?: ExecRelay;
   /**
-   * Lock that serializes exec starts per container. With concurrent starts, the shim of containerd 1.6 can block for about 15 s
-   * when other processes exit, and a guest's dropbear refuses more than five handshakes.
+   * Lock that serializes the starts of exec processes per container. Concurrent starts cause two problems.
+   * The shim of containerd 1.6 can block for about 15 s when other processes exit. And dropbear, the SSH
+   * server through which commands run in a virtual machine, refuses more than five concurrent handshakes.
    */
   starts: KeyedLock;
   /** Resolves `user[:group]` in a container to numeric ids. */
@@ -91,8 +93,8 @@ export async function startExec(
   await using undo = new AsyncDisposableStack();
   undo.defer(() => cleanUp(context));
   const spec = relay?.prepare(execId, { ...options, process: wanted }) ?? wanted;
-  // A detached process gets no directory, so that the next agent does not mistake it for a leftover and kill
-  // it.
+  // Create the directory for the process's FIFOs, unless the process is detached. A restarted agent kills
+  // every exec process that has such a directory, and a detached process must keep running.
   if (!options.isDetached) await makePrivateDirectory(directory);
   const fifo = (name: string) => {
     if (options.isDetached) return "";
@@ -133,11 +135,13 @@ export async function startExec(
   }
   if (tty && options.window) await process.resize(options.window);
   if (options.healthCheck === "shell") {
-    // A failure is harmless: without this file, the next agent replaces the shell instead of reusing it.
+    // Record a hash of the health check shell's arguments, so that the next agent can reuse the shell. A
+    // failure is harmless: without this file, the next agent starts a new shell.
     await Deno.writeTextFile(`${directory}/${SHELL_FILE}`, shellKey(options)).catch(() => {});
   }
   undo.move();
-  // The process group of a relay can always be killed, because it contains only the relay's own helpers.
+  // For an exec in a virtual machine, the process on the host is only a relay that forwards the streams. Its
+  // process group contains only the relay's own helpers, so always kill the whole group.
   const endsGroup = relay !== undefined || options.endsGroup === true;
   return openSession({ process, pid, tty, stdin, stdout, stderr, endsGroup }, context);
 }

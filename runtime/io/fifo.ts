@@ -48,8 +48,8 @@ export class FifoWriter implements Disposable {
   #pendingBytes = 0;
 
   /**
-   * Opens the FIFO for writing. With `reader: "present"`, throws `precondition` if the FIFO has no reader; with `"absent"`, a
-   * reader may open it later.
+   * Opens the FIFO for writing. With `reader: "present"`, throws `precondition` if the FIFO has no reader.
+   * With `reader: "absent"`, the FIFO needs no reader yet, and one may open it later.
    */
   constructor(path: string, options: { reader: "present" | "absent" }) {
     const fd = openFifo(path, options.reader === "present" ? "write" : "both");

@@ -73,7 +73,8 @@ export class LogFile {
     } catch (error) {
       throw errorFromIo(error, `open log "${this.path}"`);
     }
-    // Adds a time mark for lines that were written while the agent was not running.
+    // Record the log's current length and modification time, so that the lines that were written while the
+    // agent was not running get a timestamp.
     await this.mark();
     // Completes a trim that was interrupted after the base offset was stored, but before the hole was
     // punched.
@@ -89,7 +90,8 @@ export class LogFile {
   /** Returns the offset of the log's end and the time of the last write. */
   newest(): LogMark {
     try {
-      // An asynchronous stat takes ten times the CPU time, and the rotator calls this for each log.
+      // Use a synchronous stat. An asynchronous one takes ten times the CPU time, and log rotation calls this
+      // regularly for every log.
       const { size, mtime } = Deno.statSync(this.path);
       return { offset: size, atMs: mtime?.getTime() ?? 0 };
     } catch (error) {
@@ -97,14 +99,20 @@ export class LogFile {
     }
   }
 
-  /** Like {@linkcode newest}, but also stores the result as a time mark if the log has grown. */
+  /**
+   * Returns the offset of the log's end and the time of the last write, like {@linkcode newest}. If the log
+   * has grown, also stores this pair, from which the timestamps of the lines are derived.
+   */
   async mark(): Promise<LogMark> {
     const newest = this.newest();
     await this.#times.add(newest, this.#base).catch(() => {}); // on a full disk, the timestamps of lines just become less exact
     return newest;
   }
 
-  /** Returns the time marks of the log, sorted by offset. */
+  /**
+   * Returns the log's time marks, sorted by offset. Each mark says by what time the log had reached an
+   * offset.
+   */
   async marks(): Promise<LogMark[]> {
     const newest = await this.mark();
     const marks = await this.#times.read().catch(() => []);
@@ -135,7 +143,8 @@ export class LogFile {
     if (target !== undefined) {
       const cut = await this.#lineStart(target, size);
       await this.#storage.writeBase(cut);
-      // Readers check `base` after each read, so it must change before the data is freed.
+      // Advance `base`, the offset of the first kept byte, before the old data is freed. Readers check `base`
+      // after each read to find out whether they may have read zeros from the freed range.
       this.#base = cut;
     }
     if (this.#freed < this.#base) {
@@ -177,11 +186,15 @@ export class LogFile {
     return target;
   }
 
-  /** Recovers a lost base offset by searching for the end of the hole at the start of the file. */
+  /**
+   * Recovers the offset of the log's first kept byte if the file that stores it was lost. Searches for the
+   * end of the hole that trimming has punched at the start of the log.
+   */
   async #findBase(size: number): Promise<number> {
     using file = await Deno.open(this.path, { read: true });
-    // Skips the part that must be a hole: the kept data does not exceed the log's capacity, except for data appended since the last
-    // trim.
+    // Start the search near the end of the log. Trimming keeps at most the log's capacity, so everything
+    // earlier is taken to be part of the hole. Only data that was appended since the last trim can exceed the
+    // capacity.
     let position = Math.max(0, size - capacityOf(this.#limits));
     await file.seek(position, Deno.SeekMode.Start);
     const block = new Uint8Array(SCAN_BLOCK_BYTES);
@@ -312,7 +325,7 @@ export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log 
     await punchHole(probe, 0, 4096);
     return true;
   } catch (error) {
-    if (isDiskFull(error)) return true; // assume support: most file systems have it, and trimming frees space
+    if (isDiskFull(error)) return true; // If the disk is too full for the test, assume that holes are supported. Most file systems support them, and punching holes in logs frees space.
     log.error("log size limits are not enforced: the file system cannot punch holes in files", {
       logDir,
       error: String(error),
@@ -323,7 +336,10 @@ export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log 
   }
 }
 
-/** Maximum number of time marks of a log. Beyond it, marks are thinned out, which makes timestamps less exact. */
+/**
+ * Maximum number of time marks of a log. A mark is a pair of offset and time, from which the timestamps of
+ * lines are derived. Beyond the limit, marks are thinned out, which makes the timestamps less exact.
+ */
 export const MAX_LOG_MARKS = 65_536;
 
 /** Size of a mark in the file: offset and time as 64-bit floating point numbers. */
@@ -347,8 +363,9 @@ export class LogTimes {
   constructor(readonly path: string) {}
 
   /**
-   * Adds a mark if the log has grown since the last one. If there are already {@linkcode MAX_LOG_MARKS} marks, thins them out
-   * first. `base` is the log's base offset.
+   * Adds a time mark (a log offset with the time at which it was reached) if the log has grown since the last
+   * mark. If there are already {@linkcode MAX_LOG_MARKS} marks, thins them out first. `base` is the offset of
+   * the log's first untrimmed byte.
    */
   async add(mark: LogMark, base: number): Promise<void> {
     const { last, count } = this.#state ??= await this.#open();
@@ -389,7 +406,11 @@ export class LogTimes {
     return isIntact ? stateOf(marks) : await this.#write(marks);
   }
 
-  /** Removes the marks of trimmed lines. If more than half of {@linkcode MAX_LOG_MARKS} remain, also removes every second one. */
+  /**
+   * Reduces the number of time marks (pairs of log offset and time). Removes the marks of lines that have
+   * been trimmed from the log. If more than half of {@linkcode MAX_LOG_MARKS} remain, also removes every
+   * second mark.
+   */
   async #thin(base: number): Promise<void> {
     const kept = (await this.read()).filter(({ offset }) => offset > base);
     const marks = kept.length <= MAX_LOG_MARKS / 2 ? kept : kept.filter((_, index) => index % 2 === 1);
@@ -499,7 +520,7 @@ class FileChanges {
     try {
       this.#watcher = Deno.watchFs(this.#path, { recursive: false });
     } catch {
-      // If inotify is unavailable or the file does not exist, #next polls.
+      // inotify is unavailable or the file does not exist. Without a watcher, `#next` falls back to polling.
       this.#watcher = undefined;
       return;
     }
@@ -510,7 +531,7 @@ class FileChanges {
     try {
       for await (const _ of watcher) this.notify();
     } catch {
-      // After a failed watch, #next polls.
+      // The inotify watch has failed. Without a watcher, `#next` falls back to polling.
       if (this.#watcher === watcher) this.#watcher = undefined;
     }
   }

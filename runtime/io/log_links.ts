@@ -5,8 +5,8 @@ import { formatLogOwner } from "./log_owner.ts";
 
 /**
  * Maintains a directory with a symbolic link `NAME@ID.log` to each container's log. The link names tell log
- * collectors which workload a log belongs to. NAME is `APP+SERVICE.N` for a replica, and the id for a
- * workload without a name. See docs/guides/logs.md.
+ * collectors which workload a log belongs to. For a replica of a service, NAME is `APP+SERVICE.N`. For a
+ * standalone workload, NAME is its name, or its id if it has no name. See docs/guides/logs.md.
  */
 export class LogLinks {
   readonly #dir: string;

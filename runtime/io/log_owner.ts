@@ -1,4 +1,7 @@
-/** Label with the owner of a container's log, as {@linkcode formatLogOwner} returns it. It can be changed with `setLabels`. */
+/**
+ * Container label that names the replica or workload to which the container's log belongs, in the format of
+ * {@linkcode formatLogOwner}. It can be changed with `setLabels`.
+ */
 export const LOG_OWNER_LABEL = "hypercore.log-owner";
 
 /**

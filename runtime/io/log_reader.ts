@@ -251,8 +251,8 @@ class LineClock {
   }
 
   add(mark: LogMark): void {
-    // Drop the marks that are already used, so that memory stays bounded when a reader follows a log for
-    // days.
+    // Drop the time marks (pairs of log offset and time) of the lines that have already been read, so that
+    // memory stays bounded when a reader follows a log for days.
     this.#marks.splice(0, this.#next);
     this.#next = 0;
     this.#marks.push(mark);
@@ -264,7 +264,8 @@ class LineClock {
     for (let from = 0; from < data.length;) {
       const newline = data.indexOf(NEWLINE, from);
       const lineEnd = newline < 0 ? data.length : newline + 1;
-      // A line gets its time from the first mark at or after the end of the line.
+      // Find the first time mark (a log offset with the time at which it was reached) at or after the end of
+      // the line. The line gets the time of that mark.
       while (this.#next < this.#marks.length - 1 && this.#marks[this.#next].offset < start + lineEnd) {
         this.#next++;
       }

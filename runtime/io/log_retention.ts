@@ -68,8 +68,8 @@ export function planRetention<Log extends RetainedLog>(
 }
 
 /**
- * Yields each log that does not fit into its service's share of `limit`, together with the amount of that
- * share that remains for the log.
+ * Divides `limit` fairly among services, and yields each log that does not fit into its service's share. Each
+ * log is yielded together with the amount of the share that is left for it.
  */
 function* excess<Log extends RetainedLog>(
   logs: readonly Log[],

@@ -50,7 +50,10 @@ export interface ContainerIoOptions {
   logDir: string;
   /** Absolute path of the directory for the logs of removed containers. If absent, logs are removed with their containers. */
   endedLogDir?: string;
-  /** Absolute path of the directory for {@linkcode LogLinks}; none by default. */
+  /**
+   * Absolute path of the directory with symbolic links to the logs, for log collectors; see {@linkcode
+   * LogLinks}. If absent, no links are created.
+   */
   linkDir?: string;
   /** Absolute path of the directory for FIFOs, which are ephemeral. */
   stateDir: string;
@@ -153,8 +156,8 @@ export class ContainerIo implements AsyncDisposable {
   }
 
   /**
-   * Sets the owner of a container's open log from the container's labels, and updates the link for log
-   * collectors.
+   * Reads from a container's labels which replica or workload its log belongs to, records that, and updates
+   * the symbolic link for log collectors.
    */
   async nameLog(id: string, labels: Labels): Promise<void> {
     if (!this.#files.has(id)) return;
@@ -216,8 +219,8 @@ export class ContainerIo implements AsyncDisposable {
 
   /** Lists the logs of existing and removed containers; see `ContainerEngine.listLogs`. */
   listLogs(): ContainerLog[] {
-    // Skip removed files. `release` drops a file from the map only some time after the log has moved to the
-    // retained logs, so it would be listed twice.
+    // Skip the logs of containers that have just been removed. Such a log stays in `#files` for a short time
+    // after it has moved to the retained logs, and would otherwise be listed twice.
     const open = this.#files.entries().filter(([, file]) => !file.removed)
       .map(([id, { createdMs }]) => ({ id, createdMs, ...this.#owners.get(id) ?? NO_OWNER }));
     return [...open, ...this.#ended?.all ?? []];
@@ -285,8 +288,8 @@ export class ContainerIo implements AsyncDisposable {
   }
 
   /**
-   * Removes the container's FIFOs and log, and ends all reads that follow the log. With `keepLog`, the log remains available under the
-   * owner in `labels`. Idempotent.
+   * Removes the container's FIFOs and log, and ends all reads that follow the log. With `keepLog`, the log is
+   * retained instead, under the name of the replica or workload that `labels` identifies. Idempotent.
    */
   async release(
     id: string,

@@ -10,8 +10,9 @@ import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 /** Delay between retries of a failed containerd call, in milliseconds. */
 const RETRY_MS = 200;
 /**
- * Exponential backoff of {@linkcode TaskProcess.wait} while containerd is unreachable. The backoff matters
- * because every health check shell has a pending `wait`.
+ * Exponential backoff of {@linkcode TaskProcess.wait} while containerd is unreachable. Without it, the
+ * retries would add up to a noticeable load, because each container with a health check has a long-lived
+ * shell that is being waited for.
  */
 const WAIT_BACKOFF = { firstMs: RETRY_MS, maxMs: 2_000 };
 

@@ -1,6 +1,9 @@
 import { RuntimeError } from "./errors.ts";
 
-/** Maximum number of pending items in a {@linkcode Channel}. A reader that falls further behind is evicted. */
+/**
+ * Maximum number of pending items in a {@linkcode Channel}. A reader that falls further behind is
+ * disconnected with an error.
+ */
 export const MAX_CHANNEL_ITEMS = 8_192;
 
 /**
@@ -18,7 +21,7 @@ export class Channel<T> {
     this.#what = what;
   }
 
-  /** Adds an item. If the queue is full, evicts the reader and returns false. */
+  /** Adds an item. If the queue is full, ends the channel with an error for the reader, and returns false. */
   push(item: T): boolean {
     if (this.#end !== undefined) return true;
     if (this.#items.length >= MAX_CHANNEL_ITEMS) {
@@ -62,10 +65,13 @@ export class Channel<T> {
  */
 export const MAX_EVENT_READERS = 256;
 
-/** Delivers each event to all subscribed readers. Slow readers are evicted with an error instead of blocking others. */
+/**
+ * Delivers each event to all subscribed readers. A slow reader is disconnected with an error instead of
+ * blocking the others.
+ */
 export class EventFanout<T> {
   readonly #readers = new Set<Channel<T>>();
-  /** Number of readers that were evicted because they were too slow. */
+  /** Number of readers that were disconnected because they were too slow. */
   cutOff = 0;
 
   /** Number of current readers. */
