@@ -185,9 +185,10 @@ export class Purge {
     await registers.publish(volume.id);
   }
 
-  async #deleteSecrets({ secrets }: Inventory): Promise<void> {
-    for (const { name, otherUsers, possibleUsers } of secrets) {
-      if (otherUsers.length + possibleUsers.length === 0 && this.#request.secrets.includes(name)) {
+  async #deleteSecrets({ secrets, unrecordedApplications }: Inventory): Promise<void> {
+    if (unrecordedApplications.length > 0) return;
+    for (const { name, otherUsers } of secrets) {
+      if (otherUsers.length === 0 && this.#request.secrets.includes(name)) {
         await this.#options.secrets.remove(name);
       }
     }

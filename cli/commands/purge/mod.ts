@@ -160,6 +160,13 @@ async function confirm(found: Survey, command: PurgeCommand & { options: PurgeOp
       formatTable(["WHAT", "NODE", "SIZE"], rows)
     }`,
   );
+  const unrecorded = found.inventory.unrecordedApplications.join(", ");
+  if (unrecorded !== "" && found.plan.volumes.length > 0) {
+    await io.err(formatLines([
+      `Version 0.4.0 took these applications down without recording their volumes: ${unrecorded}. None of them was the last to mount a volume above. ` +
+      "If one of them still needs such a volume, deploy it before you purge, and the volume stays.",
+    ]));
+  }
   if (options.force) return true;
   await io.err(formatLines([...found.plan.postponed, ...found.plan.kept]));
   if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);

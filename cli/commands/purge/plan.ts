@@ -129,15 +129,14 @@ class Planner {
 
   addSecrets(): void {
     const { secrets, kept } = this.plan;
-    for (const { name, otherUsers, possibleUsers } of this.#inventory.secrets) {
+    const unrecorded = this.#inventory.unrecordedApplications.join(", ");
+    for (const { name, otherUsers } of this.#inventory.secrets) {
       if (otherUsers.length > 0) {
         kept.push(`The secret ${name} stays, because it is used by ${otherUsers.join(" and ")}.`);
-      } else if (possibleUsers.length > 0) {
+      } else if (unrecorded !== "") {
         kept.push(
           `The secret ${name} stays, because version 0.4.0 did not record which secrets these applications used before it took them down: ` +
-            `${
-              possibleUsers.join(", ")
-            }. If none of them needs the secret, delete it with "hypercore secret remove ${name}".`,
+            `${unrecorded}. If none of them needs the secret, delete it with "hypercore secret remove ${name}".`,
         );
       } else {
         secrets.push(name);

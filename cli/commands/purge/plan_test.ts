@@ -112,8 +112,12 @@ Deno.test("a volume stays if an application without a record of it was the last 
 });
 
 Deno.test("a secret stays if an application that version 0.4.0 took down may use it", () => {
-  const secrets = [{ name: "shop_password", possibleUsers: ["blog"] }];
-  const plan = planPurge("shop", { inventory: create(InventorySchema, { calledNode: N1, secrets }) });
+  const inventory = create(InventorySchema, {
+    calledNode: N1,
+    secrets: [{ name: "shop_password" }],
+    unrecordedApplications: ["blog"],
+  });
+  const plan = planPurge("shop", { inventory });
   assert.deepEqual(plan.secrets, []);
   assert.match(plan.kept.join(), /^The secret shop_password stays, .*: blog\. .*secret remove shop_password/);
 });

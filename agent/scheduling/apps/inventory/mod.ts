@@ -83,7 +83,6 @@ export class AppInventory {
         .filter(([name, { claims }]) => name !== application && claims?.externalVolumes.includes(each.name))
         .map(([name]) => name),
     }));
-    const possibleUsers = this.#downWithoutClaims().filter((name) => name !== application);
     return create(InventorySchema, {
       isDeployed: store.record(application) !== undefined,
       volumes: withUsers(volumes, { application, others, managedDirectories }),
@@ -93,13 +92,13 @@ export class AppInventory {
         .map(({ name }) => ({
           name,
           otherUsers: others.ofSecret(name, { except: application }),
-          possibleUsers,
         })),
       schedules: schedules.map(({ id, request }) => ({ id, name: request.name })),
       docker: this.#dockerRemains(application),
       convertedPaths: this.#convertedPaths(application),
       calledNode: this.#node(nodeId, nodeName),
       hasOffsiteTarget: backupRecords.hasOffsiteTarget,
+      unrecordedApplications: this.#downWithoutClaims().filter((name) => name !== application),
     });
   }
 

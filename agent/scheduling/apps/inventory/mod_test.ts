@@ -291,7 +291,7 @@ Deno.test("the applications that are down are found without reading all records 
 
 Deno.test("an application that version 0.4.0 took down may use any secret, until it is deployed again", () => {
   const records = new Records();
-  const possibleUsers = () => records.inventory.of("shop").secrets.flatMap((each) => each.possibleUsers);
+  const possibleUsers = () => records.inventory.of("shop").unrecordedApplications;
   records.secrets.push("shop_password");
   records.imageVersions.add("shop").add("blog");
   assert.deepEqual(possibleUsers(), ["blog"]);
