@@ -82,9 +82,9 @@ export class AppChanges {
       return {
         services,
         sources: create(MountSourcesSchema, { choices }),
-        // If the application has a home directory, only an admin's rollback restores the earlier Compose
-        // files. A less privileged token may have stored them, and `checkout` would write them to a new home
-        // node.
+        // If the application has a directory on its home node, only an admin's rollback restores the earlier
+        // Compose files. A less privileged token may have stored those files, and `hypercore checkout` would
+        // write them to the host of a new home node.
         project: isAdmin(options.client) || !this.#options.store.folders(name).home
           ? earlier.project
           : undefined,
@@ -164,8 +164,8 @@ export class AppChanges {
       const named = options.areDependencies ? [] : only.length > 0 ? only : chosen;
       const { dataImages } = this.#options;
       dataImages.requireNamed(name, { resumed: chosen.filter((each) => !named.includes(each)), action });
-      // If the user starts a service that a restore left stopped, its newer version runs on older data. So
-      // the service's completed dependencies, such as a database migration, may run again too.
+      // A restore leaves a service stopped if its image is newer than the restored data. If the user starts
+      // it anyway, its completed dependencies, such as a database migration, may run again too.
       const startsNewer = dataImages.leftStopped(name).some((service) => named.includes(service));
       const { running, isRerun } = activityOf(name, { ...this.#options, current, chosen });
       return {

@@ -38,8 +38,8 @@ export class AppCopies {
   }
 
   /**
-   * Returns the number of copies that a deployment without `--copies` inherits from the revision `before`, or
-   * else from the existing volumes. Returns 0 if there is nothing to inherit.
+   * Returns the number of volume copies that a deployment without `--copies` inherits from the revision
+   * `before`, or else from the existing volumes. Returns 0 if there is nothing to inherit.
    */
   remembered(before: AppRevision | undefined, { services, volumes }: Undeclared): number {
     const application = this.#application;
@@ -59,7 +59,8 @@ export class AppCopies {
   ): Service[] {
     const instances = this.#options.core.replicas(this.#application);
     const volumesOf = ({ replicaIds }: ServiceRelease) => {
-      // Unlike the template, the request of a replica that has started includes the volumes that its image declares.
+      // Use the spawn requests of the replicas that have started. Unlike the service's template, they include
+      // the volumes that the image declares.
       const requests = instances.filter(({ workload }) =>
         replicaIds.includes(workload.id) && STARTED.includes(workload.status)
       )
@@ -142,7 +143,8 @@ export class AppCopies {
       const registers = this.#registers(names.filter((name) => used.includes(name)));
       const due = registers.find((register) => {
         const { wanted, requested, requestedMin } = register.mirroring ?? PLAIN;
-        // The deployment may still fail, so no volume loses a copy yet.
+        // Do not reduce a volume's number of copies ahead of the rollout, because the deployment may still
+        // fail.
         if (copies > 0 && copies < wanted) return false;
         return (!hasImage(register) && (snapshots || (copies > 1 && copies !== requested))) ||
           (minCopies > minCopiesOf(register) && minCopies !== requestedMin);

@@ -46,9 +46,11 @@ export interface Reservation extends Disposable {
 }
 
 /**
- * How many earlier revisions each application keeps in each successive pass that frees space in the record
- * store. The first pass deletes only excess revisions, which a rejoining member has brought back. The last
- * pass also deletes the target of `rollback`, and runs only if a change would otherwise be rejected.
+ * To free space in the record store, old revisions are deleted in up to three passes. These are the numbers
+ * of earlier revisions that each application keeps in each pass.
+ *
+ * The first pass deletes only revisions beyond the normal limit, which a rejoining member has brought back.
+ * The last pass also deletes the target of `rollback`, and runs only if a change would otherwise be rejected.
  */
 const SPARED = [MAX_REVISIONS - 1, 1, 0];
 
@@ -59,7 +61,10 @@ interface Evicted {
 }
 
 interface Search {
-  /** Number of earlier revisions to keep per application in each pass; a prefix of {@linkcode SPARED}. */
+  /**
+   * Number of earlier revisions that each application keeps in each pass of the garbage collection; a prefix
+   * of {@linkcode SPARED}.
+   */
   passes: readonly number[];
   /** Application whose lock the caller holds. */
   locked?: string;
@@ -75,7 +80,10 @@ interface Search {
  */
 export class AppGarbage {
   readonly #options: AppGarbageOptions;
-  /** Keys of the contents that the changes in progress refer to. */
+  /**
+   * Record keys of the file contents that the changes in progress refer to. These records must not be
+   * garbage-collected.
+   */
   readonly #reserved = new Set<readonly string[]>();
   readonly #restoring = new KeyedLock();
   #searchedMs = -Infinity;
@@ -84,8 +92,8 @@ export class AppGarbage {
   constructor(options: AppGarbageOptions) {
     this.#options = options;
     options.store.watchRemovals((name, removed) => {
-      // Restore records one at a time and in order, because a file content counts as needed only after its
-      // revision has been restored.
+      // Restore wrongly deleted records one at a time and in order, because a file content counts as needed
+      // only after the revision that refers to it has been restored.
       this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
         options.log.error("cannot restore a deleted record that an application still needs", {
           key: removed.key,
@@ -144,8 +152,8 @@ export class AppGarbage {
     this.#reserved.add(contents);
     stack.defer(() => this.#reserved.delete(contents));
     check("applications");
-    // Only bytes can be freed now. A deleted record counts towards the record limit until a range tombstone
-    // replaces its tombstone.
+    // Deleting revisions now frees only bytes, not record slots. A deleted record leaves a tombstone, which
+    // counts towards the record limit until a range tombstone replaces it.
     const lack = quotaSpaceOf((quota) => {
       const { used, limit } = store.level(quota);
       const { bytes } = added[quota];
@@ -242,7 +250,8 @@ export class AppGarbage {
     const lock = await this.#options.locks.take(`app/${name}`, "the removal of old revisions");
     if (lock.kind === "held") return;
     try {
-      // Another node has just changed the application. The new revision may arrive here after the file contents that it refers to.
+      // Skip the cleanup if another node has just changed the application. Its file contents may arrive here
+      // before the revision that refers to them, and would look like garbage.
       if (lock.changedOn === undefined) await work();
     } finally {
       await lock.release();

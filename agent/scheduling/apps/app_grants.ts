@@ -23,8 +23,9 @@ export interface GrantsContext {
 }
 
 /**
- * Throws `precondition` if a service needs a cluster-wide grant that its application lacks, or that a member's
- * release does not support. `pending` lists grants that count as given; see `DeployRequest.pending_grants`.
+ * Throws `precondition` if a service needs a cluster-wide grant (a permission, such as for a host path) that
+ * its application lacks, or that a member's release does not support. `pending` lists grants that count as
+ * given; see `DeployRequest.pending_grants`.
  */
 export function checkGrants(
   template: VmSpawnRequest,

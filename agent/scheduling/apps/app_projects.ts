@@ -37,9 +37,12 @@ export function checkProject(project: Project | undefined, action: string): void
 }
 
 /**
- * Returns the Compose files to store after a deployment that leaves the services `orphans` in place. If an
- * additional Compose file is deployed on its own, the `stored` project is kept instead of `given`. In both
- * cases, `missing` in the result names the Compose files that are not included.
+ * Returns the Compose project to store after a deployment that leaves the services `orphans` in place
+ * although its files do not define them.
+ *
+ * Normally that is the project `given`. But if a new Compose file is deployed on its own with `-f`, the
+ * `stored` project is kept. Either way the result describes only some of the services, and its field
+ * `missing` names the Compose files that it lacks.
  */
 export function projectWithOrphans(
   given: Project,

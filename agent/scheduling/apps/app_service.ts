@@ -158,8 +158,8 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async getFolders({ application }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       const known = await changes.folders(application, optionsOf(context));
-      // Do not report an image update if a restore has brought back data that belongs to the image named in
-      // the Compose file.
+      // Normally an image that was updated outside the Compose file is reported to the client. Leave it out
+      // if a restore has since brought back data that belongs to the image named in the Compose file.
       const dataImages = options.dataImages.of(application);
       const updatedImages = known.folders!.updatedImages.filter(({ service, deployed }) =>
         !dataImages.some((image) => image.service === service && image.imageRef === deployed)
@@ -370,8 +370,9 @@ function limitRollback(
   { present, scope }: { present: readonly Service[]; scope: Scope },
 ): void {
   for (const { name, template } of restored) {
-    // Ignore two fields that the client did not choose: nodes or a build set the image digest, and the tie to
-    // the home node is recomputed for each revision.
+    // Clear two fields before the check, because the client did not choose them. The image digest is set by a
+    // node or a build, and `homeTie`, which binds the service to its home node, is recomputed for each
+    // revision.
     const request: VmSpawnRequest = { ...template!, imageDigest: "", homeTie: undefined };
     const kept = present.find((each) => each.name === name)?.template;
     limitRequest(request, {
@@ -381,8 +382,8 @@ function limitRollback(
       isNested: true,
       present: kept,
     });
-    // The scope's rules have added a runtime option (requiring KVM). A rollback restores the template
-    // unchanged, without that option, so it must be rejected.
+    // The rules for restricted tokens have just changed the request's runtime so that it requires KVM. A
+    // rollback would restore the stored template without that change, so reject it.
     if (request.runtime !== template!.runtime) {
       throw denied(
         "roll back service",

@@ -16,9 +16,9 @@ import type { VolumeCopies } from "./volume_copies.ts";
  */
 export const LEASE_MS = 25_000;
 /**
- * Duration of the longer lease that an agent takes before it stops, so that a restart or upgrade stops no
- * workload, in milliseconds. It matters only if a mirror fails meanwhile, because heartbeat writes otherwise
- * renew the lease. Workloads are killed when it ends.
+ * Duration of the longer volume lease that an agent takes before it stops, so that a restart or upgrade stops
+ * no workload, in milliseconds. If it expires, the workloads are killed. It matters only if a mirror fails
+ * while the agent is down, because heartbeat writes to the mirrors otherwise renew the lease.
  */
 const RESTART_LEASE_MS = 120_000;
 /**
@@ -53,8 +53,8 @@ interface Lease {
   /** Whether the register may say that the volume is leased. */
   isLeased: boolean;
   /**
-   * End of the lease that a majority has granted, on the fence's clock. Absent until this agent has renewed
-   * the lease.
+   * End of the lease that a majority has granted, in milliseconds on the clock of the fence (the watchdog
+   * that kills workloads whose lease has expired). Absent until this agent has renewed the lease.
    */
   endMs?: number;
   /** Whether workloads started by the previous agent may be running under this lease. */
@@ -76,9 +76,15 @@ export class Leases implements AsyncDisposable {
   /** Ids of the voters that did not respond to the last renewal. */
   readonly #silent = new Set<string>();
   readonly #interrupted = new Set<string>();
-  /** Deadlines that the previous agent has set, by workload id. */
+  /**
+   * The times at which the watchdog kills each workload unless its leases are renewed, as the previous agent
+   * set them. By workload id.
+   */
   #inherited: ReadonlyMap<string, number> = new Map();
-  /** The deadlines that this agent last gave to the fence. Absent until it has set any. */
+  /**
+   * The lease deadlines that this agent last gave to the fence (the watchdog that enforces them). Absent
+   * until it has set any.
+   */
   #deadlines: Deadlines | undefined;
   #running: Promise<unknown> | undefined;
 
@@ -101,15 +107,18 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Resolves once a workload may start with a volume: the volume needs no lease, or its lease is valid and
-   * enforced by the fence. Without a majority, a mirrored volume qualifies if it is still mounted and its
-   * heartbeats are acknowledged. Otherwise throws `unavailable`.
+   * Resolves once a workload may start with a volume: either the volume needs no lease, or its lease is valid
+   * and the watchdog (`fence`) enforces it.
+   *
+   * Without a majority, a mirrored volume may still be used if it is mounted and its mirrors acknowledge the
+   * heartbeat writes. Otherwise throws `unavailable`.
    */
   async require(volume: StoredVolume): Promise<void> {
     const { fence, leaseMs } = this.#options;
     await this.#joined.promise;
     const lease = this.#track(volume);
-    // Update the fence even without a lease, because the workload may still have a deadline for another copy.
+    // Update the watchdog's deadlines even if this volume needs no lease, because the workload may still have
+    // a deadline from another copy of the volume.
     if (lease === undefined) return await this.#setFence();
     const lasts = (endMs: number) => endMs - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
     const isValid = () => !lease.isLeased || lasts(lease.endMs ?? 0);
@@ -119,7 +128,8 @@ export class Leases implements AsyncDisposable {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
-    // The fence must also get a deadline for a lease that only heartbeats have renewed.
+    // If only heartbeat writes have renewed the lease, it has no end time from a majority. Set one in the
+    // past, so that the watchdog gets a deadline at all; heartbeats then extend it.
     if (lease.isLeased && !lease.isAdopted) lease.endMs ??= 0;
     await this.#setFence();
   }
@@ -144,7 +154,10 @@ export class Leases implements AsyncDisposable {
     );
   }
 
-  /** Extends a lease and the fence's deadline to cover a restart of the agent. Never throws. */
+  /**
+   * Extends a volume's lease, and the deadline at which the watchdog kills its workloads, to last through a
+   * restart of the agent. Never throws.
+   */
   async #extend(lease: Lease): Promise<void> {
     const { fence, log } = this.#options;
     for (let attempt = 1; attempt <= EXTEND_ATTEMPTS; attempt++) {
@@ -188,7 +201,7 @@ export class Leases implements AsyncDisposable {
         const isUsed = usedBy(users());
         for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
         await this.#trackNewlyMirrored();
-        // Set the fence before the first renewal, which may have to wait for voters.
+        // Give the watchdog its deadlines before the first lease renewal, which may have to wait for voters.
         if (this.#deadlines === undefined) await this.#setFence();
         const all = [...this.#leases.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
@@ -210,15 +223,18 @@ export class Leases implements AsyncDisposable {
     for (const name of users().flatMap((each) => each.mayFailOver && each.isRunning ? each.volumes : [])) {
       if (this.#leases.has(name) || !this.#copies.isMirrored(name)) continue;
       const volume = await store.get(name);
-      // Skip a volume that already has a lease. It has arrived with a move, and the workload's start tracks
-      // it.
+      // Skip a volume that is already marked as leased. Such a volume has arrived with a move, and its lease
+      // is picked up when its workload starts.
       if (volume?.copy && !volume.isLeased && this.#valueOf({ copy: volume.copy })?.leaseMs === 0) {
         this.#track(volume);
       }
     }
   }
 
-  /** Stops workloads shortly before the fence would kill them. */
+  /**
+   * Stops workloads gracefully shortly before their leases expire, at which point the watchdog would kill
+   * them.
+   */
   async #keepWatching(): Promise<void> {
     const { users, interrupt, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
@@ -242,7 +258,10 @@ export class Leases implements AsyncDisposable {
     }
   }
 
-  /** Returns the ids of the workloads that the fence kills within this time, unless their leases are renewed. */
+  /**
+   * Returns the ids of the workloads that the watchdog kills within this time, unless their leases are
+   * renewed.
+   */
   async #expiring(withinMs: number): Promise<Set<string>> {
     const ids = new Set<string>();
     // Read the clock first, so that a stall of the agent does not make a renewal look older than it is.
@@ -305,10 +324,12 @@ export class Leases implements AsyncDisposable {
         if (!isConfirmed(value, answers)) return true;
         this.#renewed(lease, value, { askedMs, leaseMs });
       });
-      // Update the renewed deadlines now, because the next round may wait for slow voters of other volumes.
+      // Pass the renewed leases to the watchdog now, because the next round of renewals may wait for slow
+      // voters of other volumes.
       if (open.length > 0) await this.#setFence();
     }
-    // These voters respond, but know a different register value. A full read resolves that.
+    // Find the leases whose voters respond, but have a different register value than this node. A full quorum
+    // read resolves that.
     const disputed = open.filter(({ value }) =>
       value.voters.filter(({ id }) => answers.has(id)).length >= majorityOf(value)
     );
@@ -354,7 +375,8 @@ export class Leases implements AsyncDisposable {
           await this.#renewOne(lease);
         }
         if (lease.endMs === undefined) return;
-        // Record the lease on disk and in the fence before any voter learns of it.
+        // Record the lease on disk and in the watchdog before any voter learns of it. Once the register shows
+        // a lease, other nodes may take over when it expires.
         lease.isLeased = true;
         await store.mark(name, "leased", true);
         await this.#setFence();
@@ -380,10 +402,14 @@ export class Leases implements AsyncDisposable {
     );
   }
 
-  /** Gives the fence the deadlines of each workload's leases. */
+  /**
+   * Tells the fence (the watchdog outside the agent) when to kill each workload unless its leases are
+   * renewed.
+   */
   #setFence(): Promise<void> {
     const { users, fence } = this.#options;
-    // The empty key cannot collide with the lock of a volume.
+    // Serialize these updates with the lock for the empty key. The other keys are volume names, which are
+    // never empty.
     return this.#lock.run("", async () => {
       const deadlines = new Map<string, Deadline[]>();
       for (const { id, volumes } of this.#leases.size > 0 ? users() : []) {
@@ -431,8 +457,7 @@ export class Leases implements AsyncDisposable {
 }
 
 /**
- * Returns a function that tests whether a volume belongs to one of these workloads, or to such a workload's
- * group.
+ * Returns a function that tests whether one of these workloads uses a volume, or fails over together with it.
  */
 function usedBy(users: readonly VolumeUser[]): (name: string) => boolean {
   const mounted = new Set(users.flatMap(({ volumes }) => volumes));

@@ -6,7 +6,10 @@ import type { StoredVolume } from "../../../runtime/volumes/mod.ts";
  * agent/storage/managed_directories/mod.ts.
  */
 export interface ManagedDirectoryVolumes {
-  /** Returns the managed directories that need a lease, each described as if it were a workload. */
+  /**
+   * Returns the managed directories whose volume needs a lease. Each is described as if it were a workload
+   * that uses the volume.
+   */
   users(): VolumeUser[];
   /**
    * Returns the paths of a volume's managed directories on this machine, whether or not the volume is mounted

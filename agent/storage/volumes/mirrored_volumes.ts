@@ -10,9 +10,12 @@ import type { VolumeContent } from "./volume_content.ts";
 /** The mirror settings that a workload requests for its volumes. */
 export interface MirrorRequest {
   mounts: readonly ContainerMount[];
-  /** The requested number of copies. Zero leaves it unchanged. */
+  /** The requested number of copies. If zero, the volume keeps its current number. */
   copies: number;
-  /** The number of copies that must have a write before it is acknowledged. Zero leaves it unchanged. */
+  /**
+   * The number of copies that must have a write before it is acknowledged. If zero, the volume keeps its
+   * current setting.
+   */
   minCopies: number;
   /**
    * Set if the volumes are new, and are being seeded with `dataBytes` of data before any workload uses them.
@@ -52,16 +55,16 @@ export interface ImageRestores {
   checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void>;
   /**
    * Copies a restored disk image to new mirrors, and returns the mirrors that are identical to it. When
-   * `kept` is disposed, they are deleted unless they have become the volume's current copies. Throws
-   * `precondition` if they are too few for `min_copies`.
+   * `kept` is disposed, they are deleted unless the restore has committed and made them the volume's copies.
+   * Throws `precondition` if they are too few for `min_copies`.
    */
   stageMirrors(
     dir: string,
     options: { name: string; kept: DisposableStack; signal: AbortSignal },
   ): Promise<MirrorCopy[]>;
   /**
-   * Returns the staged mirrors that respond and still have the restored image. Throws `precondition` if they
-   * are too few for `min_copies`.
+   * Returns the mirrors of a restored disk image that respond and still have the image. Throws `precondition`
+   * if they are too few for `min_copies`.
    */
   confirmMirrors(name: string, image: DiskImage): Promise<MirrorCopy[]>;
   /**
@@ -77,8 +80,8 @@ export interface ImageRestores {
    */
   adopt(dir: string, copy: VolumeCopy): Promise<void>;
   /**
-   * Moves a copy's file back into its volume's directory, because the copy is being replaced or set aside.
-   * Returns false if its data is missing.
+   * Moves the disk image of a volume copy from the shared directory of copies back into its volume's
+   * directory, because the copy is being replaced or set aside. Returns false if the image is missing.
    */
   retire(volume: StoredVolume): Promise<boolean>;
 }
@@ -103,9 +106,12 @@ export interface MirroredVolumes {
    */
   configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
   /**
-   * Applies the mirror settings of a future workload while the current workloads run, which restarts them
-   * once. Resolves when the requested `min_copies` is in force. Small volumes are left to {@linkcode
-   * configure}, which needs no additional restart.
+   * Applies the mirror settings of a workload that is yet to be deployed, while the volume's current
+   * workloads still run. The conversion to a disk image restarts them once. Resolves when the requested
+   * `min_copies` is in force.
+   *
+   * Skips small volumes. {@linkcode configure} converts them when the new workload starts, which needs no
+   * additional restart.
    */
   convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void>;
   /**

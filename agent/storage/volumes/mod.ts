@@ -69,7 +69,9 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
   records: RecordStore;
   network: PeerNetwork;
   hasBackups: (volumeId: string) => boolean;
-  /** Frees disk space. Called before a vote is written to a full disk. */
+  /**
+   * Frees disk space. Called before this node's Paxos vote on a volume's register is written to a full disk.
+   */
   makeSpace: () => Promise<void>;
   log: Log;
 }

@@ -14,7 +14,8 @@ export function nodeDirectories(options: DirectoryCopiesOptions): ServiceImpl<ty
     async *precopy(request, context) {
       requireRoot(context);
       const { promise: prepared, resolve: onPrepared } = Promise.withResolvers<void>();
-      // Run the copy outside this generator, which is not run to its end if the client dies.
+      // Copy the directory in a separate task rather than inside this generator. If the client dies, the
+      // generator is not run to its end, so it could not clean up.
       const run = async () => {
         using _watch = precopies.take(slotHolder(context));
         await copies.run(request, { onPrepared, signal: context.signal }).catch((error) => {

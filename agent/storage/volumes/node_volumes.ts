@@ -66,7 +66,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   readonly store: VolumeStore;
   readonly copies: VolumeCopies;
   readonly operations: VolumeOperations;
-  /** `sharers` and `readDirectories` are set once the node has loaded its records. */
+  /**
+   * Interrupts workloads whose bind mounts overlap a managed directory that has changed. This field and
+   * `readDirectories` are set once the node has loaded its records.
+   */
   sharers: DirectorySharers | undefined;
   readDirectories: ReadDirectories | undefined;
   readonly #leases: Leases;
@@ -84,7 +87,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       fence,
       leaseMs,
       users: () => [...users(), ...copies.managedDirectories?.users() ?? []],
-      // Do not interrupt a managed directory early. It needs no time to stop, so it is left to the fence.
+      // Before a lease expires, stop only real workloads. A managed directory needs no time to shut down, so
+      // the watchdog unmounts it at the expiry itself.
       interrupt: (id, how) =>
         id.startsWith(MANAGED_DIRECTORY_PREFIX) ? Promise.resolve() : interrupt(id, how),
       log,
@@ -117,8 +121,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Checks that this node can provide these mounts to a workload with this containment, without creating anything. Otherwise throws
-   * `precondition` with the reason.
+   * Checks that this node can provide these mounts to a workload, given the workload's isolation settings
+   * (`containment`). Creates nothing. Otherwise throws `precondition` with the reason.
    */
   async check(
     mounts: readonly ContainerMount[],
@@ -221,9 +225,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Resolves once a process may start with these mounts. This node must have the newest epoch of each volume
-   * in their group, and the lease if one is needed. Waits until the node has joined its cluster. Otherwise
-   * throws `unavailable` with the reason.
+   * Resolves once a process may start with these mounts. For each of their volumes, and each volume that
+   * fails over with them, this node must have the newest epoch, and the lease if one is needed. Waits until
+   * the node has joined its cluster. Otherwise throws `unavailable` with the reason.
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
     const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));
@@ -328,9 +332,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Throws `exhausted` or `precondition` unless this node can import these volumes, and other nodes can then
-   * mirror the ones with several `copies`. Converting to a mirrored volume needs twice the space, unless
-   * `isDirect` is set.
+   * Throws `exhausted` or `precondition` unless this node has space to import these volumes, and other nodes
+   * can then mirror the ones with several `copies`. A volume to be mirrored needs twice its size for the
+   * conversion to a disk image, unless its data is written directly into an image (`isDirect`).
    */
   async checkRoom(
     volumes: readonly { sizeBytes: number; copies: number; isDirect?: boolean }[],
@@ -367,7 +371,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     return [
       ...own.map((volume) => this.#listed(volume)),
       ...lost.map(({ id, name, createdAtMs }) => {
-        // After a failover, the data is in this node's copy before the volume has a directory here.
+        // Right after a failover, the volume has no directory on this node yet, but its data is not missing:
+        // it is in the disk image that was the mirror.
         const isImage = hasImage(copies.cluster.registers.records.get(id));
         const mirror = isImage ? copies.mirrors?.status(name) : undefined;
         return { id, name, createdAtMs, workload: "", target: "", ...mirror && { mirror } };
@@ -405,8 +410,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       // Mount the volume, because only a mount verifies that no mirror has newer data.
       await mirrors?.open(name);
     } catch (error) {
-      // An earlier call has already renamed the image. The primary then recreates the volume's directory
-      // without it, so only the removal is left.
+      // `not-found` can mean that an interrupted earlier call has already set the disk image aside under the
+      // name `renamed`. In that case, only the removal of the now empty volume is left to do.
       if (renamed === undefined || !(error instanceof RuntimeError) || error.code !== "not-found") {
         throw error;
       }
@@ -485,8 +490,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Removes a volume from the cluster, after `vacate` has dealt with its directory. Returns the result of
-   * `vacate`, or undefined if there was no directory.
+   * Removes a volume from the cluster's records, after the callback `vacate` has deleted or renamed its
+   * directory. Returns the result of `vacate`, or undefined if there was no directory.
    */
   async #freeName<T>(name: string, vacate: (volume: StoredVolume) => Promise<T>): Promise<T | undefined> {
     const { store, nodeId } = this.#options;
@@ -499,11 +504,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
       if (!isCurrent) throw noMajority(value);
       if (value.holder !== nodeId) throw refusal(name, "it no longer belongs to this node");
-      // Remove the data before changing the register. Otherwise a removal with an unknown outcome could take
-      // effect after the volume was used again.
+      // Remove the data before marking the volume as removed in its register. If that change timed out while
+      // the data still existed, workloads could use the volume again, and the removal could still take effect
+      // later.
       const volume = await store.get(name);
       const result = volume && await vacate(volume);
-      // Repairs of a mirrored volume also increase its epoch, which must not make the removal fail.
+      // For a mirrored volume, accept the register's current epoch as long as this node is still the primary.
+      // Repairs of its mirrors also increase the epoch, which must not make the removal fail.
       await registers.change(
         value,
         (current) =>
@@ -606,8 +613,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Returns this node's other volumes in the same group as these mounts. They need leases too, and a failed move may have left them
-   * released.
+   * Returns this node's other volumes that fail over together with the volumes in these mounts. They must be
+   * checked before a start too: they need leases, and a failed move may have left them marked as handed over.
    */
   async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
     const { store, users, nodeId } = this.#options;

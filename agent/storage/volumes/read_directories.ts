@@ -27,9 +27,11 @@ export interface ReadDirectoriesOptions {
 }
 
 /**
- * Keeps workloads off nodes on which a directory that they only read is missing or empty. The node with the
- * files may be down by then, so its name is stored in the record `read-folder/OWNER/HASH`. A directory that
- * is empty on all nodes has no record, and does not prevent a failover.
+ * Keeps a workload off nodes on which a host directory that it mounts read-only is missing or empty.
+ *
+ * A node that finds files in such a directory stores its name in the record `read-folder/OWNER/HASH`, so that
+ * the other nodes know of the files even if it is down. A directory that is empty on all nodes has no record,
+ * and does not prevent a failover.
  */
 export class ReadDirectories implements AsyncDisposable {
   readonly #options: ReadDirectoriesOptions;
@@ -50,8 +52,8 @@ export class ReadDirectories implements AsyncDisposable {
   }
 
   /**
-   * Throws `precondition` if this node lacks files that the workload has read on another node, unless the
-   * user has chosen the workload's node.
+   * Throws `precondition` if a host directory that the workload mounts read-only had files on another node,
+   * and is missing or empty on this one. Does not throw if the user has chosen the workload's node.
    */
   async require(request: VmSpawnRequest): Promise<void> {
     if (hasChosenNode(request)) return;
@@ -111,8 +113,8 @@ export class ReadDirectories implements AsyncDisposable {
     if (paths.length === 0 || request.replica?.isGlobal || request.onePerNode) return [];
     const filled = await manager.findSources(paths, owningApplication(request));
     return paths.map((path) => {
-      // Include the constraints in the key, because for services with different constraints the same path may
-      // be a different directory.
+      // Include the placement constraints in the key. Services with different constraints run on different
+      // nodes, where the same path may be an unrelated directory.
       const hash = createHash("sha256").update([path, ...request.constraints].join("\n")).digest("hex");
       const key = `${PREFIX}${ownerOf(request)}/${hash.slice(0, 32)}`;
       const value = records.get(key)?.value;

@@ -36,8 +36,8 @@ import { randomId, type VoteStore } from "./vote_store.ts";
 /** Timeout of a voter's response, in milliseconds. */
 const ANSWER_MS = 4_000;
 /**
- * Timeout of the calls with which a voter recovers its votes, in milliseconds. It is shorter, because a
- * proposer may be waiting for that voter.
+ * Timeout of the calls with which a restarted voter asks the other voters for votes that it may have lost, in
+ * milliseconds. It is half the normal timeout, because a proposer may be waiting for that voter's response.
  */
 const RECOVERY_MS = ANSWER_MS / 2;
 /** Maximum random delay of the next round, per round already lost to another proposer, in milliseconds. */
@@ -89,7 +89,10 @@ export class Registers {
     this.recovery = new VoteRecovery({ votes: options.votes, isAlive: options.isAlive, ask });
   }
 
-  /** Handles a request as a voter, after the recovery of its votes. Throws like {@linkcode VoteRecovery.recover}. */
+  /**
+   * Handles a Paxos request as a voter. First recovers from the other voters any votes that this node may
+   * have lost. Throws like {@linkcode VoteRecovery.recover}.
+   */
   async vote(request: VoteRequest): Promise<Vote> {
     await this.recovery.recover(request.base);
     return await this.votes.vote(request);
@@ -127,8 +130,8 @@ export class Registers {
   }
 
   /**
-   * Returns the version stamps of this node's leased volumes that a voter currently confirms, or undefined if
-   * the voter does not respond.
+   * Asks a voter to confirm this node's leases. Returns a string for each confirmed volume that identifies
+   * its register's current value, or undefined if the voter does not respond.
    */
   async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
     const { network, log } = this.#options;
@@ -203,9 +206,11 @@ export class Registers {
   }
 
   /**
-   * Changes a register like {@linkcode change}, but forces a new generation if no majority responds. Use this
-   * only for an operator's decision. A register that a transaction has locked then gets only the new voter
-   * and not the update, because the transaction must end in the same way for all its volumes.
+   * Changes a register like {@linkcode change}. If no majority responds, replaces the voters by force (a new
+   * generation) and applies the update anyway. Use this only for an operator's decision.
+   *
+   * If a transaction has locked the register, only the voters are replaced and the update is not applied,
+   * because the transaction must end in the same way for all its volumes.
    */
   async force(known: Register, update: Update): Promise<Register> {
     const { value, isCurrent } = await this.#changeIfPossible(known, update);
@@ -245,8 +250,9 @@ export class Registers {
   }
 
   /**
-   * Returns the value from which to force a new generation of a locked register, or undefined if the register
-   * still has a majority.
+   * For a register that a transaction has locked and whose voters are lost, returns the value to continue
+   * from. That is the transaction's result if another register proves that it has committed. Returns
+   * undefined if the register still has a majority.
    */
   async #withoutVoters(locked: Register): Promise<Register | undefined> {
     const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);
@@ -331,7 +337,7 @@ export class Registers {
       await Promise.race([settled, majority.promise]);
       if (isEnough(votes)) break;
       using scope = new AbortScope([], { timeoutMs: STRAGGLER_MS });
-      await untilAborted(settled, scope.signal).catch(() => {}); // the next round asks the slow voters again
+      await untilAborted(settled, scope.signal).catch(() => {}); // Ignore the timeout. The next Paxos round asks the slow voters again.
       if (isEnough(votes) || hasMajority()) break;
     }
     return [...votes];

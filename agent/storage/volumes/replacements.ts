@@ -33,8 +33,8 @@ interface ReplacedVolume {
   oldCopyId: string;
   copyId: string;
   /**
-   * An upper bound on the times of the replaced data's backups; see {@linkcode Offer.untilMs}. No backup is
-   * made during a restore.
+   * An upper bound on the times of the backups that were made of the data which the restore replaces; see
+   * {@linkcode Offer.untilMs}. It stays valid because no backup is made during a restore.
    */
   untilMs: number;
   /** The restored disk image. Absent for a plain directory. */
@@ -59,8 +59,8 @@ export class Replacements {
   }
 
   /**
-   * Returns the restores for which a previous agent has already made offers. Deletes the staged data of all
-   * other restores.
+   * Returns the restores that a previous agent had already offered to commit, and whose outcome must
+   * therefore be looked up. Deletes the restored data of all other unfinished restores.
    */
   async load(): Promise<Replacement[]> {
     const found = [];
@@ -134,8 +134,9 @@ export class Replacements {
   }
 
   /**
-   * Does the final preparations that need not wait for the workloads to stop: confirms the registers, flushes
-   * the volumes, and drops staged mirrors that have failed. Throws the errors of {@linkcode check}.
+   * Does the final preparations for a restore that need not wait for the workloads to stop: checks that the
+   * registers can be changed, flushes the volumes, and drops failed mirrors of the restored data. Throws the
+   * errors of {@linkcode check}.
    */
   async recheck({ volumes }: Replacement, signal: AbortSignal): Promise<void> {
     const images = this.#options.copies.mirrors?.images;
@@ -189,8 +190,8 @@ export class Replacements {
   }
 
   /**
-   * Accepts the offers of all primaries, or none. Throws `unavailable` without a majority, in which case the
-   * commit may still take effect.
+   * Commits a restore: switches all volumes to the restored data that their primaries have offered, or none.
+   * Throws `unavailable` without a majority, in which case the commit may still take effect.
    */
   async commit(offers: readonly Offer[]): Promise<void> {
     await this.#options.copies.cluster.registers.changeAll(
@@ -199,8 +200,8 @@ export class Replacements {
   }
 
   /**
-   * Finishes a restore. If the offers were accepted, puts the restored copies in place, sets the old data
-   * aside, and adds its new names to `keptAs` by volume name. Otherwise voids the offers. Throws
+   * Finishes a restore. If it was committed, puts the restored copies in place, sets the old data aside, and
+   * adds its new names to `keptAs` by volume name. Otherwise makes sure that it can no longer commit. Throws
    * `unavailable` without a majority of the voters, and must then be retried.
    */
   async finish(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
@@ -220,8 +221,8 @@ export class Replacements {
         keptAs[name] ??= "";
         if (old?.isMirrored && !await images!.retire(old)) await copies.discard(name);
         else if (old !== undefined) keptAs[name] = await copies.setAside(old, "was replaced");
-        // Reserve the set-aside image for now, because mounting it would compete with the start of the
-        // workloads.
+        // The old disk image now is a volume of its own. Reserve it so that it is not mounted yet, because
+        // that would compete with the start of the workloads.
         if (old?.isMirrored && keptAs[name] !== "") copies.reserved.set(keptAs[name], JUST_REPLACED);
         await images?.adopt(staged.path(name), restored.copy!);
         await Deno.rename(staged.path(name), store.path(name));
@@ -288,8 +289,9 @@ export class Replacements {
 }
 
 /**
- * Returns whether a restore was committed: the register names the restored copy, or has continued with one of
- * its mirrors. In the second case, only this node has the old image.
+ * Returns whether a restore was committed. That is the case if the register names the restored copy as the
+ * primary's. It is also the case if the register records the restore and no longer lists the old copy,
+ * because a mirror of the restored copy has taken over since.
  */
 function isAccepted({ copyId, oldCopyId, untilMs, image }: ReplacedVolume, value: Register): boolean {
   const hasOld = value.copyId === oldCopyId || copiesOf(value).some(({ id }) => id === oldCopyId);

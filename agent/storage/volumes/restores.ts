@@ -93,9 +93,11 @@ export class Restores {
   }
 
   /**
-   * Recreates the volumes of a lost cluster with their old ids. They get a new generation, which outranks the
-   * copies on any old machine that comes back. The names must be distinct. `whenCopied` is called when all
-   * data is on disk, before any volume exists. If it throws, nothing has changed.
+   * Recreates the volumes of a lost cluster with their old ids. The names must be distinct. Their registers
+   * get a higher generation number, so the copies on any old machine that comes back count as outdated.
+   *
+   * `whenCopied` is called when all data is on disk, before any volume exists. If it throws, nothing has
+   * changed.
    */
   async recover(
     [first, ...others]: readonly RecoveredVolume[],
@@ -121,8 +123,8 @@ export class Restores {
           first.onNoSpace(reasonOf(error));
           return await this.recover(others, whenCopied);
         }
-        // Recover the remaining volumes inside this one's creation, so that every directory stays a draft
-        // until all are complete.
+        // Recover the remaining volumes recursively, before this volume's temporary directory is renamed into
+        // place. That way no volume exists until the data of all is complete.
         const whenRestored = () => this.recover(others, whenCopied);
         const volume = { workload, target, name, copy, createdAtMs };
         image = await createCopy(volume, { store, copies, content, mirroring, whenRestored });
@@ -222,7 +224,8 @@ export class Restores {
     try {
       await copies.lockAll(names, work);
     } finally {
-      // Delete the copies that have not become current, as soon as that outcome is certain.
+      // Delete the restored copies that the registers do not name as current, as soon as that outcome is
+      // certain.
       for (const name of names) copies.settleSoon(name);
     }
     await Promise.all(names.map((name) => copies.require(name)));

@@ -15,7 +15,9 @@ import { VolumeRecords } from "./volume_records.ts";
 import { VoteStore } from "./vote_store.ts";
 import { Allowlist } from "../../../runtime/allowlist.ts";
 
-/** A fence that only stores its deadlines. Its clock is ahead by `skewMs`. */
+/**
+ * A fake of the watchdog that enforces leases. It only stores its deadlines. Its clock is ahead by `skewMs`.
+ */
 export class MemoryFence implements Fence {
   deadlines: ReadonlyMap<string, number> = new Map();
   skewMs = 0;

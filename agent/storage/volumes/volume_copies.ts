@@ -154,7 +154,7 @@ export class VolumeCopies implements AsyncDisposable {
     const volumes = await store.list();
     this.#member = { cluster, maintenance };
     this.#mirrored = undefined;
-    // Teach the vote store the registers of this node's volumes, because the store may be new.
+    // Copy the registers of this node's volumes into its store of Paxos votes, which may be new and empty.
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
       if (holder !== nodeId) this.#asked.delete(id);
@@ -212,9 +212,10 @@ export class VolumeCopies implements AsyncDisposable {
 
   /**
    * Resolves once this node is a volume's primary, and no former primary can still serve it. This needs a
-   * majority only if the copy was released for a move or has just taken over. Throws `unavailable` if the
-   * copy is outdated. Also throws if it is released and `takesBack` is not set, because taking it back aborts
-   * a move in progress.
+   * majority only if the copy was released for a move to another node, or has just taken over.
+   *
+   * Throws `unavailable` if the copy is outdated. A released copy can be used again only by aborting its
+   * move, so that throws too unless `takesBack` is set.
    */
   async require(
     name: string,
@@ -305,12 +306,14 @@ export class VolumeCopies implements AsyncDisposable {
     this.managedDirectories?.unmountLive(name);
     // Unmount before stopping the workloads, because a process that is waiting for a write cannot exit.
     if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
-    // Evict without holding the lock, because stopping a workload that has moved deletes its volumes.
+    // Evict the workloads without holding the volume's lock. Stopping a workload that has moved deletes its
+    // volumes, which needs that lock.
     await evict(name, `its volume "${name}" ${outdated.reason}`);
     await this.lock.run(name, async () => {
       const still = await this.#checkOutdated(name);
       if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
-      // The directory of a mirrored volume contains no data, so it is deleted instead of set aside.
+      // Delete the directory instead of setting it aside if it has nothing worth keeping. A mirrored volume's
+      // data is in a disk image that is stored elsewhere.
       if (still.volume.isProvisional || still.volume.isMirrored) await this.discard(name);
       else await this.setAside(still.volume, still.reason);
     }, options);
@@ -397,8 +400,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Makes a copy current and clears its "released" mark, or throws why it cannot be mounted. The caller must
-   * hold the lock for the volume's name.
+   * Makes this node's copy of a volume usable, or throws why it cannot be mounted. If the copy was released
+   * for a move to another node, takes it back. The caller must hold the lock for the volume's name.
    */
   async #reclaim(name: string, takesBack: boolean): Promise<void> {
     const { store } = this.#options;
@@ -447,9 +450,9 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Assigns an identity to a volume directory that has no known one. That happens if its metadata was
-   * damaged, its creation or renaming was interrupted, or an operator has put it there. If another volume has
-   * the same name, returns why the directory is outdated.
+   * Finds or creates the register for a volume directory that belongs to no known register. That happens if
+   * its metadata was damaged, its creation or renaming was interrupted, or an operator has put it there. If
+   * another volume has the same name, returns why the directory is outdated.
    */
   async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { store, nodeId } = this.#options;
@@ -459,7 +462,8 @@ export class VolumeCopies implements AsyncDisposable {
     const own = primaries.find((primary) => primary.nodeId === nodeId);
     if (own !== undefined && volume.copy === undefined) {
       const { copyId: id, generation, epoch } = records.get(own.id)!;
-      // Mark the copy as released, because it may have been released for a move before its metadata was lost.
+      // Before its metadata was lost, this copy may have been released for a move to another node. Mark it as
+      // released, so that it is mounted only after a majority has confirmed it.
       await store.mark(name, "released", true);
       return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
     }
@@ -565,8 +569,9 @@ class RegisterMaintenance {
   }
 
   /**
-   * Recovers this node's votes before they are needed, because by then the only other voter that has them may
-   * be gone. Never throws.
+   * Asks the other voters for any votes that this node may have lost, for example by a rollback to a disk
+   * snapshot. Does so before the votes are needed, because by then the only other voter that has them may be
+   * gone. Never throws.
    */
   async recoverVotes(signal: AbortSignal): Promise<void> {
     const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
@@ -602,8 +607,8 @@ class RegisterMaintenance {
       } else if (
         states.filter((state) => state !== "gone").length < majorityOf(value) && cluster.hasMajority
       ) {
-        // Force a new generation. No majority can ever form again, because an operator has revoked or
-        // reinstalled the voters' nodes.
+        // Replace the voters by force, without a majority. None can ever form again, because an operator has
+        // revoked or reinstalled the voters' nodes.
         value = await cluster.registers.force(value, update);
         if (value.joint !== undefined) return;
       } else return;

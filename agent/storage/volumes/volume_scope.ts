@@ -1,7 +1,8 @@
 /**
- * Limits what a token with a scope can do with volumes: list its own, and create them with files. `deploy`
- * needs that for a project's directories, and it is no more than the token's workloads can do. The token can
- * also renew anonymous volumes, as `down` does.
+ * Limits what a token that is restricted to some applications (its scope) can do with volumes. It can list
+ * the volumes of those applications, and create them with files. `deploy` needs that for a project's
+ * directories, and it is no more than the token's workloads can do. The token can also replace anonymous
+ * volumes with empty ones, as `down` does.
  *
  * @module
  */
@@ -12,8 +13,8 @@ import { all, denied, exampleName, type FieldRules, rules, type Scope } from "..
 export const VOLUME_FIELDS: FieldRules = [
   rules(volume.ListVolumesRequestSchema, {
     name: "free",
-    // Require an own volume's name for `sizes`, because otherwise every node would measure the volumes of
-    // others.
+    // A request for `sizes` must name a volume within the token's scope. Otherwise it would make every node
+    // measure the volumes of other applications.
     sizes: ({ sizes, name }, scope) => void (sizes && requireOwn(name, scope)),
   }),
   rules(volume.SetAsideVolumeRequestSchema, {
@@ -29,7 +30,10 @@ export const VOLUME_FIELDS: FieldRules = [
   rules(volume.ImportVolumeStartSchema, { name: ({ name }, scope) => requireOwn(name, scope), node: "free" }),
 ];
 
-/** Returns the volumes of a scope, without their paths on the nodes and without the names of other workloads. */
+/**
+ * Returns only the volumes of the applications in a token's scope, without their paths on the nodes and
+ * without the names of other workloads.
+ */
 export function ownVolumes(list: volume.ListVolumesResponse, scope: Scope): volume.ListVolumesResponse {
   const volumes = list.volumes.filter(({ name }) => scope.owns(name)).map((each) =>
     each.usedBy !== "" && scope.includes(each.usedBy)
@@ -39,7 +43,10 @@ export function ownVolumes(list: volume.ListVolumesResponse, scope: Scope): volu
   return { ...ownOperations(list, scope), volumes };
 }
 
-/** Returns a response with only the operations on the volumes of a scope, without the names of workloads. */
+/**
+ * Returns a response with only the operations on the volumes of the applications in a token's scope, without
+ * the names of workloads.
+ */
 export function ownOperations<List extends { operations: volume.VolumeOperation[] }>(
   list: List,
   scope: Scope,

@@ -212,8 +212,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       },
       signal: context.signal,
     });
-    // Do not show a mirror with a closed export as in sync. It may have rebooted before its primary dropped
-    // it, possibly from a disk snapshot.
+    // Do not show a mirror as in sync if it has no connection from its primary (its NBD export is closed).
+    // Its node may have rebooted, possibly from a disk snapshot, and the primary may not have dropped it yet.
     for (const { id, node, copies = [] } of response.volumes.filter(({ path }) => path !== "")) {
       for (const copy of copies) {
         if (copy.node !== node && closedOn.get(copy.node)?.includes(id)) copy.state = "catching up";
@@ -221,8 +221,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     }
     const answering = core.nodes().filter(({ id }) => answered.has(id));
     for (const primary of primaries()) {
-      // A node can take the volume over after it has responded, while this call is still waiting for the
-      // failed node.
+      // Detect a volume that has failed over during this call. Its new primary may have sent its list of
+      // volumes before the takeover, while this call was still waiting for the failed node.
       const hasMoved = (formerNodes.get(primary.id) ?? primary.nodeId) !== primary.nodeId;
       if (answered.has(primary.nodeId) && !hasMoved) continue;
       // During a move, another node may already have listed the volume.
@@ -302,8 +302,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
       const directory = options.coveredFolders().find(({ volume }) => volume === request.name);
-      // Protect a managed directory that has no home node, for example after a recovery. If it has one, the
-      // volume's primary does this check.
+      // Refuse to remove the volume of a managed directory that is not set up on any node, for example after
+      // a disaster recovery. If it is set up on a node, the volume's primary does this check.
       if (
         directory !== undefined && !request.lost &&
         volumeRecords.homes.ofVolumes([request.name]) === undefined

@@ -43,8 +43,9 @@ export class VoteRecovery {
   }
 
   /**
-   * Resolves once this node has learned from all reachable voters of a register. Throws `failed` if it cannot store the result, and
-   * `unavailable` if it does not know yet which voters are reachable.
+   * Resolves once this node has merged the votes of all reachable voters of a register into its own. Throws
+   * `failed` if it cannot store the result, and `unavailable` if it does not know yet which voters are
+   * reachable.
    */
   async recover(known: Register): Promise<void> {
     const { votes, isAlive, ask } = this.#options;
