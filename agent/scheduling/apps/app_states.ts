@@ -69,7 +69,8 @@ export class AppStates {
    */
   list(application: string, { hasUrls = true } = {}): AppState[] {
     const { store, core } = this.#options;
-    // Computed lazily, because it lists all nodes and only mirrored volumes need it.
+    // The reachability of the nodes. Computed lazily, because that lists all nodes and only mirrored volumes
+    // need it.
     let known: NodeReach | undefined;
     const reach: NodeReach = (nodeId) => (known ??= reachOf(core.nodes()))(nodeId);
     if (application === "") {
@@ -162,7 +163,7 @@ export class AppStates {
   }
 
   /**
-   * Returns the existing anonymous volumes that are nested in other mounts of a service, for
+   * Returns the names of a service's existing anonymous volumes that are mounted inside its bind mounts, for
    * `ServiceState.renewed_volumes`. A global service has such volumes on each of its nodes.
    */
   #renewedVolumes(application: string, release: ServiceRelease): string[] {
@@ -221,8 +222,8 @@ export function keptText(
   { store, core }: { store: AppStore; core: Pick<ClusterCore, "replicas"> },
 ): string {
   const rollout = store.rollout(application)?.value;
-  // Nothing is kept after a failed migration from Docker (`isWithheld`), because the whole application is
-  // removed.
+  // No service keeps its new version after a failed migration from Docker (`isWithheld`), because the whole
+  // application is removed.
   if (rollout?.phase !== "failed" || rollout.isWithheld || store.record(application)?.isRemoving) return "";
   const serving = store.revision(application, rollout.serving);
   const complete = lastComplete(rollout.serving, serving);

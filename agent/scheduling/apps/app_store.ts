@@ -98,7 +98,8 @@ export class AppStore
   readonly #revisions = new Map<StoredRecord, AppRevision | undefined>();
   readonly #summaries = new WeakMap<StoredRecord, RevisionSummary>();
   /**
-   * Cache of each application's service groups. An entry is dropped when a record of the application changes.
+   * Cache of each application's groups of services that share volumes. An entry is dropped when a record of
+   * the application changes.
    */
   readonly #groups = new Map<string, ServiceGroup[]>();
   /**
@@ -305,7 +306,8 @@ export class AppStore
 
   /**
    * Returns the peers of a replica in its stateful sets (services with the same image, each with its own
-   * data). Only replicas that should be running and are outside the replica's own group are included.
+   * data, such as the members of etcd). Leaves out replicas that should not be running, and those that share
+   * volumes with this replica.
    */
   otherMembers(replica: Replica, volumes: Pick<VolumeRecords, "declaredBy">): SetReplica[] {
     const { application } = replica;
@@ -362,8 +364,8 @@ export class AppStore
   }
 
   /**
-   * Returns the values of `Replica.application_id` in the desired and the serving revision. The two differ
-   * only after a network partition.
+   * Returns the application's ids (`Replica.application_id`) in the desired and the serving revision. The two
+   * differ only if the application was created on both sides of a network partition.
    */
   idsOf(name: string): string[] {
     return this.#current(name).map(applicationIdOf).filter((id) => id !== "");
@@ -438,8 +440,8 @@ export class AppStore
   isWithheld(name: string): boolean {
     const rollout = this.rollout(name)?.value;
     if (rollout?.opensWith) return !this.rollout(rollout.opensWith)?.value.serving;
-    // This is also true if no revisions are left, which happens during a removal: revisions are deleted
-    // before the application's record.
+    // `every` is also true if the application has no revisions left. That happens during a removal, because
+    // revisions are deleted before the application's record.
     return !rollout?.serving && this.revisions(name).every(({ value }) => value.isWithheld);
   }
 
@@ -510,8 +512,9 @@ export class AppStore
   }
 
   /**
-   * Stores the partial revision that remains after a failed rollout. Quotas do not apply, because the rollout
-   * could not finish if this write were rejected.
+   * Stores the partial revision that remains after a failed rollout, in which some services keep their new
+   * version and the others return to the old one. Quotas do not apply, because the rollout could not finish
+   * if this write were rejected.
    */
   async putPartial(name: string, { key, value }: StoredRevision): Promise<void> {
     const options = { isSecret: true, isRestored: true };
@@ -637,7 +640,8 @@ export class AppStore
     const unused = this.#records.list(HOSTNAMES).filter(({ key }) =>
       !this.#names.has(key.slice(HOSTNAMES.length))
     );
-    // Delete the newest records first, so that a client cannot push out the host names of other applications.
+    // If too many removed applications have stored host names, delete the newest records. That way a client
+    // cannot push out the host names of other applications by creating and removing its own.
     for (const { key } of unused.sort((a, b) => a.atMs - b.atMs).slice(MAX_APPLICATIONS)) {
       await this.#records.remove(key);
     }
@@ -669,8 +673,8 @@ export class AppStore
   }
 
   /**
-   * Returns the pending directory record if its revision has become the desired one. Otherwise returns the
-   * previous directory record.
+   * An application's record of host directories can contain a pending value, written ahead of a revision.
+   * Returns that value if the revision has become the desired one, and otherwise the previous value.
    */
   #committed(name: string, { pending, ...before }: AppFolders): AppFolders {
     return pending !== undefined && pending.revision === this.record(name)?.revision
@@ -680,7 +684,7 @@ export class AppStore
 
   /**
    * Returns the managed directories of all applications, as recorded by each application's last change.
-   * Released directories are left out.
+   * Directories that are no longer managed are left out.
    */
   coveredFolders(): AppFolders["volumes"] {
     return [...this.allDirectories().values()].flatMap(({ volumes, outdated }) =>
@@ -688,7 +692,7 @@ export class AppStore
     );
   }
 
-  /** Stores an application's directory record if it has changed. */
+  /** Stores an application's record of host directories, if it has changed. */
   async putDirectories(name: string, directories: AppFolders): Promise<void> {
     const key = `${DIRECTORIES}${name}`;
     const value = toBinary(AppFoldersSchema, directories);
@@ -697,9 +701,9 @@ export class AppStore
   }
 
   /**
-   * Stores a directory record that takes effect only once {@linkcode putRecord} has made `revision` the
-   * desired one. Afterwards, call {@linkcode putDirectories} with the same value, because nodes that run version
-   * 0.4.0 ignore pending records.
+   * Stores a value for an application's record of host directories that takes effect only once {@linkcode
+   * putRecord} has made `revision` the desired one. Afterwards, call {@linkcode putDirectories} with the same
+   * value, because nodes that run version 0.4.0 ignore pending values.
    */
   async putPendingDirectories(
     name: string,

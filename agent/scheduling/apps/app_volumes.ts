@@ -99,8 +99,10 @@ export class AppVolumes {
     for (const release of store.releases(application)) {
       const { service, replicaIds, nodes } = release;
       const named = [...volumesOf(variantsOf(release))];
-      // If a service has named volumes, include the volumes of its former replica slots, which stay on the
-      // same node. For other services, those volumes could be on any node, so only current slots count.
+      // Find the replica slots whose per-replica volumes (those that the image declares) count as used. If
+      // the service has named volumes, include its former slots too, because their volumes stay on the same
+      // node. For other services, the volumes of former slots could be on any node, so only the current slots
+      // count.
       const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
       const current = Array.from(
         { length: replicaIds.length || 1 },

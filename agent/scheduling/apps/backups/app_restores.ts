@@ -233,7 +233,7 @@ export class AppRestores {
       return { keptAs, problems: [...deleted.problems, ...problems] };
     } catch (error) {
       if (error instanceof UndecidedRestore) throw error;
-      await preparing?.catch(() => {}); // a failure of `preparing` is already reported through `error`
+      await preparing?.catch(() => {}); // Wait for `preparing` to settle. Its failure is already reported through `error`.
       if (deleted.recreated.length > 0) {
         const message =
           `${reasonOf(error)}. Only these deleted volumes are back: ${deleted.recreated.join(", ")}. ` +
@@ -333,8 +333,8 @@ export class AppRestores {
         ...stoppedAdvice(application, { recorded, differing, revision: revision?.value.number }),
       ];
     }
-    // Point out volumes that only earlier restore points contain. A backup made after "down -v" lacks the
-    // deleted volumes, and "up" would create them empty.
+    // Point out volumes that only earlier restore points contain. A backup made after `down -v` lacks the
+    // deleted volumes, so after restoring it, `up` would create them empty.
     const lastTimes = new Map(
       earlier.flatMap(({ atMs, volumes }) => volumes.map(({ name }) => [name, atMs])),
     );

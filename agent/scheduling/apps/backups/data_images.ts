@@ -65,8 +65,9 @@ export class DataImages {
       present.map(({ service, imageRef, digest }) => [service, { service, imageRef, digest }]),
     );
     for (const service of stopped) images.delete(service);
-    // For stopped services, use all restored images that match no running service, because a service may have
-    // been renamed since the restore point.
+    // If the last restore has left services stopped, add the images of that restore point for all services
+    // that are not running. Do not match by the stopped services' names, because a service may have been
+    // renamed since.
     const restored = stopped.length === 0 ? [] : noted!.filter(({ service }) => !images.has(service));
     return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
   }
@@ -108,7 +109,10 @@ export class DataImages {
     return [...services].filter(([, replicas]) => replicas.every(isUnstarted)).map(([service]) => service);
   }
 
-  /** Throws `precondition` if a command would start a service that a restore has left stopped. */
+  /**
+   * Throws `precondition` if a command would start a service that a restore has left stopped, without the
+   * user naming that service.
+   */
   requireNamed(application: string, { resumed, renewed = [], action }: UnnamedStarts): void {
     const service = this.leftStopped(application).find((name) => resumed.includes(name)) ??
       this.#unstarted(application).find((name) => renewed.includes(name));

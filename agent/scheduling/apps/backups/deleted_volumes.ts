@@ -62,8 +62,9 @@ export class DeletedVolumes {
     const formerNodeId = contexts.get(id)?.nodeId;
     const neighbors = replaced.filter(({ sourceId }) => contexts.get(sourceId)?.nodeId === formerNodeId)
       .map(({ nodeId }) => nodeId);
-    // If the application is down, it is unknown which volumes must share a node. So if all volumes that
-    // shared this volume's node have moved since the backup, put this volume where they are.
+    // Decide whether the volume should return to the node that it was on at the backup. It should, unless all
+    // other volumes of that node have moved since; it then follows them. This guess is needed because an
+    // application that is down has no services that say which volumes must share a node.
     const hasStayed = neighbors.length === 0 || neighbors.includes(formerNodeId ?? "");
     const preferred = [
       ...group.flatMap((volume) => records.holders(volume)).map(({ nodeId }) => nodeId),
@@ -76,8 +77,8 @@ export class DeletedVolumes {
   }
 
   /**
-   * Updates the directory record so that the next deployment treats a recreated volume as the application's
-   * current data: the volume keeps the backup settings, and is no longer marked as outdated.
+   * Updates the application's record of host directories, so that the next deployment treats a recreated
+   * volume as the current data. The volume keeps the backup settings, and is no longer marked as outdated.
    */
   async #register(name: string): Promise<void> {
     const { store, registers } = this.#options;

@@ -80,8 +80,8 @@ export class ChangeApplier {
     const problem = joinProblem(revision.services.map(({ service }) => service!), {
       application: name,
       before,
-      // Volumes that will be moved before the rollout do not tie their services to the nodes that they are
-      // on now.
+      // Ignore the current node of a volume that will be moved before the rollout, because its services need
+      // not run there.
       nodesOf: (volume) =>
         left.some(({ volumes }) => volumes.includes(volume))
           ? []
@@ -176,8 +176,8 @@ export class ChangeApplier {
   }
 
   /**
-   * Stores Compose files whose changes do not affect the services (an edited comment, for example) in the
-   * existing revision.
+   * If the Compose files have changed without affecting the services (an edited comment, for example), stores
+   * them in the existing revision.
    */
   async #keepProject(
     name: string,
@@ -186,7 +186,8 @@ export class ChangeApplier {
   ): Promise<void> {
     const { store, garbage } = this.#options;
     const value = store.revision(name, key)!;
-    // Skip the update during a rollout, because the rollout's controller also writes the revision.
+    // Do not store the new Compose files in the revision during a rollout, because the rollout's controller
+    // also writes that revision.
     if (value.project.endsWith(project.digest) || store.rollout(name)?.value.phase === "rolling") return;
     const { added } = store.growthOf(name, { key, value }, [project]);
     using _capacity = await garbage.reserve(name, { added, contents: [] }, options);

@@ -24,8 +24,8 @@ export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined
  * Renames the file contents of a request from their plain digests to an HMAC-SHA-256 of those digests. The
  * names are published in workload states, where a plain digest would let anyone test guesses of a password.
  *
- * Each application has its own key. A key derived from the cluster's secret would change with each
- * revocation, and the next deploy would then replace all replicas.
+ * Each application has its own key. A key derived from the cluster's secret would change whenever a node is
+ * revoked. That would rename all contents, and the next deploy would then replace all replicas.
  */
 export function withKeyedNames(
   { services, contents }: Files,

@@ -36,7 +36,10 @@ export interface DeployOptions
   /** Number of copies for the volumes of services that do not declare one. See `DeployRequest.copies`. */
   copies?: number;
   pullPolicy?: string;
-  /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
+  /**
+   * Names of the services to deploy; the others stay as they are. If the list is empty, the whole application
+   * is deployed.
+   */
   only?: readonly string[];
   /** Names of services whose replicas are replaced even if nothing has changed. */
   recreated?: readonly string[];
@@ -125,8 +128,8 @@ export class Deployer {
    */
   protection(name: string, undeclared: Undeclared): { copies: number; backup?: BackupPolicy } {
     const before = baseOf(currentOf(name, { ...this.#options, action: `deploy "${name.slice(0, 64)}"` }));
-    // When the client calls this, paths in managed directories are still bind mounts in its request. So add
-    // the volumes behind those paths.
+    // The client calls this before it has translated the bind mounts of managed directories to their volumes.
+    // So add the volumes that back those directories.
     const managed = this.#options.store.folders(name).rootMounts
       .filter(({ service, mount }) => mount!.type === "volume" && undeclared.services.includes(service));
     const volumes = [...undeclared.volumes, ...managed.map(({ mount }) => mount!.source)];

@@ -168,8 +168,8 @@ export class Drafter {
 
   /**
    * Returns the services of a change, with their mounts pointed at the volumes that currently hold their
-   * data. Every change is rejected if a volume is outdated. Only deployments and rollbacks get the other
-   * checks for data loss.
+   * data. Throws if the change could lose data: any kind of change is rejected if it would mount an outdated
+   * volume, and deployments and rollbacks get further checks.
    */
   async #guard(
     application: string,
@@ -232,7 +232,8 @@ export class Drafter {
       changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))
     );
     const started = names.filter((name) => renewed.includes(name) || isStarted?.(name));
-    // Starting a service also starts its stopped dependencies, except during a repair or `up`.
+    // Starting a service also starts its stopped dependencies. The exceptions are `up`, and a repair (a
+    // change in which the cluster replaces replicas on its own).
     const resumed = isRepair || deployed?.merge !== undefined ? [] : withDependencies(active, started);
     const isUnnamed = (service: string) => !isNamed?.(service);
     this.#options.dataImages.requireNamed(name, {

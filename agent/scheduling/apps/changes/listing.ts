@@ -1,4 +1,7 @@
-/** Decides which services of a change the Docker socket lists. See agent/spec/labels.ts for the reason. */
+/**
+ * Decides which services of a change appear in the container list of the emulated Docker socket. See
+ * agent/spec/labels.ts for why some are hidden.
+ */
 
 import { isDeepStrictEqual } from "node:util";
 import type { Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -8,7 +11,10 @@ import type { AppStore } from "../app_store.ts";
 /** Maximum number of applications that a warning names. */
 const MAX_NAMED = 20;
 
-/** Returns the services of a scoped token's change. Only those whose labels are as `before` stay listed. */
+/**
+ * Sets `isListed` on the services of a change by a token that is restricted to some applications. A service
+ * stays visible through the Docker socket only if it was visible in `before`, and its labels are unchanged.
+ */
 export function listedAsBefore(services: readonly Service[], before: readonly Service[]): Service[] {
   return services.map((service) => ({
     ...service,

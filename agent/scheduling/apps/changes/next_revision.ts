@@ -81,14 +81,15 @@ export function nextRevision(
     liveNodes: context.view.liveNodes(),
     newId,
   });
-  // Check this before the client's role. An error about the role would suggest a remedy that does not fix
-  // this problem.
+  // Validate the services with `checkReleases` before checking the client's role. If both fail, an error
+  // about the role would suggest a remedy that does not fix the first problem.
   checkReleases(name, { ...next.author, store, releases });
   for (const release of releases) {
     const template = release.service!.template!;
     const isStarted = startsReplicas(release, earlier);
-    // Reject a change that would start an inactive service. A client that converts directories to managed
-    // directories has stopped their services itself, so only its dry run is checked.
+    // Reject a change that would start a stopped service that is an orphan or in an inactive Compose profile.
+    // A client that converts host directories to managed directories stops their services itself, which makes
+    // them look like that, so only its dry run is checked.
     if (
       isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
       (isDryRun || !next.folders?.volumes.length)
@@ -101,14 +102,16 @@ export function nextRevision(
     if (isStarted || changesTemplate(release, earlier)) {
       checkHostRole(template, client);
       checkEntry(template, { store, application: name, client });
-      // A repair only replaces replicas that had the grants, so it must not fail after a withdrawal.
+      // Check the application's grants (permissions given by root) only for a client's change. When the
+      // cluster replaces replicas on its own, they already had the grants, and the replacement must not fail
+      // if one has been withdrawn since.
       if (client !== undefined) {
         const pending = isDryRun ? pendingGrants : [];
         checkGrants(template, { store, core, application: name, action: next.author.action, pending });
       }
     }
-    // Reject an unpinned image early. The placer would also reject it, but only after the rollout has
-    // stopped other replicas.
+    // If the service needs an image that is pinned to a digest, check that now. The placement of its replica
+    // would also reject it, but only after the rollout has stopped other replicas.
     if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
   }
   const isCurrent = current !== undefined && bases[0] === current.revision &&

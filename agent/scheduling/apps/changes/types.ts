@@ -72,8 +72,8 @@ export interface ChangeOptions extends OnBehalf {
   /** See `DeployRequest.pending_grants`. */
   pendingGrants?: readonly string[];
   /**
-   * If true, a change that requires volume conversions changes nothing and only returns them in
-   * `Change.conversions`. Conversions can take hours, so the caller runs them without holding the
+   * If true, a change that requires converting volumes to disk images changes nothing, and only returns the
+   * conversions in `Change.conversions`. They can take hours, so the caller runs them without holding the
    * application's lock.
    */
   convertsFirst?: boolean;
@@ -96,8 +96,9 @@ export interface Change {
   plan: Plan;
   revision: string;
   /**
-   * Version of the routes' access protections before the change. Set only if the change can alter them. It is
-   * read in advance, because the rollout may finish before the change returns.
+   * Version of the access restrictions on the application's routes, as it was before the change. Set only if
+   * the change can alter them. It is read in advance, because the rollout may finish before the change
+   * returns.
    */
   protectionsBefore?: string;
   conversions?: EarlyConversion[];

@@ -15,8 +15,8 @@ const MAX_SKEW_MS = 60_000;
 const VISIBLE_MS = 10_000;
 
 /**
- * Result of the latest attempt at a step. `count` is the number of consecutive failures, or 0 after a
- * success.
+ * Result of the latest attempt at a rollout step, such as starting a replica. `count` is the number of
+ * consecutive failures, or 0 after a success.
  */
 export interface StartFailure {
   reason: string;
@@ -37,11 +37,14 @@ export class AppMemory {
   readonly #busy = new Set<string>();
   readonly #failures = new Map<string, StartFailure>();
   /**
-   * The running steps that count towards {@linkcode MAX_STARTS_UNDER_WAY}, each with the time at which it
-   * stops counting.
+   * The running replica starts that count towards the concurrency limit {@linkcode MAX_STARTS_UNDER_WAY},
+   * each with the time at which it stops counting.
    */
   readonly #paced = new Map<string, number>();
-  /** The steps that {@linkcode takePaced} has postponed in the current evaluation and in the previous one. */
+  /**
+   * The rollout steps that the concurrency limit of {@linkcode takePaced} has postponed, in the current
+   * evaluation of the application and in the previous one.
+   */
   #postponed = { now: new Set<string>(), before: new Set<string>() };
   #wakeMs = Infinity;
 

@@ -58,7 +58,10 @@ export interface AppsView {
   readonly hasQuorum: boolean;
 }
 
-/** A step that the driver must perform for an application. */
+/**
+ * A rollout step, such as starting or stopping a replica, that `AppController` must perform for an
+ * application.
+ */
 export interface AppEffect {
   application: string;
   /** Identifies the step in {@linkcode AppsCore.done}. */
@@ -78,8 +81,8 @@ export class AppsCore {
   /** Applications that have replicas but no record. */
   readonly #unrecorded = new Set<string>();
   /**
-   * For each application, the change whose rollout the writing node has not begun yet, and when this node
-   * first noticed that.
+   * For each application, the change whose rollout has not been begun yet by the node that stored it, and
+   * when this node first noticed that. After a while, another node takes the rollout over.
    */
   readonly #awaited = new Map<string, { counter: number; sinceMs: number }>();
   #sweepMs = 0;
@@ -103,9 +106,9 @@ export class AppsCore {
   }
 
   /**
-   * Records that the node running a `start` step is downloading an image layer of this size. A large download
-   * frees the step's place in the concurrency limit. Returns true if that happened, so that another start may
-   * be due.
+   * Records that the node on which a replica is starting is downloading an image layer of this size. If the
+   * layer is large, the start stops counting towards the limit on concurrent starts. Returns true in that
+   * case, because another start may then be due.
    */
   downloads({ application, key }: AppEffect, layerBytes: number): boolean {
     const hasFreedCapacity = layerBytes >= LARGE_LAYER_BYTES &&
@@ -236,9 +239,9 @@ export class AppsCore {
     };
     const abandoned = !isBegun && known?.phase === "rolling" && view.revision(application, known.revision);
     if (abandoned) {
-      // If this rollout replaces the replicas of an abandoned one, first store those replicas as a partial
-      // revision. If this rollout fails too, it must not roll back to a version older than the one that now
-      // has the data.
+      // An unfinished earlier rollout may have started new replicas that already have the data. If this
+      // rollout replaces them, first record them in a revision (a partial one). Should this rollout fail, it
+      // then rolls back to them, and not to an older version that may be unable to read the data.
       const earlier = { ...situation, revision: known.revision, target: abandoned };
       const kept = keptReplicas(earlier);
       const isReplaced = kept.some(({ id }) =>
@@ -281,8 +284,8 @@ export class AppsCore {
       numberOf(rollout.value.revision) > numberOf(record.revision);
     if (isOvertaken && Math.abs(nowMs - rollout.atMs) < UNKNOWN_MS) return false;
     if (isBegun) return false;
-    // Measure the wait on the local clock. With the writer's timestamp, a node whose clock is ahead would
-    // take over at once.
+    // Measure on the local clock how long this node has waited for the rollout to begin. With the timestamp
+    // of the node that stored the change, a node whose clock is ahead would take over at once.
     if (this.#awaited.get(application)?.counter !== counter) {
       this.#awaited.set(application, { counter, sinceMs: nowMs });
     }

@@ -79,8 +79,8 @@ export function planCapacity(
   }
   const chosen = pack(bundles, freeCapacities);
   if (chosen === undefined) return { problem: lackOfCapacity(bundles, { freeCapacities, nameOf }) };
-  // Fix the node of a bundle if its first replica could otherwise pick a node on which the other replicas do
-  // not fit.
+  // A bundle is a set of replicas that must run on the same node. Fix its node in advance if its first
+  // replica could otherwise pick a node on which the others do not fit.
   const choices = new Map(replicas.map(({ id, nodeIds }) => [id, nodeIds.length]));
   const canStray = ({ ids, needs, nodeIds }: Bundle) =>
     ids.length > 1 &&
@@ -127,8 +127,8 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   const directoriesOf = ({ service: { template } }: NewReplica) =>
     template!.onePerNode ? [] : pinnedDirectories(template!);
   const owner = joinedWorkload(replica.service.template!);
-  // If no node admits both services, the same path refers to different directories on different nodes, so
-  // they are not tied.
+  // Two services that mount the same host path must run on the same node, unless no node admits both. The
+  // path then refers to different directories on different nodes.
   const sharers = all.filter((other) =>
     commonDirectory(directoriesOf(replica), directoriesOf(other)) !== undefined &&
     other.nodeIds.some((id) => replica.nodeIds.includes(id))

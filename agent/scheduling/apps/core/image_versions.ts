@@ -42,9 +42,9 @@ export function isPullDue(
 }
 
 /**
- * Returns the image digest to use for a service without an answer from the registry. In order of preference:
- * the digest of a pending pull, the digest that the services in `before` run for this tag, or the last known
- * digest. Returns "" if the first replica's node must resolve the tag.
+ * Returns the image digest to use for a service if the registry is not asked or does not answer. In order of
+ * preference: a digest that was pulled but is not deployed yet, the digest that the services in `before` run
+ * for this tag, or the last known digest. Returns "" if the first replica's node must resolve the tag.
  */
 export function keptDigest(
   { name, template }: Service,
@@ -65,8 +65,8 @@ export function pulledVersion(
 }
 
 /**
- * Returns the entries of pending pulls whose digest is now used by every service with that tag, marked as no
- * longer pending.
+ * Finds the image tags for which a pulled digest was waiting to be deployed (`isPending`), and is now used by
+ * every service with that tag. Returns their entries with `isPending` cleared.
  */
 export function takenVersions(known: readonly KnownVersion[], services: readonly Service[]): KnownVersion[] {
   return known.filter(({ imageRef, digest, isPending }) => {

@@ -109,8 +109,8 @@ export const MAX_RETRY_MS = 300_000;
 export const TAKEOVER_MS = 10_000;
 /**
  * How long a node in a minority partition may still clean up or roll back after its own rollout has finished,
- * in milliseconds. It must stop before gossip forgets the other nodes, or it would treat their replicas as
- * missing.
+ * in milliseconds. This must be shorter than the time after which gossip forgets the unreachable nodes. After
+ * that, their replicas would look missing, and this node would start them again.
  */
 export const MINORITY_CONTROL_MS = 3_600_000;
 /** Interval at which each node checks which applications it controls, milliseconds. */
@@ -131,12 +131,12 @@ export const DRAINED_MS = 1_000;
  */
 export const APART_MS = 60_000;
 /**
- * How often an application that is not yet exposed checks whether the application that it must open with
- * (`opensWith`) is serving, in milliseconds.
+ * Applications that are migrated from Docker together are exposed to clients at the same time. This is how
+ * often one that is waiting checks whether the other (`opensWith`) is serving, in milliseconds.
  */
 export const OPENING_MS = 100;
 /**
- * How long a failing rollout waits to see whether its new replicas with data keep running, before it is
- * marked as failed, in milliseconds.
+ * How long a failing rollout waits before it is marked as failed, in milliseconds. The wait shows whether its
+ * new replicas that have data keep running, in which case they are not rolled back.
  */
 export const UNDECIDED_MS = 60_000;

@@ -94,8 +94,8 @@ function roll(situation: Situation): AppStep[] {
   if (target.followsNodes) {
     const step = succeeded(situation, desired);
     if (!starts.rolling.isUnfinished) return [step];
-    // Keep the phase "failed" until the rollback of the rolling update has finished. Ending it now would stop
-    // the new replicas that still serve.
+    // An earlier rolling update has failed and is still being rolled back, so keep the phase "failed".
+    // Marking the rollout as done now would stop the new replicas that still serve.
     const { addedIds, drainedIds, failures } = rollout;
     const problem = failures.at(0)?.problem ?? "";
     return [{ ...step, rollout: { ...step.rollout, phase: "failed", problem, addedIds, drainedIds } }];
@@ -141,9 +141,9 @@ function roll(situation: Situation): AppStep[] {
 /**
  * Returns the next steps after a failed rollout. They keep the replicas of the serving revision running.
  *
- * A stopped old replica may have mirrored volumes on a node that has failed. Only rescheduling the new
- * replica fails those volumes over. So the new replica is stopped only after it, or the old replica, has
- * started on another node.
+ * A special case is an old replica that was stopped for the update, and whose mirrored volumes are on a node
+ * that has since failed. Those volumes fail over only when the new replica is rescheduled. So the new replica
+ * is not stopped until it, or the old replica, has started on another node.
  */
 function rollBack(situation: Situation): AppStep[] {
   const { serving, rollout, instances } = situation;
@@ -165,14 +165,16 @@ function rollBack(situation: Situation): AppStep[] {
   return keep(situation, desired, tolerated);
 }
 
-/** Returns the ids of the new replicas that continue to run although the first rollout has failed. */
+/**
+ * Returns the ids of the replicas that continue to run although the application's first rollout has failed.
+ */
 function survivors(situation: Situation): Set<string> {
   const { target, rollout, instances } = situation;
   const services = survivorsOf(target, rollout, instances.values());
   const replicas = desiredReplicas({ services }).filter((replica) => {
     const instance = instances.get(replica.id);
-    // Call `failureOf` only if there is an instance. Otherwise the call would keep the failed start in
-    // memory, and the next rollout would fail at once.
+    // Call `failureOf` only for a replica that exists on some node. For any other, the call would keep its
+    // failed start in the controller's memory, and the next rollout would fail at once.
     return instance !== undefined && instance.workload.status !== "completed" &&
       (failureOf(situation, replica) === undefined || isRunning(instance.workload));
   });
@@ -223,8 +225,9 @@ function keep(
     !isDesired.has(id) && !tolerated.has(id)
   ).filter((instance) => !awaitsSuccessor(situation, instance));
   for (const instance of unwanted) starts.stop(instance, delayOf(situation, instance));
-  // This node may not know of a newer rollout yet, which may have halted an old replica again. Starting that
-  // replica would stop its successor.
+  // A live replica of a newer revision suggests a rollout that this node does not know of yet. That rollout
+  // may have stopped an old replica to make way for its successor, and restarting the old one would stop that
+  // successor.
   const mayBeOutdated = unwanted.some((instance) =>
     instance.isLive && isOfNewerRevision(situation, instance)
   );
@@ -320,8 +323,9 @@ function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: 
 }
 
 /**
- * Returns the ids of replicas that have failed over without a replica that joins their network namespace.
- * They must be replaced, so that their successors start on the node with the joining replica's data.
+ * Returns the ids of replicas that have been running on a different node than a replica that should join
+ * their network namespace, for example after a failover. They must be replaced, so that their successors
+ * start on the joining replica's node, where its data is.
  */
 function separatedNetworkOwners(
   { instances, memory, nowMs }: Situation,
@@ -380,7 +384,7 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 
 /**
  * Returns the step that marks a rollout as failed. Returns no step while it is too early to tell which new
- * replicas must be kept.
+ * replicas keep running with their data, and so must not be rolled back.
  */
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep[] {
   const { revision, instances, memory, nowMs } = situation;
@@ -414,8 +418,9 @@ function withFailure(failures: AppRollout["failures"], revision: string, problem
 }
 
 /**
- * Time without replicas after which the volumes of an application are removed, in milliseconds. By then, a replica that was started
- * at the moment of the removal is visible, and is stopped first.
+ * How long an application that is being removed must have had no replicas before its volumes are deleted, in
+ * milliseconds. By then, a replica that was started at the moment of the removal is visible, and is stopped
+ * first.
  */
 const EMPTY_MS = 2_000;
 
