@@ -22,7 +22,10 @@ const WORDS_OF_0_4_0 = {
   "backup-disk-full": /the disk of the node is nearly full$/,
   /** A node has too little free space for the data of a new volume. */
   "volume-disk-full": / (is|are) free/,
-  /** The chosen node has started another workload since it made its placement offer. */
+  /**
+   * The node that was chosen for a workload has started another workload since it offered to run this one, so
+   * its offer is no longer valid.
+   */
   "offer-outdated": /Cannot take the workload: another one has just started here/,
 };
 

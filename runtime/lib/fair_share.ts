@@ -1,9 +1,15 @@
 import { Buffer } from "node:buffer";
 
-/** A log line, together with the party that it is attributed to for fair sharing of space. */
+/**
+ * A log line, together with the party that caused it, such as a user. When the log is trimmed, its space is
+ * divided fairly among the parties.
+ */
 export interface AttributedLine {
   party: string;
-  /** Subdivides the lines of one party. The groups divide that party's share of space fairly. */
+  /**
+   * A category within the lines of one party. When the log is trimmed, the party's share of the space is
+   * divided fairly among its groups.
+   */
   group: string;
   text: string;
 }

@@ -27,8 +27,8 @@ export interface AtomicWriteOptions {
   /** Whether to skip the syncs. Only for a file whose readers cope with it being missing, old or empty after a power failure. */
   isVolatile?: boolean;
   /**
-   * Path of the temporary file, which must be in the same directory. By default, the path is unique, so that concurrent writers do
-   * not conflict.
+   * Path of the temporary file, which must be in the same directory as the target file. By default, a unique
+   * path is generated, so that concurrent writers do not conflict.
    */
   draft?: string;
 }

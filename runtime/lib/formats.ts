@@ -1,6 +1,9 @@
 /** Versions of the formats that this build writes. docs/development/formats.md says when and how to raise one. */
 export const FORMATS = {
-  /** All that a node stores: its data and state directories, and the labels of its containers. */
+  /**
+   * Format version of everything that a node stores: its data and state directories, and the labels of its
+   * containers.
+   */
   data: 3,
   /** Format of the snapshots in an offsite backup repository. */
   offsite: 2,

@@ -9,7 +9,7 @@ export function parseAddress(text: string): Uint8Array | undefined {
 
 /** Formats the 4 or 16 bytes of an IP address as text (RFC 5952); an IPv4-mapped address as IPv4. */
 export function formatAddress(bytes: Uint8Array): string {
-  if (bytes.length === 0) return "::"; // a gossip message may omit its address
+  if (bytes.length === 0) return "::"; // an empty address, which a gossip message may contain, means "unspecified"
   if (bytes.length === 4) return bytes.join(".");
   const address = new ipaddr.IPv6([...bytes]);
   return (address.isIPv4MappedAddress() ? address.toIPv4Address() : address).toString();

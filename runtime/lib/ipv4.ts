@@ -1,6 +1,7 @@
 /**
- * Converts IPv4 addresses between text, bytes and numbers. `ipaddr.js` does not fit here: it has no numeric
- * form, accepts `127.1` and `0x7f.0.0.1`, and would read the `010` in an existing policy as octal 8.
+ * Converts IPv4 addresses between text, bytes and numbers. The library `ipaddr.js` does not fit here: it has
+ * no numeric form, it accepts `127.1` and `0x7f.0.0.1`, and it would read a part such as `010`, which
+ * existing network policies may contain, as octal 8.
  */
 
 /** Reports whether `text` is an IPv4 address in canonical form: four decimal parts without leading zeros. */

@@ -34,8 +34,10 @@ export class KeyedLock {
   /**
    * Runs `work` while holding the key's lock. Throws `exhausted` immediately if the key's queue is full, and
    * `canceled` if the signal aborts before the lock is acquired. The signal does not interrupt a running
-   * `work`. To hide this operation from a recording made by {@linkcode watch}, pass that recording as
-   * `unseenBy`. `"all"` hides it from every recording.
+   * `work`.
+   *
+   * Normally, the key is added to every set of busy keys that {@linkcode watch} is collecting. To leave it
+   * out of one such set, pass that set as `unseenBy`. Pass `"all"` to leave it out of every set.
    */
   async run<T>(
     key: string,
@@ -185,9 +187,10 @@ export class Slots {
   }
 
   /**
-   * Acquires a slot; disposing of the result releases it. Throws `exhausted` if no slot is free, or if the
-   * client `holder` has reached its fair share: each client must leave about a fifth of the slots available
-   * to it for others. Without `holder`, all slots can be taken.
+   * Acquires a slot; disposing of the result releases it. Throws `exhausted` if no slot is free.
+   *
+   * `holder` names the client. A client is also refused once it holds four times as many slots as are still
+   * free, so that it cannot take all slots from other clients. Without `holder`, this limit does not apply.
    */
   take(holder?: string): Disposable {
     if (this.#used >= this.max) {

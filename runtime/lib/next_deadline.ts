@@ -8,7 +8,7 @@ export class NextDeadline {
     this.#find = find;
   }
 
-  /** The earliest deadline; Infinity for none. */
+  /** The earliest deadline, or Infinity if there is no deadline. */
   get atMs(): number {
     return this.#atMs ??= this.#find();
   }

@@ -21,8 +21,8 @@ const FALLBACK_DIRECTORY = "/proc/fs";
 
 /**
  * Returns the path of this process's working directory, or undefined if that directory is gone. That happens
- * when it is converted to a managed directory, or its volume moves to another node. Without a working
- * directory, Deno can neither start up nor spawn programs.
+ * if a volume is mounted in its place (it becomes a managed directory), or if that volume moves to another
+ * node. Without a working directory, Deno can neither start up nor spawn programs.
  */
 export function workingDirectoryPath(): string | undefined {
   try {

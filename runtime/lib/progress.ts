@@ -2,8 +2,9 @@ import { AbortScope, sleep, untilAborted } from "./async.ts";
 import { RuntimeError } from "./errors.ts";
 
 /**
- * How many times the progress counter is read within one idle timeout. Counting readings instead of elapsed
- * time keeps a stall of this process from causing a timeout.
+ * How many times the progress counter is read within one idle timeout. The timeout expires after this many
+ * unchanged readings, not after an elapsed time. A stall of this process therefore cannot cause a timeout by
+ * itself.
  */
 const READINGS = 30;
 

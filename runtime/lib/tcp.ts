@@ -12,8 +12,8 @@ export async function connectTcp(
 ): Promise<Deno.TcpConn> {
   signal.throwIfAborted();
   using attempt = new AbortScope([signal]);
-  // Disable this check. Deno calls it once the connection is established, and would leak the connection if it
-  // threw.
+  // Disable `throwIfAborted`. Deno calls it once the connection is established, and would leak the connection
+  // if it threw.
   attempt.signal.throwIfAborted = () => {};
   const connection = await Deno.connect({ ...options, signal: attempt.signal }).catch((error) => {
     signal.throwIfAborted();

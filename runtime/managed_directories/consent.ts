@@ -42,9 +42,9 @@ export class ManagedDirectoryConsent {
   }
 
   /**
-   * Stores the consent for these directories, either for all or for none. With `isAsked`, this node becomes
-   * the application's home node again. Returns a function that withdraws the new consents that the agent has
-   * not acted on yet. Throws `precondition`.
+   * Stores root's consent to convert these host directories to managed directories, either for all of them or
+   * for none. With `isAsked`, this node also becomes the application's home node again. Returns a function
+   * that withdraws the consent for the directories whose conversion has not begun. Throws `precondition`.
    */
   async give(directories: readonly VolumeAtPath[], { isAsked = false } = {}): Promise<() => Promise<void>> {
     const { store, application } = this;

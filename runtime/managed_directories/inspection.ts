@@ -11,8 +11,9 @@ import { DISK_ENTRIES } from "../volumes/names.ts";
 interface Inspecting {
   mounts: ManagedMounts;
   /**
-   * The opened old directory, if it is a mount point. The managed directory hides that mount, so it can no
-   * longer be reached by a path.
+   * The directory that the managed directory has replaced, already opened. Set only if that directory is the
+   * mount point of a file system. The managed directory is mounted on top of it, so it can no longer be
+   * reached by a path.
    */
   below?: ForeignFile;
   log: Log;
@@ -20,9 +21,11 @@ interface Inspecting {
 }
 
 /**
- * Inspects the old directory of a new managed directory: lists the late edits, and blocks access for shells
- * that are still inside. This visits all files, so it runs after the live mount is set up, which other
- * applications may be waiting for. Call it repeatedly until `lateChanges` is stored.
+ * Inspects the old directory that a new managed directory has replaced. Lists the files that were changed
+ * there after they had been copied into the volume, and cuts off the shells that are still inside.
+ *
+ * This visits all files and is slow, so it runs only after the volume is mounted, which applications may be
+ * waiting for. Call it repeatedly until the field `lateChanges` has been stored.
  */
 export async function inspectOldDirectory(id: string, inspecting: Inspecting): Promise<void> {
   const { mounts: { store, volumes }, below, log, signal } = inspecting;
@@ -40,13 +43,14 @@ export async function inspectOldDirectory(id: string, inspecting: Inspecting): P
   if (!managed.isSearched) {
     using before = open();
     await listEdits(before, { ...search, list: earlier });
-    // Never repeat this search. The next step changes ctimes, which then no longer distinguish the user's
-    // changes from ours.
+    // Record that the search for changed files is done, so that it is never repeated. The next step, which
+    // cuts off shells, changes the files' ctimes, so a later search could not tell the user's changes from
+    // ours.
     await store.update(managed, { isSearched: true });
   }
   if (original !== undefined) {
     using _lock = await store.lock(id);
-    if (!await exists(original)) return; // the old directory was moved back to its path
+    if (!await exists(original)) return; // the conversion to a managed directory was undone, and the old directory is back at its path
     await evictShells(original).catch((error) =>
       log.warn("cannot block access to the old directory that a managed directory has replaced", {
         path,
@@ -58,7 +62,8 @@ export async function inspectOldDirectory(id: string, inspecting: Inspecting): P
   using after = open();
   await listEdits(after, { ...search, list, earlier, ignoresRenames: true });
   const { examples, ...counts } = await summarizeEdits(list);
-  // An empty old directory, such as one that `checkout` created, contains nothing that the volume could lack.
+  // Report edits only if the replaced directory contains files. An empty one, such as one that `hypercore
+  // checkout` created, has nothing that could be missing from the volume.
   const isEdited = examples.length > 0 && !await isEmptyDirectory(after.path);
   await store.update(managed, isEdited ? { lateChanges: examples, lateEdits: counts } : { lateChanges: [] });
   await removeAll(earlier);

@@ -13,11 +13,14 @@ import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, syncDirectory, syncFile, writeAtomically } from "../lib/files.ts";
 import type { VolumeStore } from "../volumes/mod.ts";
 
-/** Number of paths that a warning gives as examples. */
+/**
+ * Number of example paths in the warning about files that were changed after their directory had been copied
+ * into a volume.
+ */
 const EXAMPLES = 3;
 /**
- * Maximum length of an example path in the warning about late edits, in characters. Longer paths would push
- * the advice out of the warning.
+ * Maximum length of an example path in the warning about files that were changed after their directory had
+ * been copied into a volume, in characters. Longer paths would push the advice out of the warning.
  */
 const MAX_EXAMPLE_LENGTH = 80;
 
@@ -35,19 +38,25 @@ interface Target {
   volume: string;
 }
 
-/** Records that the last pass of the copy into a volume begins now. */
+/**
+ * Records the current time as the start of the final pass that copies a host directory into a volume. Files
+ * that change after this time may be missing from the volume.
+ */
 export function noteLastPass(target: Target): Promise<void> {
   return writeAtomically(markerOf(target), "");
 }
 
-/** Returns the time of {@linkcode noteLastPass} on this node, in milliseconds since the epoch; undefined if there was none. */
+/**
+ * Returns when the final pass that copied a host directory into the volume began on this node, in
+ * milliseconds since the epoch. Returns undefined if {@linkcode noteLastPass} has recorded no such time.
+ */
 export async function lastPassMs(target: Target): Promise<number | undefined> {
   return (await Deno.stat(markerOf(target)).catch(ignoreMissing))?.mtime?.getTime();
 }
 
 /**
- * Deletes the time of the last copy pass, so that it is not applied to another directory at which the volume
- * is mounted later.
+ * Deletes the recorded time at which a host directory was last copied into the volume. If the volume is later
+ * mounted at another directory, that time must not be used to search for changed files there.
  */
 export async function forgetLastPass(target: Target): Promise<void> {
   await Deno.remove(markerOf(target)).catch(ignoreMissing);
@@ -60,8 +69,8 @@ export interface EditSearch {
   /** Absolute path of an earlier list of changed paths, which is merged into the result. */
   earlier?: string;
   /**
-   * Whether to list only paths with a new modification time, and ignore renames and attribute changes. This
-   * always applies to the searched directory itself.
+   * Whether to list only paths with a new modification time, and ignore renames and attribute changes. For
+   * the top directory of the search, these are always ignored.
    */
   ignoresRenames?: boolean;
   /** Names at the top of the directory that are not searched. */
@@ -111,8 +120,9 @@ export async function summarizeEdits(
 }
 
 /**
- * Returns the path of the marker file whose modification time is the start of the last copy pass. A file is
- * used so that the time comes from the same coarse clock as the times of other files.
+ * Returns the path of a marker file whose modification time records when the final copy of a host directory
+ * into the volume began. A file is used so that this time comes from the same coarse kernel clock as the
+ * times of the files that it is compared with.
  */
 function markerOf({ store, volume }: Target): string {
   return `${store.path(volume)}/last-pass-began`;

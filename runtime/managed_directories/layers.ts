@@ -1,6 +1,8 @@
 /**
- * Finds the mounts of managed directories in the mount table, by the type of the failing mount, `fuse.ID`.
- * The path is no reliable key, because it changes when an ancestor directory is renamed.
+ * Finds the mounts of managed directories in the mount table. Each managed directory has a placeholder FUSE
+ * mount on which every access fails, and the volume is mounted on top of that. The placeholder is recognized
+ * by its file system type, `fuse.ID`. The path is no reliable key, because it changes when an ancestor
+ * directory is renamed.
  */
 
 import { type ForeignFile, openRoot, openWithoutLinks, PathError } from "../files/foreign_trees.ts";
@@ -26,8 +28,9 @@ const PROBE_TIMEOUT_MS = 30_000;
 const MAX_MOUNT_TABLE_BYTES = 64 << 20;
 
 /**
- * Returns the failing mount of a managed directory, and the live mount on top of it. Each is absent if it
- * does not exist, or if a later mount hides it.
+ * Returns the two mounts at the path of a managed directory: `failing`, a placeholder on which every access
+ * fails, and `live`, the volume's files on top of it. Each is absent if it does not exist, or if a later
+ * mount hides it.
  */
 export function mountsOfManagedDirectory(
   managed: ManagedDirectory,
@@ -37,7 +40,10 @@ export function mountsOfManagedDirectory(
   return all.find(({ path }) => path === locationOf(managed)) ?? all.at(0) ?? {};
 }
 
-/** Returns the live mounts of a managed directory, except for any that a later mount hides. */
+/**
+ * Returns the mounts that show the volume's files at a managed directory, except for any that a later mount
+ * hides.
+ */
 export function managedDirectoriesOf({ id }: ManagedDirectory): HostMount[] {
   const table = readMountTable();
   return liveMountsIn(table, id).filter((live) => !isHidden(live, table));
@@ -71,8 +77,9 @@ export function leadsTo(path: string, managed: ManagedDirectory): boolean {
 }
 
 /**
- * Returns the live mounts of one managed directory, or by default of all. There can be several, because a
- * bind mount of an ancestor directory copies the mounts.
+ * Returns the mounts that show a volume's files at one managed directory, or by default at all managed
+ * directories. One directory can have several such mounts, because a bind mount of an ancestor directory
+ * copies them.
  */
 export function liveMountsIn(
   table: readonly HostMount[],
@@ -87,8 +94,9 @@ export function liveMountsIn(
 }
 
 /**
- * Returns whether a live mount stays unbindable in a new mount namespace, which is where a container runtime
- * creates its bind mounts. Some kernels drop the flag in a new namespace.
+ * Returns whether the volume's mount at a managed directory keeps its `unbindable` flag in a new mount
+ * namespace, which is where a container runtime creates its bind mounts. Some kernels drop the flag in a new
+ * namespace.
  */
 export async function isUnbindableInNewNamespace(managed: ManagedDirectory): Promise<boolean> {
   const args = ["--mount", "--propagation=slave", "cat", "/proc/self/mountinfo"];

@@ -50,9 +50,9 @@ export class ManagedMounts {
   }
 
   /**
-   * Sets up the failing mount of a managed directory, unless it is already there. Throws `precondition` if
-   * the underlying directory is missing. That directory is not created, because a disk that is mounted later
-   * would hide it.
+   * Mounts a placeholder at a managed directory on which every access fails, unless the placeholder is
+   * already there. Throws `precondition` if the mount point is missing. The mount point is not created,
+   * because it may belong on a disk that is not mounted yet, and that disk would hide it.
    */
   block(managed: ManagedDirectory): void {
     if (mountsOfManagedDirectory(managed).failing !== undefined) return;
@@ -68,15 +68,16 @@ export class ManagedMounts {
     }
     this.calls.mountFailing(bare, { source: `hypercore:${application}`, type: `fuse.${id}` });
     if (!isMountPoint) this.calls.setImmutable(bare, true);
-    // Make the mount shared, so that mounting and unmounting the live mount also propagates to the namespaces
-    // of services.
+    // Make the placeholder mount shared. When the volume is later mounted on top of it or unmounted, that
+    // then propagates to the mount namespaces of systemd services.
     using failing = parent.open(basename(path));
     this.calls.setPropagation(failing, "shared");
   }
 
   /**
-   * Opens the file system that lies below a managed directory, if the path was a mount point. Afterwards,
-   * access to the path fails until the live mount is restored.
+   * Opens the user's own file system that was mounted at a path before the path became a managed directory.
+   * This removes the managed directory's mounts for an instant. Afterwards, access to the path fails until
+   * the volume is mounted there again.
    */
   openBelow(managed: ManagedDirectory): ForeignFile {
     this.unblock(managed);
@@ -88,8 +89,9 @@ export class ManagedMounts {
   }
 
   /**
-   * Makes the file system from {@linkcode openBelow} read-only, and stores that it did so. This is the only
-   * way to stop a shell from writing there, because the root of a file system cannot be deleted.
+   * Makes the file system that a managed directory hides ({@linkcode openBelow}) read-only, and records this
+   * in the stored state. That stops shells that are still inside from writing there. An ordinary directory
+   * would be deleted and recreated for this purpose, but the root of a file system cannot be deleted.
    */
   async freeze(managed: ManagedDirectory, below: ForeignFile): Promise<ManagedDirectory> {
     const mount = readMountTable().find(({ id }) => id === mountId(below.fd));
@@ -129,14 +131,20 @@ export class ManagedMounts {
     return files.open(".");
   }
 
-  /** Mounts the result of {@linkcode openFiles} over the failing mount. */
+  /**
+   * Mounts the volume's files, as opened by {@linkcode openFiles}, at the managed directory. They go on top
+   * of the placeholder mount on which every access fails.
+   */
   cover(managed: ManagedDirectory, files: ForeignFile): void {
     this.block(managed);
     using failing = openMount(mountsOfManagedDirectory(managed).failing!);
     this.calls.bind(files, failing);
   }
 
-  /** Forbids or allows bind mounts of a live mount and of its subdirectories. */
+  /**
+   * Forbids or allows bind mounts of a managed directory and of its subdirectories. `live` is the mount of
+   * the volume's files at that directory.
+   */
   setUnbindable(live: HostMount, isUnbindable: boolean): void {
     if (live.isUnbindable === isUnbindable) return;
     using opened = openMount(live);
@@ -144,8 +152,8 @@ export class ManagedMounts {
   }
 
   /**
-   * Removes the live mounts of a managed directory, so that access to the path fails. Open files stay usable.
-   * If no file is open for writing, a shell in the directory can no longer write either.
+   * Unmounts the volume's files from a managed directory, so that access to the path fails. Open files stay
+   * usable. If no file is open for writing, a shell that is inside the directory can no longer write either.
    */
   unmountLive(managed: ManagedDirectory): void {
     for (let live; (live = managedDirectoriesOf(managed).at(0));) {
@@ -156,9 +164,9 @@ export class ManagedMounts {
   }
 
   /**
-   * Removes the live mounts of a managed directory, and ensures that no program on the host can still write
-   * to its files, as the final pass of a copy requires. Throws `precondition` with the programs that have
-   * files open for writing.
+   * Unmounts the volume's files from a managed directory, and ensures that no program on the host can still
+   * write to them. This is required before the files are copied elsewhere for the last time. Throws
+   * `precondition`, naming the programs that have files open for writing.
    */
   async seal(managed: ManagedDirectory, stopContainers?: () => Promise<void> | undefined): Promise<void> {
     await retry(async () => {
@@ -172,7 +180,8 @@ export class ManagedMounts {
       await stopContainers?.();
       using files = await this.openFiles(managed).catch(ignoreAbsentFiles);
       const writers = await remainingWriters(managed.id, files);
-      // Also check the remaining live mounts, which could not be removed because later mounts hide them.
+      // Also check for writers on those mounts of the volume that could not be unmounted, because later
+      // mounts hide them.
       for (const { path } of liveMountsIn(readMountTable(), managed.id)) {
         writers.push(...await programsIn(path, { isWriting: true }));
       }
@@ -181,9 +190,9 @@ export class ManagedMounts {
   }
 
   /**
-   * Opens the root-owned directory that keeps old directories, on the same file system as `parent` so that
-   * entries can be renamed into it. The directory is as far from `parent` as possible, so that Git, builds
-   * and backups of the project do not find it.
+   * Opens the root-owned directory that keeps the directories which managed directories have replaced. It is
+   * on the same file system as `parent`, so that entries can be renamed into it. It is as far from `parent`
+   * as possible, so that Git, builds and backups of the project do not find it.
    */
   async openOldDirectories(parent: ForeignFile): Promise<ForeignFile> {
     const path = await Deno.readLink(parent.path);

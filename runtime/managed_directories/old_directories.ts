@@ -16,9 +16,10 @@ import type { ManagedDirectoryStore } from "./store.ts";
 import { programsIn } from "./programs.ts";
 
 /**
- * Returns an application's old directories on this machine. These come from the current managed directories,
- * and from earlier conversions of `convertedPaths`. Omits any old directory that a conversion in progress may
- * still have to put back.
+ * Returns an application's old directories on this machine, which are the directories that its managed
+ * directories have replaced. Looks at the current managed directories, and at `convertedPaths`, the paths
+ * that were managed directories earlier. Omits an old directory if its conversion is still in progress and
+ * could be rolled back.
  */
 export async function findOldDirectories(
   application: string,

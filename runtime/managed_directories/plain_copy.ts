@@ -17,12 +17,13 @@ import { locationOf, type ManagedDirectory, type ManagedDirectoryStore, type Vol
 import { ManagedDirectoryTransitions } from "./transitions.ts";
 
 /**
- * Name of the copied files' directory inside the draft directory. Only root can enter the draft directory.
+ * Name of the subdirectory that receives the files when a volume is copied to a host path. It is inside a
+ * staging directory that only root can enter.
  */
 const FILES = "files";
 /**
- * Free space that the copies must leave for other programs on the same disk, as a fraction of the copies'
- * size.
+ * When volumes are copied to host paths, the free space that must remain for other programs on the same disk,
+ * as a fraction of the copied data's size.
  */
 const MARGIN = 0.1;
 
@@ -40,7 +41,7 @@ export interface Destination extends VolumeAtPath {
   isPrivate?: boolean;
   /** Id maps of a user namespace. Set if the copied files must be owned by that namespace's host ids. */
   idMaps?: IdMaps;
-  /** Upper bound of the copy's size in bytes. Set only if the volume is on another node. */
+  /** Upper bound of the size of the files to copy, in bytes. Set only if the volume is on another node. */
   remoteBytes?: number;
 }
 
@@ -58,7 +59,10 @@ export class PlainCopy implements Disposable {
   #target!: Entry;
   /** The destination directory, if it cannot be renamed. Its entries are then replaced one by one. */
   #fixed: ForeignFile | undefined;
-  /** The directory that holds the draft, and afterwards the files that the draft has replaced. */
+  /**
+   * The directory that holds the staged copy of the volume's files. After the copy is moved into place, it
+   * holds the files that were replaced.
+   */
   #oldDirectories!: ForeignFile;
   #draft!: ForeignFile;
   #live: { files: ForeignFile; copy: LiveCopy } | undefined;
@@ -69,8 +73,8 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Opens a copy to `destination`, and creates the missing parent directories. Throws `precondition` if the
-   * path cannot be replaced.
+   * Prepares to copy a volume's files to the host path `destination`, and creates the missing parent
+   * directories. Throws `precondition` if the path cannot be replaced.
    */
   static async open(destination: Destination, store: ManagedDirectoryStore): Promise<PlainCopy> {
     using opening = new DisposableStack();
@@ -82,8 +86,8 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Throws `exhausted` unless the disks have enough free space for all these copies. If a disk is short of
-   * space, first calls `reclaim` with the number of bytes needed there.
+   * Throws `exhausted` unless the disks have enough free space to copy all these volumes to their host paths.
+   * If a disk is short of space, first calls `reclaim` with the number of bytes needed there.
    */
   static async requireSpace(
     copies: readonly PlainCopy[],
@@ -108,14 +112,15 @@ export class PlainCopy implements Disposable {
     }
   }
 
-  /** Whether the destination was a managed directory when this copy was opened. */
+  /** Whether the destination path was a managed directory when this object was created. */
   get isCovered(): boolean {
     return this.#managed !== undefined;
   }
 
   /**
-   * Returns whether the copy still has to be completed: an earlier instance has left a draft that is not
-   * installed, or the destination is still a managed directory, missing or empty.
+   * Returns whether the volume's files still have to be copied to the destination. That is so if an
+   * interrupted attempt has left a staging directory, or if the destination is still a managed directory, is
+   * missing or is empty.
    */
   async isPending(): Promise<boolean> {
     if (this.#managed !== undefined || await this.#draft.stat(FILES) !== undefined) return true;
@@ -136,8 +141,9 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Completes the draft after the workloads have stopped. If the destination is a managed directory, access
-   * to it fails from now on. Throws `precondition` if programs still write there.
+   * Copies the volume's remaining changes to the staging directory, after the workloads have stopped. If the
+   * destination is a managed directory, access to it fails from now on. Throws `precondition` if programs
+   * still write there.
    */
   async finish(signal: AbortSignal): Promise<void> {
     await this.#seal();
@@ -151,7 +157,8 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Fills the draft from a tar archive of the volume. This is the alternative to copying from a local volume.
+   * Fills the staging directory from a tar archive of the volume. This is the alternative to copying from a
+   * local volume.
    */
   async receive(archive: AsyncIterable<Uint8Array>, signal: AbortSignal): Promise<void> {
     await this.#seal();
@@ -166,8 +173,9 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Moves the draft to the destination path, which stops being a managed directory if it was one. Returns the
-   * path of the replaced files, or undefined if there were none.
+   * Moves the staged copy of the volume's files to the destination path, which stops being a managed
+   * directory if it was one. Returns the path to which the destination's previous files were moved, or
+   * undefined if there were none.
    */
   async install(): Promise<string | undefined> {
     const from = await this.#checked();
@@ -194,7 +202,7 @@ export class PlainCopy implements Disposable {
     this.#mounts.calls.removeEmpty(aside);
   }
 
-  /** Deletes the draft. */
+  /** Deletes the staging directory with the copied files. */
   discard(): Promise<void> {
     return removeAll(`${this.#oldDirectories.path}/${this.#draftName}`);
   }
@@ -246,8 +254,9 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Mounts the draft at a private path, to which the copying programs write, and returns that path. Even a
-   * workload that mounts the top of the file system cannot redirect it.
+   * Bind-mounts the staging directory at a private path, and returns that path for the copying programs to
+   * write to. No workload can redirect the private path, not even one that mounts the top of the
+   * destination's file system.
    */
   async #mountDraft(): Promise<string> {
     const { idMaps } = this.destination;
@@ -270,8 +279,8 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Returns the draft's entry that will replace the destination. Throws unless the entry has the same type as
-   * the destination, file or directory.
+   * Returns the file or directory in the staging directory that will replace the destination. Throws unless
+   * it has the same type as the destination, file or directory.
    */
   async #checked(): Promise<Entry> {
     const path = join(FILES, this.destination.inner ?? "");
@@ -306,8 +315,8 @@ export class PlainCopy implements Disposable {
     using old = calls.openOrCreate(aside);
     for (const name of new Set([...await readdir(fresh.path), ...await readdir(folder.path)])) {
       const [from, to, aside] = [fresh, folder, old].map((parent) => ({ parent, name }));
-      // Entries such as `lost+found` belong to the disk and stay. A volume's entry with the same name is put
-      // with the replaced files.
+      // Entries such as `lost+found` belong to the destination's file system and are not replaced. If the
+      // volume has an entry with the same name, move it to the directory that keeps the replaced files.
       if (DISK_ENTRIES.includes(name)) calls.rename(from, aside, { mayBeMissing: true });
       else this.#swap(from, { to, aside });
     }

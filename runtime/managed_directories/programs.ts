@@ -49,7 +49,7 @@ export async function programsIn(directory: string, { isWriting = false } = {}):
 
 /**
  * Returns the working directories of all processes that are inside a directory, as relative paths. Includes
- * processes that entered through a live mount that has since been detached.
+ * processes that entered through a mount of the managed directory that has since been lazily unmounted.
  */
 export async function enteredDirectories(directory: ForeignFile): Promise<string[]> {
   const root = await Deno.readLink(directory.path);
@@ -62,10 +62,12 @@ export async function enteredDirectories(directory: ForeignFile): Promise<string
 }
 
 /**
- * Returns the programs that can still write to `files` after the live mount of a managed directory was made
- * read-only and detached. Such writers can exist because other mount namespaces have their own copies of the
- * mount, and because the watchdog detaches a live mount while it is writable. Without `files`, only the other
- * mount namespaces are checked.
+ * Returns the programs that can still write to a volume's `files` after the volume's mount at a managed
+ * directory was made read-only and lazily unmounted.
+ *
+ * Such writers can exist for two reasons. Other mount namespaces have their own copies of the mount. And the
+ * fencing watchdog unmounts lazily without making the mount read-only first. If `files` is omitted, only the
+ * other mount namespaces are checked.
  */
 export async function remainingWriters(
   managedDirectoryId: string,

@@ -32,30 +32,33 @@ export interface ManagedDirectory extends VolumeAtPath {
    */
   askedAtMs: number;
   /**
-   * Whether `checkout` has requested this managed directory. The volume already has the files, so the mount
-   * does not wait for a deployment.
+   * Whether the command `hypercore checkout` has requested this managed directory. In that case the volume
+   * already has the files, so it is mounted without waiting for a deployment.
    */
   isAsked?: boolean;
-  /** Whether the conversion has taken over the path, by mounting the failing mount on it. */
+  /**
+   * Whether the conversion has taken over the host path, by mounting a placeholder on it that fails every
+   * access until the volume is mounted on top.
+   */
   isTaken?: boolean;
   /**
-   * Inode number of the directory that was copied into the volume. Absent if the directory was missing and
-   * may be created.
+   * Inode number of the host directory that was copied into the volume. Absent if the directory did not
+   * exist, in which case it may be created.
    */
   inode?: number;
   /**
-   * Path to which the old directory was renamed. Until `isTaken` is set, the rename may not have happened
-   * yet.
+   * Path to which the directory that the managed directory replaces was renamed. The path is stored before
+   * the rename, so until `isTaken` is set, the rename may not have happened yet.
    */
   original?: string;
   /**
-   * Whether the old directory is the mount point of a separate file system, which stays mounted below the
-   * failing mount.
+   * Whether the host path was the mount point of a separate file system before the conversion. That file
+   * system stays mounted, hidden below the managed directory's mounts.
    */
   isMountPoint?: boolean;
   /**
-   * Whether the conversion has made the old directory's file system read-only. Applies only with
-   * `isMountPoint`.
+   * Whether the conversion has made the file system that the managed directory hides read-only. Applies only
+   * with `isMountPoint`.
    */
   isFrozen?: boolean;
   /**
@@ -64,20 +67,20 @@ export interface ManagedDirectory extends VolumeAtPath {
    */
   successor?: string;
   /**
-   * Whether the first search for late edits in the old directory is done. That search runs before shells in
-   * the directory lose their access.
+   * Whether the replaced directory has had its first search for files that were changed after being copied
+   * into the volume. That search runs before the shells that are still in the directory are cut off.
    */
   isSearched?: boolean;
   /** Current path of the managed directory, if one of its ancestors was renamed. */
   movedTo?: string;
   /**
-   * Examples of paths that changed in the old directory after it was copied. Absent until the inspection is
-   * complete.
+   * Examples of paths that changed in the replaced directory after it was copied into the volume. Absent
+   * until the search for such changes is complete.
    */
   lateChanges?: string[];
   /**
-   * Number of files and directories that changed in the old directory after it was copied. Absent if there
-   * are none, or if version 0.4.0 made the inspection.
+   * Number of files and directories that changed in the replaced directory after it was copied into the
+   * volume. Absent if there are none, or if version 0.4.0 searched for the changes.
    */
   lateEdits?: { files: number; directories: number };
 }
@@ -140,8 +143,8 @@ export class ManagedDirectoryStore {
   }
 
   /**
-   * Returns the absolute paths of two files: `list` has the late edits of an old directory, and `earlier` has
-   * the result of the first search for them.
+   * Returns the absolute paths of two files that list what changed in a replaced directory after it was
+   * copied into its volume. `earlier` has the result of the first search, and `list` has the final result.
    */
   editLists(id: string): { list: string; earlier: string } {
     const list = resolve(this.#dir, `${id}.edits`);

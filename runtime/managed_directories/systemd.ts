@@ -24,8 +24,9 @@ const [GRACE_MS, POLL_MS] = [90_000, 200];
 /** Services whose jobs keep running when the service stops. */
 const JOB_RUNNERS = ["cron", "crond", "atd", "ssh", "sshd"].map((name) => `${name}.service`);
 /**
- * The units that wait for the failing mounts if a file system itself depends on other services, so that the
- * whole boot cannot wait for it.
+ * At boot, the systemd units that must wait until the managed directories on a late file system are blocked.
+ * A file system is late if it depends on the network or on other services. The whole boot cannot wait for it,
+ * so only these units do, which start jobs, containers and logins.
  */
 const LATE_UNITS = [...JOB_RUNNERS, "docker.service", "remote-fs.target", "systemd-user-sessions.service"];
 const AFTER_NETWORK = /^After=.*remote-fs-pre\.target/m;
@@ -38,9 +39,10 @@ interface DueMount {
 }
 
 /**
- * Sets up the failing mounts of managed directories at boot. For file systems that are not mounted yet,
- * installs a systemd unit that repeats this step after the mount. `again` is the content of that unit's
- * `[Service]` section. Returns a message for each problem.
+ * At boot, blocks access to all managed directories with placeholder mounts, so that no program sees them
+ * empty before their volumes are mounted. For a file system that is not mounted yet, installs a systemd unit
+ * that does the same once it is mounted. `again` is the content of that unit's `[Service]` section. Returns a
+ * message for each problem.
  */
 export async function blockAtBoot(dataDir: string, again: string): Promise<string[]> {
   const due = await dueMounts();
@@ -114,8 +116,8 @@ ${service}
     await output("systemctl", ["start", "--no-block", name]);
   };
   if (needsNetwork) await runBefore(LATE_UNITS);
-  // Fall back to the late units, because systemd rejects an ordering before basic.target if the mount waits
-  // for an ordinary service.
+  // Order the unit before basic.target, so that the whole boot waits for it. systemd rejects that if the
+  // mount itself waits for an ordinary service. In that case, make only the units in `LATE_UNITS` wait.
   else await runBefore(["basic.target"]).catch(() => runBefore(LATE_UNITS));
 }
 

@@ -1,6 +1,6 @@
 import { runCommand } from "../lib/command.ts";
 
-/** Matches the error that programs print for any access to a failing mount. */
+/** Matches the error that programs print when they access a managed directory whose volume is not mounted. */
 export const FAILS = /not connected/;
 
 /** Runs a shell script with arguments. Returns its output, followed by its errors. */

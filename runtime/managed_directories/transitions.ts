@@ -29,8 +29,9 @@ export class ManagedDirectoryTransitions {
   }
 
   /**
-   * Converts a path to a managed directory: renames the old directory aside, mounts the failing mount at the
-   * path, and stores the new state. After a failure, the old directory is restored.
+   * Converts a host path to a managed directory: renames the existing directory aside, mounts a placeholder
+   * at the path on which every access fails, and stores the new state. After a failure, the existing
+   * directory is restored.
    */
   async take(pending: ManagedDirectory): Promise<ManagedDirectory> {
     const mounts = this.#mounts;
@@ -53,8 +54,8 @@ export class ManagedDirectoryTransitions {
       if (found !== undefined && !managed.isMountPoint) {
         using oldDirectories = await mounts.openOldDirectories(parent);
         const name = nameWithTime(managed.id.slice(-6), Date.now());
-        // The old directory keeps its name, by which tools/launcher.sh recognizes the path of a shell that is
-        // still inside.
+        // The replaced directory is moved elsewhere, but keeps its base name. tools/launcher.sh uses that
+        // name to recognize where a shell that is still inside it came from.
         managed.original = `${await Deno.realPath(oldDirectories.path)}/${name}/${entry.name}`;
         await mounts.store.put(managed);
         using aside = mounts.calls.openOrCreate({ parent: oldDirectories, name });
@@ -154,8 +155,8 @@ export class ManagedDirectoryTransitions {
 }
 
 /**
- * Sets up the failing mounts of all managed directories after a boot, without the agent. Skips directories at
- * or below the paths in `except`. Returns a message for each failure. Idempotent.
+ * After a boot, mounts a placeholder on each managed directory on which every access fails. Needs no agent.
+ * Skips directories at or below the paths in `except`. Returns a message for each failure. Idempotent.
  */
 export async function blockManagedDirectories(
   dataDir: string,

@@ -27,8 +27,8 @@ const MIB = 2 ** 20;
 /** Memory that the containers must leave free for the code of all other programs. */
 const CODE_BYTES = 64 * MIB;
 /**
- * Amount of other programs' memory that never counts as swappable, so that the node's daemons are not pushed
- * into swap.
+ * When estimating how much of other programs' memory can be swapped out to make space for containers, this
+ * amount is always excluded, in bytes. That keeps the node's daemons out of swap.
  */
 const RESIDENT_BYTES = 256 * MIB;
 /**
@@ -37,8 +37,9 @@ const RESIDENT_BYTES = 256 * MIB;
  */
 const MARGIN_BYTES = 32 * MIB;
 /**
- * Programs outside of containers count as large if they use at least this fraction of the containers' memory.
- * Below that, the containers are what fills the machine.
+ * Programs outside of containers count as large if they use at least this fraction of what the containers
+ * use. The containers' shared memory limit is not lowered for large programs. Below this fraction, the
+ * containers are to blame for a full machine.
  */
 const LARGE_SHARE = 0.25;
 /**
@@ -124,7 +125,8 @@ export class NodeMemory implements MemoryGauge {
   async adjustLimit(): Promise<void> {
     const { usedBytes, dirtyBytes, freeBytes } = this.measure();
     const limitBytes = this.#containers.limitBytes();
-    // The margin must never raise the limit, or a slow leak would push the limit up step by step.
+    // The lowest limit that may be set: the current usage plus a margin, but no more than the current limit.
+    // If the margin could raise the limit, a slow memory leak would push the limit up step by step.
     const leastBytes = Math.min(limitBytes, usedBytes + dirtyBytes + MARGIN_BYTES);
     const othersBytes = freeBytes < PLENTY_BYTES ? otherProgramsBytes(this.#procDir, this.namespace) : 0;
     const largeProgramsBytes = othersBytes >= LARGE_SHARE * usedBytes ? othersBytes : 0;
@@ -133,13 +135,14 @@ export class NodeMemory implements MemoryGauge {
   }
 
   /**
-   * Makes the kernel kill a process if the containers have been thrashing at their limit since the previous
-   * call. Throws if the helper process fails.
+   * Makes the kernel kill a process if the containers have been thrashing at their shared memory limit since
+   * the previous call. Throws if the helper process fails.
    *
-   * The kernel kills only when it can reclaim nothing. But a program whose code is constantly evicted hardly
-   * allocates any more, so all containers can stall for minutes just short of that point. A helper process,
-   * whose code is cached outside of the limit, therefore allocates the remaining memory. The kernel still
-   * chooses the victim, and kills nothing if it finds the memory elsewhere.
+   * The kernel kills only when it cannot reclaim any memory. But it can keep reclaiming the programs' code,
+   * which slows them so much that they hardly allocate. All containers can stall like this for minutes. To
+   * end that, a helper process allocates the remaining memory under the limit. The helper does not stall,
+   * because its code is cached outside of the limit. The kernel still chooses the victim, and kills nothing
+   * if it finds the memory elsewhere.
    */
   async endThrashing(signal?: AbortSignal): Promise<void> {
     const containers = this.#containers;

@@ -50,9 +50,12 @@ export class OomKills {
   }
 
   /**
-   * Estimates whether a container has reached its own limit, because cgroups v1 do not record the cause of a
-   * kill. A peak at the limit may come from cached files, so the other containers must also have left that
-   * much memory free.
+   * Estimates whether a container was killed at its own memory limit, rather than at the limit that all
+   * containers share. cgroups v1 do not record this.
+   *
+   * The container's peak usage must have reached its own limit. That alone is not enough, because cached
+   * files count towards the peak. So the other containers must also have left enough of the shared limit for
+   * this container to reach its own.
    */
   #hasFilledLimit(cgroup: MemoryCgroup): boolean {
     const othersBytes = this.containers.measure().usedBytes - cgroup.measure().usedBytes;

@@ -13,9 +13,9 @@ const ENTER = /* sh */ 'mkdir -p "$0" && echo 0 >"$0/cgroup.procs" && exec setpr
  * Wraps a command so that the kernel kills it before any workload when memory runs out. Otherwise, the
  * command would inherit the agent's protection from the OOM killer.
  *
- * The command runs under the shared memory limit of the containers in the containerd `namespace`, if that
- * cgroup exists. Outside of the cgroup, the command would lower that limit, and a container would be killed
- * instead.
+ * The command runs in the parent cgroup of the containers in the containerd `namespace`, if that cgroup
+ * exists, and so shares their memory limit. If it ran outside, the agent would lower that limit to make up
+ * for the command's memory, and the kernel would kill a container instead of the command.
  */
 export function withOomKillPriority({ program, args }: Command, namespace: string | undefined): Command {
   const parent = namespace !== undefined && Deno.uid() === 0 && MemoryCgroup.top().child(namespace).dir;

@@ -13,17 +13,21 @@ import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
 /** Options of an NBD client that blocks requests while it reconnects, with QEMU's longest timeout. */
 export const RECONNECTING_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1, discard: "unmap" };
-/** Name of the symbolic link to the current back end's socket, in the volume copy's directory. */
+/**
+ * Name of the symbolic link to the NBD socket of the current back end, the QEMU daemon that replicates a
+ * volume's writes. The link is in the volume copy's directory.
+ */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
 /**
- * Name prefix of relay daemons, which connect a mirror during a resync. A relay's directory exists for as
- * long as a back end may be sending writes to it.
+ * Name prefix of relay daemons. During a resync, a relay forwards the volume's new writes to the mirror that
+ * is being resynced. The relay's directory exists for as long as writes may be sent to the relay.
  */
 export const RELAY_PREFIX = "relay-";
 /**
- * If a disk has less free space than this, in bytes, it may just have been full. The value exceeds the
- * ballast, which is deleted when the disk fills up.
+ * If a disk has less free space than this, in bytes, a recent write error may have been caused by a full
+ * disk. The value is larger than the node's ballast files, which are deleted to free space as soon as the
+ * disk fills up.
  */
 const NEARLY_FULL_BYTES = 512 << 20;
 /** Interval between the probes of {@linkcode BackEnds.watch}, in milliseconds. */
@@ -32,19 +36,22 @@ const WATCH_MS = 500;
 export const HANG_MS = 20_000;
 
 /**
- * The stored description of a back end: the name of its daemon, and the ids of the mirrors to which it
- * writes.
+ * The stored description of a back end, the QEMU daemon that writes a volume's data to all copies. Contains
+ * the daemon's name and the ids of the mirrors to which it writes.
  */
 export interface BackEnd {
   name: string;
   peers: string[];
-  /** The peers whose exports need a separate flush after a write, which costs a second round trip. */
+  /**
+   * The ids of the mirrors whose NBD servers need a separate flush request after a write, which costs a
+   * second network round trip per commit.
+   */
   slowPeers: string[];
-  /** Addresses of the peers' exports, as `[host]:port`. */
+  /** Addresses of the mirrors' NBD servers, as `[host]:port`. */
   addresses: string[];
   /**
-   * Whether the fsync of the local image failed after this back end exited. This is stored because the kernel
-   * reports such an error only once.
+   * Whether the fsync of the local disk image failed after the daemon exited, so that the image may lack
+   * writes. This is stored because the kernel reports such an error only once.
    */
   hasLostWrites?: boolean;
 }
@@ -52,30 +59,34 @@ export interface BackEnd {
 interface ProbeOptions {
   stallMs: number;
   /**
-   * Whether the volume has pending requests. If so, the probes also write and flush, which detects a hanging
-   * disk.
+   * Whether the volume has pending I/O requests. If so, the health check of the volume also tries a write and
+   * a flush, which detects a hanging disk.
    */
   isBusy: boolean;
 }
 
 /**
- * Manages the successive back ends of a primary. A back end is a daemon that acknowledges a write once the
- * local file and a fixed set of peers have it.
+ * Manages the back ends of a volume on its primary node. A back end is a QEMU daemon that acknowledges a
+ * write once the local disk image and a fixed set of mirrors have it. To change the set of mirrors, the back
+ * end is replaced.
  */
 export class BackEnds {
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #record: string;
   /**
-   * Unanswered probes with their start times, by daemon and export. They are reused, because further probes
-   * would pile up in the daemon.
+   * Health check requests that a QEMU daemon has not answered yet, with their start times, by daemon and NBD
+   * export. A later check waits for the same request, because new requests would pile up in the daemon.
    */
   readonly #probes = new Map<string, { answer: Promise<void>; sinceMs: number }>();
   readonly #current = new Cached<BackEnd | undefined>(async () => {
     const text = await readIfExists(this.#record);
     return text === undefined ? undefined : JSON.parse(text);
   });
-  /** The NBD connections to the back end that was probed last. */
+  /**
+   * The NBD connections over which health checks are sent, to the replicating QEMU daemon that was checked
+   * last.
+   */
   #pool: NbdPool | undefined;
 
   constructor(context: CopyContext, image: Image) {
@@ -84,22 +95,26 @@ export class BackEnds {
     this.#record = `${context.dir}/current.json`;
   }
 
-  /** Returns the last back end that was able to acknowledge writes, even if it is no longer running. */
+  /**
+   * Returns the description of the latest back end (the QEMU daemon that replicates the volume's writes) that
+   * was able to acknowledge writes, even if it is no longer running.
+   */
   current(): Promise<BackEnd | undefined> {
     return this.#current.get();
   }
 
   /**
-   * Replaces the back end with one that writes to `links`. `whilePaused` runs while neither the old nor the
-   * new back end can write. If it throws, no back end is left. `limits` apply to each peer.
+   * Replaces the back end (the QEMU daemon that replicates the volume's writes) with one that writes to the
+   * mirrors in `links`. `whilePaused` runs while neither the old nor the new daemon can write. If it throws,
+   * neither daemon is left running. `limits` apply to the calls to each mirror.
    */
   async replace(
     links: readonly PeerLink[],
     { whilePaused, ...limits }: CallLimits & { whilePaused?: () => Promise<unknown> },
   ): Promise<void> {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
-    // Open the image now, because fsync reports only errors that occur after the open. After a missed error,
-    // the file could silently lack writes.
+    // Open the disk image now, for an fsync after the old daemon has exited. fsync reports only errors that
+    // occur after the file was opened, and a missed error would leave the image silently lacking writes.
     using file = await Deno.open(this.#image.path);
     const former = await this.current();
     const fault = former && await this.#fault(former);
@@ -108,14 +123,15 @@ export class BackEnds {
     }
     try {
       await this.#start(next, links, limits);
-      // Pause the new back end, so that the front end reconnects at once and waits in the socket's backlog.
-      // After a refused connection, the front end would sleep for seconds.
+      // Keep the new daemon paused, but listening. Its NBD client (the volume's front-end daemon) then
+      // reconnects at once and waits in the socket's backlog. If the connection were refused instead, the
+      // client would sleep for seconds before it retries.
       await next.pause();
       await Deno.symlink(`${next.name}/nbd`, `${next.dir}/link`);
       await Deno.rename(`${next.dir}/link`, `${this.#context.dir}/${BACK_END_SOCKET}`);
       await this.#removeDaemons(next.name);
-      // Sync the image here, because the new QEMU process ignores a flush until it has written something
-      // itself.
+      // Sync the disk image here, to make the previous daemon's writes durable. The new QEMU process would
+      // not do it, because it ignores a flush until it has written something itself.
       const synced = file.sync().catch(async (error) => {
         if (former !== undefined && !limits.signal.aborted) {
           await this.#store({ ...former, hasLostWrites: true });
@@ -137,7 +153,10 @@ export class BackEnds {
     }
   }
 
-  /** Returns the state of a back end, after probing its peers. */
+  /**
+   * Probes the mirrors of a back end (the QEMU daemon that replicates the volume's writes), and returns the
+   * resulting state of the volume.
+   */
   async check(back: BackEnd, options: ProbeOptions): Promise<PrimaryState> {
     const { name, peers, addresses } = back;
     if (this.#pool?.daemon.name !== name) this.disconnect();
@@ -150,8 +169,9 @@ export class BackEnds {
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
-      // During a resync, the stalled peers are only a guess. Before and after each copy job, the daemon waits
-      // for all requests and answers no probe.
+      // If several mirrors seem stalled, only one may be at fault. That is so if the probes could not tell
+      // which mirror blocks the writes. It is also so during a resync, because QEMU answers no probe at all
+      // while it waits for pending requests before and after each copy job.
       const isGuess = stalled.length > 1 && (found === "unknown" || await this.#mayHaveBranch());
       const guess = isGuess && { isGuess };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };
@@ -162,8 +182,8 @@ export class BackEnds {
   }
 
   /**
-   * Probes the current back end until disposal. The signal aborts when writes are blocked. The reason is a
-   * {@linkcode PeerError} if a peer blocks them.
+   * Keeps probing the daemon that replicates the volume's writes, until disposal. The returned signal aborts
+   * when writes are blocked. Its reason is a {@linkcode PeerError} if a mirror blocks them.
    */
   watch(): Disposable & { signal: AbortSignal } {
     const stalled = new AbortController();
@@ -187,7 +207,10 @@ export class BackEnds {
     return { signal: stalled.signal, [Symbol.dispose]: () => done.abort() };
   }
 
-  /** Kills all back ends and deletes their state. */
+  /**
+   * Kills all of this volume's back ends (the QEMU daemons that replicate its writes), and deletes their
+   * state.
+   */
   async remove(): Promise<void> {
     await this.#removeDaemons();
     this.disconnect();
@@ -227,8 +250,9 @@ export class BackEnds {
         limits,
       );
     }
-    // Before each read, QEMU's quorum driver would ask all peers for holes. Making that query fail on the
-    // local child avoids the round trips.
+    // QEMU's block node for the local disk image. Before each read, QEMU's quorum driver asks its children
+    // whether the range is a hole, which would cost a round trip to every mirror. If that query fails on the
+    // local child, the driver skips the other children, so make it fail.
     const local = {
       driver: "blkdebug",
       image: "disk",
@@ -242,16 +266,17 @@ export class BackEnds {
       "vote-threshold": children.length,
       "read-pattern": "fifo",
       discard: "unmap",
-      // The quorum driver turns a FUA write into a flush of all children. `no-flush` skips that flush for
-      // data writes, while explicit flushes still pass. This is safe because only the front end for
-      // single-round-trip commits sends FUA, and the local image is then synchronous.
+      // If every mirror makes a write durable before acknowledging it, skip the flush that QEMU's quorum
+      // driver sends to all copies after a FUA (force unit access) write. Explicit flushes still pass. This
+      // is safe because FUA writes are sent only in a mode in which the local disk image is written
+      // synchronously too.
       cache: { "no-flush": links.every(({ isOneTrip }) => isOneTrip) },
     });
   }
 
   /**
-   * Returns the peers that do not answer a probe over the back end's own connections. Returns "unknown" if
-   * all peers answer, but a write is still blocked by one of them.
+   * Returns the mirrors that do not answer a probe that is sent over the same connections as the volume's
+   * writes. Returns "unknown" if all mirrors answer, but a write is still blocked by one of them.
    */
   async #stalled(
     pool: NbdPool,
@@ -284,16 +309,17 @@ export class BackEnds {
       !isBusy || answers("all", () => pool.use("all", (client) => client.probeWrite())),
       ...peers.map((_, index) => answers(peerNode(index), () => pool.use(peerNode(index), probePeer))),
     ]);
-    // Blame no peer while the local disk hangs. Writes are blocked anyway, and a mirror that was dropped
-    // could not take over.
+    // While the local disk hangs, report no mirror as stalled. Dropping a mirror would not unblock the
+    // writes, and a dropped mirror could no longer take over from this node.
     if (!writesLocally && this.#probes.has(`${pool.daemon.name}/disk`)) return [];
     const silent = peers.filter((_, index) => !answered[index]);
     if (silent.length > 0 || !writesLocally || writesToAll) return silent;
-    // Probe again, because a peer may have failed just after it answered.
+    // Probe the mirrors again, because one may have failed just after it answered the first probe.
     const late = peers.length <= 1
       ? []
       : await this.#stalled(pool, peers, { stallMs: stallMs / 4, isBusy: false });
-    // QEMU's quorum driver allows no direct write to a child, so if only writes hang, the faulty peer is unknown.
+    // Return "unknown" if all mirrors answer reads and only writes hang. QEMU's quorum driver does not allow
+    // a test write to a single mirror, so the faulty one cannot be identified.
     return late.length > 0 ? late : "unknown";
   }
 
@@ -301,8 +327,9 @@ export class BackEnds {
     if (hasLostWrites) return "EIO";
     const fault = new Daemon(this.#context, name).fault();
     if (fault !== "EIO") return fault;
-    // The quorum driver reports only the error of its last child. During a resync that child is the relay,
-    // which hides an ENOSPC of the local disk.
+    // Report an I/O error as a full disk if a resync may be running and the local disk is nearly full. QEMU's
+    // quorum driver reports only the error of its last child. During a resync, that child is the connection
+    // to the resyncing mirror, so an ENOSPC of the local disk shows up as EIO.
     return await this.#mayHaveBranch() && (await diskLevelOf(this.#image.path)).free.bytes < NEARLY_FULL_BYTES
       ? "ENOSPC"
       : fault;

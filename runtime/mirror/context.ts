@@ -15,15 +15,18 @@ export interface CopyContext {
   sockets: ExportSockets;
   log: Log;
   /**
-   * Cached results of `checkDaemon`, by the inode and change time of the program. `turn` serializes
-   * concurrent mounts, so that only one of them runs the test.
+   * Cached results of testing the installed qemu-storage-daemon (`checkDaemon`), by the inode and change time
+   * of the program. The semaphore `turn` ensures that only one of several concurrent mounts runs the test.
    */
   checkedDaemons: { results: Map<string, Blocker | undefined>; turn: Semaphore };
   /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
   daemonProgram?: string;
   /** Top-level cgroup for the daemons. By default they stay in the agent's cgroup. */
   cgroup?: string;
-  /** Fraction of the disk that the node keeps free; by default none. See `MIRROR_FLOOR`. */
+  /**
+   * Fraction of the disk that the node keeps free. If absent, nothing is reserved. Mirrors may use part of
+   * this reserve; see `MIRROR_FLOOR`.
+   */
   diskReserve?: number;
   /**
    * Runs `create`, which starts a daemon or opens a socket, in the network namespace where the daemon or
@@ -31,21 +34,31 @@ export interface CopyContext {
    */
   inNetwork<T>(create: () => T): T;
   /**
-   * Interval between checkpoints, in milliseconds. Each checkpoint writes a new stamp and starts a new dirty
-   * bitmap. A mirror that comes back is sent all blocks written since its last checkpoint.
+   * Interval between the checkpoints of a mounted volume, in milliseconds. A checkpoint writes a new version
+   * stamp to all copies, and starts a new dirty bitmap of changed blocks. A mirror that comes back after an
+   * outage is sent all blocks written since the last checkpoint that it received.
    */
   checkpointMs?: number;
   /** Interval between the heartbeats of a mounted volume, in milliseconds. */
   heartbeatMs?: number;
-  /** Interval between the flushes that make closed files durable, in milliseconds. */
+  /**
+   * Interval between the background flushes of a mounted volume, which make files durable that were written
+   * and closed without an fsync, in milliseconds.
+   */
   flushMs?: number;
   /** Time without a completed write after which the primary's disk counts as hanging, in milliseconds. */
   hangMs?: number;
-  /** Time after which an unresponsive front end is killed, in milliseconds. */
+  /**
+   * Time after which the QEMU daemon that provides a volume's block device (the front end) is killed if it
+   * does not respond, in milliseconds.
+   */
   frontHangMs?: number;
   /** Time without a completed request after which a flush fails, in milliseconds. */
   idleMs?: number;
-  /** Timeout of a call to a peer during which the workload's writes are blocked, in milliseconds. */
+  /**
+   * Timeout in milliseconds for those calls to a mirror's node during which the workload's writes are
+   * blocked.
+   */
   stepMs: number;
 }
 

@@ -20,8 +20,8 @@ export const MAX_CHECKSUM_BLOCKS = 1_024;
  */
 export const MAX_LISTED_BLOCKS = 16_384;
 /**
- * Size of the trailer, in bytes. The trailer is the part of a disk image after the file system, and ends with
- * the stamp.
+ * Size of the trailer, in bytes. The trailer is the part of a disk image after the file system. Its last
+ * sector holds the stamp, which records the version of the data.
  */
 export const TRAILER_BYTES = 1 << 20;
 /** Minimum size of a volume copy, in bytes. Sizes are multiples of 1 MiB. */
@@ -29,20 +29,20 @@ export const MIN_COPY_BYTES = 16 << 20;
 /** Maximum size of a volume copy, in bytes. */
 export const MAX_COPY_BYTES = 2 ** 43;
 /**
- * Fraction of the disk's reserve that a mirror must leave free. A mirror that would use this space fails as
- * if the disk were full.
+ * Fraction of the node's reserved disk space that mirrors must leave free. Mirrors may use the rest of the
+ * reserve. A mirror that would go below this floor fails as if the disk were full.
  */
 export const MIRROR_FLOOR = 0.5;
 /** How long a shutdown of the machine waits for a flush that is still making progress, in milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
 /**
- * Interval between the heartbeats of a mounted volume, in milliseconds. A heartbeat is a write to all served
- * copies, and needs no agent.
+ * Interval between the heartbeats of a mounted volume, in milliseconds. A heartbeat is a write to all copies
+ * that are replicated synchronously. A separate process sends it, so it continues while the agent is down.
  */
 export const HEARTBEAT_MS = 2_000;
 /**
- * Maximum {@linkcode Mirror.idleMs} while the primary is healthy, even if the primary's agent is not running,
- * in milliseconds.
+ * The longest time that a mirror goes without a write ({@linkcode Mirror.idleMs}) while the primary is
+ * healthy, in milliseconds. The primary's heartbeat writes ensure this even if its agent is not running.
  */
 export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
 /** Message for the operator about a volume whose mount was aborted. */
@@ -67,14 +67,17 @@ export interface BlockStore {
    */
   lacks(): Promise<string | undefined>;
   /**
-   * Like {@linkcode lacks}, but also reports features that only a resync needs. Use this for reports only,
-   * because such a node can still be a mirror.
+   * Like {@linkcode lacks}, returns a message about something that this node is missing, but also checks the
+   * QEMU features that only a resync needs. Use this only for health reports, because a node without those
+   * features can still hold a mirror.
    */
   defect(): Promise<string | undefined>;
   /**
    * Returns a handle for a volume copy, which need not exist yet. `id` matches `[\w-]{1,64}`. `image` is the
-   * path of the image file, in an existing directory. With `skipsZeros`, written zeros take no space. Use
-   * that only to seed a new image, because a database writes zeros in order to reserve space.
+   * path of the image file, in an existing directory.
+   *
+   * With `skipsZeros`, written zeros take no disk space. Use that only to fill a new image with its initial
+   * files, and not for a running workload: a database writes zeros in order to reserve disk space.
    */
   copy(id: string, image: string, options?: { skipsZeros?: boolean }): BlockCopy;
   /** Returns the ids of the copies that have daemons or mounts. */
@@ -96,8 +99,9 @@ export interface BlockCopy {
   /** Returns the size and disk usage of the copy. Does not wait for a stalled volume. */
   usage(): Promise<CopyUsage>;
   /**
-   * Returns the space that deleted files still occupy in the image. Returns undefined unless the copy is
-   * mounted with a data path that never frees such space. Does not wait for a stalled volume.
+   * Returns the space that deleted files still occupy in the disk image. Returns undefined if the volume is
+   * not mounted, or if it is mounted in a way that frees such space by itself. Does not wait for a stalled
+   * volume.
    */
   deletedSpace?(): Promise<DeletedSpace | undefined>;
   readonly primary: Primary;
@@ -106,7 +110,10 @@ export interface BlockCopy {
 
 /** Size and disk usage of a volume copy. */
 export interface CopyUsage {
-  /** Capacity available to the file system in bytes, excluding the trailer. */
+  /**
+   * Capacity available to the file system in bytes. Excludes the metadata trailer at the end of the disk
+   * image.
+   */
   sizeBytes: number;
   /** Space that the sparse image file occupies on the node's disk, in bytes. */
   allocatedBytes: number;
@@ -157,18 +164,19 @@ export interface FileSystemState {
 }
 
 /**
- * The method by which the writes of a mounted volume reach all copies. All methods give the same guarantee;
- * see docs/explanations/mirrors.md.
+ * The method by which the writes of a mounted volume reach all copies. The methods differ in speed, but are
+ * equally durable; see docs/explanations/mirrors.md.
  */
 export interface DataPath {
   /**
-   * With one mirror, a commit takes one round trip with `one-trip`, and two with `two-trip`. `buffered` lacks
-   * direct I/O, and can take one round trip per page.
+   * The method of replication. With one mirror, a commit takes one network round trip with `one-trip`, and
+   * two with `two-trip`. `buffered` is used if direct I/O is unavailable, and can take one round trip per
+   * written page.
    */
   kind: "one-trip" | "two-trip" | "buffered";
-  /** Explanation for users of why the volume uses this data path. */
+  /** Explanation for users of why the volume's writes are replicated by this method. */
   reason: string;
-  /** Id of the peer that `reason` refers to. */
+  /** Id of the mirror that `reason` refers to, if any. */
   peerId?: string;
 }
 
@@ -178,12 +186,14 @@ export interface DataPath {
  */
 export interface Primary {
   /**
-   * Closes this copy's export, and mounts the copy. Each write is acknowledged by all `peers`. The peers must
-   * be identical to this copy, as they are after a clean {@linkcode unmount} on any node, or after a resync.
+   * Mounts this copy as the volume's primary, after closing the NBD export through which it may have received
+   * writes as a mirror. Each write must then be acknowledged by all mirrors in `peers`. These must be
+   * identical to this copy, as they are after a clean {@linkcode unmount} on any node, or after a resync.
    * Throws {@linkcode PeerError} or {@linkcode FileSystemError}, and then leaves nothing mounted.
    *
-   * `identity` is written to the stamps of this mount. Omit it only to seed a new image, which then has
-   * neither stamps nor heartbeats. `dataMode` is `ordered` by default, and cannot change until the unmount.
+   * `identity` identifies this mount in the version stamps that it writes to the copies. Omit it only to fill
+   * a new image with its initial files; no stamps or heartbeats are written then. `dataMode` is `ordered` by
+   * default, and cannot change until the unmount.
    */
   mount(peers: readonly Peer[], identity?: MountIdentity, options?: { dataMode?: DataMode }): Promise<void>;
   /**
@@ -194,8 +204,9 @@ export interface Primary {
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
   fileSystem(): Promise<FileSystemState | undefined>;
   /**
-   * Returns the volume's data path, which {@linkcode mount} chooses and {@linkcode serve} can change. Returns
-   * undefined if the volume is not mounted. Does not wait for a stalled volume.
+   * Returns the method by which the volume's writes reach the mirrors, which {@linkcode mount} chooses and
+   * {@linkcode serve} can change. Returns undefined if the volume is not mounted. Does not wait for a stalled
+   * volume.
    */
   dataPath(): Promise<DataPath | undefined>;
   /**
@@ -204,13 +215,13 @@ export interface Primary {
    */
   bind(target: string): Promise<void>;
   /**
-   * Replaces the back end with one that serves exactly these peers, each with a new export and key. Writes
-   * wait during the change, and none fails. After a {@linkcode PeerError}, writes may wait until the next
-   * call.
+   * Changes the set of mirrors that receive each write synchronously to exactly `peers`. Each mirror opens a
+   * new NBD export with a new key. The workload's writes wait during the change, and none fails. After a
+   * {@linkcode PeerError}, writes may wait until the next call.
    *
-   * Leave a peer out only AFTER the cluster has decided on an epoch without it. A new peer must have finished
-   * a resync just before. It is identical and synchronous once this call resolves, so add it to the in-sync
-   * set only AFTERWARDS.
+   * Leave a mirror out only AFTER the cluster has recorded that it is out of sync. A new mirror must have
+   * finished a resync just before. It is identical and synchronous once this call resolves, so record it as
+   * in sync only AFTERWARDS.
    */
   serve(peers: readonly Peer[]): Promise<void>;
   /**
@@ -224,35 +235,35 @@ export interface Primary {
    */
   isIdle(): boolean;
   /**
-   * Returns the age in milliseconds of the latest heartbeat that all served copies have answered, counted
-   * from when it was sent. Returns infinity if there is none.
+   * Returns the age in milliseconds of the latest heartbeat write that all synchronously replicated copies
+   * have acknowledged, counted from when it was sent. Returns infinity if there is none.
    */
   unansweredMs(): Promise<number>;
   /**
-   * Resyncs a peer that is not served, so that it becomes identical in one pass. Uses the dirty bitmap if the
-   * peer's stamp is recent enough, and checksums otherwise. Throws {@linkcode PeerError}, and the next call
-   * continues where this one failed.
+   * Brings a mirror that does not receive synchronous writes up to date, in one pass over the data. If the
+   * mirror's version stamp is recent enough, sends only the blocks in the dirty bitmap. Otherwise compares
+   * checksums first. Throws {@linkcode PeerError}; the next call then continues where this one failed.
    *
-   * After the comparison, the peer is marked as incomplete, and receives each new write until it is served or
-   * `signal` aborts. Writes do not depend on its acknowledgement, and it is disconnected if it delays a write
-   * for seconds.
+   * Before data is sent, the mirror is marked as incomplete, so that it cannot take over. From then on it
+   * also receives the workload's new writes, until it is passed to {@linkcode serve} or `signal` aborts. If
+   * it delays a write for seconds, it is disconnected.
    *
-   * If the volume is not mounted, the peer is marked only with `isOutdated`. A peer that differs only in
-   * unacknowledged writes can then still take over.
+   * If the volume is not mounted, the mirror is marked as incomplete only if `isOutdated` is set. This lets a
+   * mirror that differs only in unacknowledged writes still take over.
    */
   resync(
     peer: Peer,
     options: PassOptions & { distrustsBitmap?: boolean; isOutdated?: boolean },
   ): Promise<void>;
   /**
-   * Returns whether {@linkcode serve} can add a peer, because the peer's resync has finished and it has
-   * missed no write since. Each call of `serve` resets this.
+   * Returns whether a mirror is ready to be passed to {@linkcode serve}: its resync has finished, and it has
+   * missed no write since. Each call of `serve` resets this for all mirrors.
    */
   hasResynced(peerId: string): boolean;
   /**
-   * Makes this unmounted copy identical to a peer's copy, which must have a stamp. With `isOutdated`, this
-   * copy is marked as incomplete before the first change. A copy that differs only in unacknowledged writes
-   * stays usable throughout. Throws {@linkcode PeerError}.
+   * Overwrites this unmounted copy with the data of another node's copy, which must have a version stamp. Set
+   * `isOutdated` if this copy lacks acknowledged writes: it is then marked as incomplete before the first
+   * change. Otherwise it stays usable throughout. Throws {@linkcode PeerError}.
    */
   fetch(
     peer: Peer,
@@ -261,18 +272,24 @@ export interface Primary {
       & Pick<PassOptions, "onlyIfEqual" | "dataBytes" | "onProgress" | "signal">,
   ): Promise<void>;
   /**
-   * Rotates the dirty bitmaps of two or more served, in-sync peers, so that their {@linkcode RecentWrites}
-   * stay known and small. Call it every few seconds. It contacts the peers only after a change of the back
-   * end or after many writes. Throws {@linkcode PeerError}, whose only consequence is that a later comparison
-   * takes longer.
+   * Makes the in-sync mirrors start new dirty bitmaps and drop their old ones, so that each mirror knows a
+   * small set of recently written blocks ({@linkcode RecentWrites}). After a failover, only those blocks need
+   * to be compared between the mirrors. Applies only with two or more mirrors.
+   *
+   * Call it every few seconds. It contacts the mirrors only after the set of mirrors has changed, or after
+   * many writes. Throws {@linkcode PeerError}, whose only consequence is that a later comparison takes
+   * longer.
    */
   trackWrites(peers: readonly Peer[], signal: AbortSignal): Promise<void>;
-  /** Returns the numbers of the blocks in which a served peer differs, while the workload runs. Changes nothing. */
+  /**
+   * Compares this copy with an in-sync mirror while the workload runs, and returns the numbers of the blocks
+   * that differ. Changes nothing.
+   */
   compare(peer: Peer, options: PassOptions): Promise<number[]>;
   /**
-   * Enlarges the mounted copy and the copies of the served `peers`. Returns false if the kernel refuses to
-   * grow a mounted file system, which then grows at the next mount. Call it again after a failure. Throws
-   * `invalid` for a smaller size.
+   * Enlarges the mounted copy and the mirrors in `peers`, which must be in sync. Returns false if the kernel
+   * refuses to grow a mounted file system, which then grows at the next mount. Call it again after a failure.
+   * Throws `invalid` for a smaller size.
    */
   grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
   /**
@@ -295,22 +312,23 @@ export interface Primary {
   limit(limitBytes: number): Promise<void>;
   /**
    * Returns an operation that copies a directory's files into the mounted volume (`in`), or the reverse
-   * (`out`). Only `in` survives a clean unmount.
+   * (`out`). An `in` operation can be continued after the volume was cleanly unmounted and mounted again; an
+   * `out` operation cannot.
    */
   copyFiles(direction: "in" | "out", dir: string, options?: { onProgress?: OnProgress }): FileCopy;
   /**
-   * Writes the volume's page cache to all served copies, however long that takes. Throws `timeout` if there
-   * is no progress. The volume stays in use, and {@linkcode serve} can drop a peer during the flush. Does
-   * nothing if the volume is not mounted.
+   * Writes the volume's page cache to this copy and all in-sync mirrors, however long that takes. Throws
+   * `timeout` if there is no progress. The volume stays in use, and {@linkcode serve} can drop a mirror
+   * during the flush. Does nothing if the volume is not mounted.
    */
   flush(signal?: AbortSignal): Promise<void>;
   /**
    * Flushes and unmounts the volume, and stops the daemons. Files that are still open fail from then on. If
    * the flush fails, throws and leaves the volume mounted. Unlike {@linkcode flush}, throws `timeout` within
-   * seconds if a peer does not respond.
+   * seconds if a mirror does not respond.
    *
-   * Returns whether all served peers are identical to this copy. Returns false if a peer failed after the
-   * flush, or if the volume was not mounted.
+   * Returns whether all mirrors that were receiving the writes are identical to this copy. Returns false if a
+   * mirror failed after the flush, or if the volume was not mounted.
    */
   unmount(): Promise<boolean>;
   /**
@@ -337,7 +355,10 @@ export interface Snapshot extends AsyncDisposable {
    * Idempotent.
    */
   open(): Promise<string>;
-  /** Aborts soon after the snapshot has broken. Reads can fail or return wrong data before that. */
+  /**
+   * Aborts soon after the snapshot has become invalid, for example because the disk is full. Reads of the
+   * snapshot can fail or return wrong data even before this signal aborts.
+   */
   readonly broken: AbortSignal;
   /**
    * Throws the reason of {@linkcode broken} unless all reads of the snapshot so far have returned correct
@@ -361,14 +382,18 @@ export interface FileCopy extends Disposable {
 export type PrimaryState =
   | { kind: "unmounted" }
   /**
-   * Writes are blocked if a peer is `stalled`: the peer is dead or cut off, or its disk is full, failing or
-   * hanging. With `isGuess`, several peers are listed although only one may be at fault. The next call of
-   * `serve` then fails with an error for the faulty peer.
+   * The volume is mounted and replicated to the mirrors in `peers`. Writes are blocked if any mirror is
+   * listed in `stalled`, which means that it is dead or cut off, or that its disk is full, failing or
+   * hanging. With `isGuess`, several mirrors are listed although only one may be at fault. The next call of
+   * `serve` then fails with an error that names the faulty one.
    */
   | { kind: "serving"; peers: string[]; stalled: string[]; isGuess?: true }
-  /** A call is mounting, unmounting or replacing the back end. */
+  /** An operation is in progress that mounts or unmounts the volume, or changes its set of mirrors. */
   | { kind: "changing" }
-  /** The back end has exited or does not respond. Writes are blocked until `serve` starts a new back end. */
+  /**
+   * The back end, the QEMU daemon that replicates the volume's writes, has exited or does not respond. Writes
+   * are blocked until `serve` starts a new one.
+   */
   | { kind: "no-back-end"; peers: string[] }
   /**
    * This node's disk is full or failing, and writes are blocked. The caller should let a mirror take over. If
@@ -376,8 +401,8 @@ export type PrimaryState =
    */
   | { kind: "disk-failed"; reason: string; isFull: boolean }
   /**
-   * This node's disk has not completed a write for a long time. Writes are blocked, and the back end cannot
-   * be killed.
+   * This node's disk has not completed a write for a long time. Writes are blocked, and the QEMU daemon that
+   * waits for the disk cannot be killed.
    */
   | { kind: "disk-hangs" }
   /**
@@ -386,8 +411,9 @@ export type PrimaryState =
    */
   | { kind: "read-only" }
   /**
-   * The front end has exited, or was killed because it hung, so the workload gets I/O errors. The caller
-   * should stop the workload and abort the mount, which counts as an unclean unmount.
+   * The front end, the QEMU daemon that provides the volume's block device, has exited or was killed because
+   * it hung. The workload gets I/O errors. The caller should stop the workload and abort the mount, which
+   * counts as an unclean unmount.
    */
   | { kind: "broken" };
 
@@ -395,16 +421,17 @@ export type PrimaryState =
 export interface PassOptions {
   /** Rate limit of the data that a resync sends, or that a comparison reads. */
   bytesPerSecond: number;
-  /** Called after each batch of data. The pass waits for as long as this returns true. */
+  /** Called after each batch of data. The resync or comparison waits for as long as this returns true. */
   isPaused?(): boolean;
   /**
-   * Timeout in milliseconds for a resync of an unmounted volume that must compare all data, because the
-   * {@linkcode RecentWrites} are unknown.
+   * Timeout in milliseconds for the resync of an unmounted volume. Applies only if the resync has to compare
+   * all data, because it is not known which blocks were written last ({@linkcode RecentWrites}).
    */
   fullPassMs?: number;
   /**
-   * Whether a pass on an unmounted volume throws {@linkcode CopiesDifferError} instead of overwriting a block
-   * that differs. Such a pass copies only the stamp.
+   * If set, the resync of an unmounted volume only verifies that both copies have the same data, and then
+   * copies the version stamp. If a block differs, it throws {@linkcode CopiesDifferError} instead of
+   * overwriting the block.
    */
   onlyIfEqual?: boolean;
   /**
@@ -431,8 +458,9 @@ export interface ResyncProgress {
  */
 export interface Mirror {
   /**
-   * Replaces the NBD export with a new one that uses `request.key`. No other method starts an export. Throws
-   * `precondition` if the copy is mounted, or if `isContinued` is set and the previous export has exited.
+   * Starts the NBD export through which the primary writes to this mirror, with the TLS key `request.key`.
+   * Replaces any previous export. No other method starts an export. Throws `precondition` if the copy is
+   * mounted, or if `isContinued` is set and the previous export has exited.
    */
   open(request: ExportRequest, addresses: ExportAddresses): Promise<OpenExport>;
   /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of a range that are not holes, in order. */
@@ -440,31 +468,36 @@ export interface Mirror {
   /** Returns the concatenated SHA-256 of each block, or an empty array if all blocks are holes. */
   checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array>;
   /**
-   * Returns the copy's stamp and size. `isUninterrupted` is set if the copy has received a new stamp while
-   * its export stayed open.
+   * Returns the copy's size and its stamp, which records the version of its data. `isUninterrupted` is set if
+   * the primary has written a new stamp since the NBD export was opened, and the export has stayed open
+   * since.
    */
   inspect(): Promise<CopyReport>;
   /**
-   * Starts or settles a dirty bitmap; see {@linkcode TrackRequest}. Throws `precondition` if the export is
-   * not open, or has not started the bitmap that is to be settled.
+   * Starts a new dirty bitmap of the blocks that the primary writes, or drops the previous bitmap; see
+   * {@linkcode TrackRequest}. Throws `precondition` if the NBD export is not open, or if the request names a
+   * bitmap that was not started.
    */
   track(request: TrackRequest): Promise<void>;
   /**
-   * The blocks that the last export wrote most recently. Valid from the export's close until the copy is
-   * modified, and undefined if unknown.
+   * The blocks that the primary wrote last before this mirror's NBD export was closed, which other mirrors
+   * may lack. Valid from the close until the copy is modified. Undefined if unknown.
    */
   recent: RecentWrites | undefined;
   /**
-   * Stops the export and syncs the image file. Afterwards, no write of the primary is acknowledged.
-   * Idempotent.
+   * Stops the NBD export through which the primary writes to this mirror, and syncs the image file.
+   * Afterwards, no write of the primary is acknowledged. Idempotent.
    */
   close(): Promise<void>;
   /**
    * Returns the time since the primary's last write arrived, in milliseconds. Returns infinity if that is
-   * unknown, or if the export is not open.
+   * unknown, or if this mirror's NBD export is not open.
    */
   idleMs(): Promise<number>;
-  /** Returns the state of the export. After a restart of the machine it is `closed`. */
+  /**
+   * Returns the state of the NBD export through which the primary writes to this mirror. After a restart of
+   * the machine it is `closed`.
+   */
   state(): Promise<{ kind: "closed" | "open" } | { kind: "failed"; reason: string }>;
 }
 
@@ -487,27 +520,34 @@ export interface CopyReport extends CopyAge {
    * request for checksums is making progress, even while it is queued.
    */
   hashedBlocks: number;
-  /** Why the copy's export accepts no writes; absent if it does accept them. */
+  /**
+   * Why the NBD export through which the primary writes to this copy accepts no writes. Absent if it does
+   * accept them.
+   */
   exportFailure?: string;
 }
 
 /**
- * The blocks of a mirror that have recent writes, which other copies may lack. Two mirrors of the same back
- * end are identical in all other blocks.
+ * The blocks of a mirror that were written most recently, and that other copies may lack after a crash of the
+ * primary. Two mirrors that received their writes from the same daemon on the primary (`backEnd`) are
+ * identical in all other blocks.
  */
 export interface RecentWrites {
-  /** Unique name of the back end that sent the writes, `[\w-]{1,64}`. */
+  /** Unique name of the primary's QEMU daemon that sent the writes, `[\w-]{1,64}`. */
   backEnd: string;
   ranges: BlockRange[];
 }
 
-/** Request to a mirror to start or settle a dirty bitmap of recent writes. */
+/**
+ * Request from the primary to a mirror to start a new dirty bitmap of written blocks, or to drop the previous
+ * bitmap once it is no longer needed.
+ */
 export interface TrackRequest extends Pick<RecentWrites, "backEnd"> {
   /** Unique name of the dirty bitmap, `[\w-]{1,64}`. */
   bitmap: string;
   /**
-   * False starts the bitmap. True settles it: all copies have the writes from before the bitmap's start, so
-   * the previous bitmap can be dropped.
+   * If false, the mirror starts the new bitmap. If true, all copies have received the writes from before the
+   * new bitmap's start, so the mirror drops the previous bitmap.
    */
   isSettled: boolean;
 }
@@ -518,41 +558,48 @@ export interface ExportRequest {
   key: string;
   /** Size of the primary's copy in bytes. The mirror resizes its copy to match. */
   sizeBytes: number;
-  /** Whether `sizeBytes` includes a trailer, to which the mirror then moves its stamp. */
+  /**
+   * Whether `sizeBytes` includes the metadata trailer that follows the file system. If so, the mirror moves
+   * its version stamp to the end of the resized image.
+   */
   hasTrailer?: boolean;
   /**
-   * Whether the primary relies on unflushed writes to the previous export, so that the request must fail if
-   * that export has exited.
+   * Whether the primary assumes that the mirror still has the unflushed writes that were sent to its previous
+   * NBD export. If so, the request must fail if that export's daemon has exited, because those writes may be
+   * lost.
    */
   isContinued: boolean;
   /**
-   * Whether the primary asks for an export that makes each write durable before acknowledging it, which saves
-   * a round trip per commit.
+   * Whether the primary asks for an NBD export that makes each write durable before acknowledging it. That
+   * saves a separate flush, and so one network round trip per commit.
    */
   wantsOneTrip?: boolean;
-  /** Whether the export rejects writes, so that {@linkcode Mirror.recent} stays valid. */
+  /**
+   * Whether the NBD export rejects writes. This keeps the mirror's list of recently written blocks
+   * ({@linkcode Mirror.recent}) valid.
+   */
   isReadOnly?: boolean;
 }
 
 /** Answer to an {@linkcode ExportRequest}. */
 export interface OpenExport {
-  /** TCP port of the export. */
+  /** TCP port of the mirror's NBD export. */
   port: number;
   /**
-   * Whether this export makes each write durable before acknowledging it, and can punch holes. A commit then
-   * takes only one round trip.
+   * Whether the mirror's NBD export makes each write durable before acknowledging it, and can punch holes. A
+   * commit then needs no separate flush, and takes only one network round trip.
    */
   isOneTrip?: boolean;
   /**
-   * The value of {@linkcode Mirror.recent} before this export was opened. Absent if the request had
-   * `isContinued`.
+   * The blocks that the mirror received last before this NBD export was opened; see {@linkcode
+   * Mirror.recent}. Absent if the request had `isContinued`.
    */
   recent?: RecentWrites;
 }
 
-/** IP addresses of an export. */
+/** IP addresses of the two ends of the NBD connection from a volume's primary to a mirror. */
 export interface ExportAddresses {
-  /** Address on which the export listens. */
+  /** Address on which the mirror's NBD export listens. */
   host: string;
   /** Address from which the primary connects. Packets from other addresses are dropped. */
   primaryHost: string;
@@ -564,7 +611,7 @@ export interface BlockRange {
   count: number;
 }
 
-/** Failure of one peer. The operation can be retried without that peer. */
+/** Failure of one mirror of a volume. The operation can be retried without that mirror. */
 export class PeerError extends RuntimeError {
   constructor(readonly peerId: string, cause: unknown) {
     super("unavailable", `Cannot use copy "${peerId}": ${reasonOf(cause)}`, { cause });
@@ -572,8 +619,8 @@ export class PeerError extends RuntimeError {
 }
 
 /**
- * Error for a pass with {@linkcode PassOptions.onlyIfEqual} that has found a block in which the copies
- * differ.
+ * Thrown if a resync that may only verify the data ({@linkcode PassOptions.onlyIfEqual}) finds a block in
+ * which the two copies differ.
  */
 export class CopiesDifferError extends PeerError {
   constructor(peerId: string) {
@@ -582,7 +629,7 @@ export class CopiesDifferError extends PeerError {
 }
 
 /**
- * Error for a copy whose file system cannot be mounted although the data path works, so the copy may be
+ * Error for a volume copy whose block device works but whose file system cannot be mounted. The copy may be
  * damaged.
  */
 export class FileSystemError extends RuntimeError {
