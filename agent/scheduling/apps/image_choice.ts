@@ -146,8 +146,10 @@ export class ImageChoice {
 
   /**
    * Returns the digests of an application's built images, for `ListBuildsResponse.digests`. Includes the
-   * images of the `deployed` services, which can outlive their names. An admin is not offered a new build by
-   * a less privileged token, because that build would run with privileges that the token lacks.
+   * images of the `deployed` services, even if their names have since been removed.
+   *
+   * If the caller is an admin, a new build by a less privileged token is left out. The admin's deployment
+   * would run it with privileges that the token lacks.
    */
   builds(
     application: string,

@@ -30,8 +30,8 @@ export class ImageVersionRecords {
   /** Replaces the value of {@linkcode lastRun}. The caller must hold the application's lock. */
   async putLastRun(application: string, lastRun: RunImage[]): Promise<void> {
     if (lastRun.length === 0) return;
-    // A full quota must not prevent the removal, which frees space. If the versions are unknown, a migration
-    // back to Docker asks the user.
+    // Ignore a full record quota. It must not prevent the application's removal, which frees space. Without
+    // this record, a later migration back to Docker asks the user which image versions to use.
     await this.#write(application, { lastRun }).catch(ignoreFullQuota);
   }
 

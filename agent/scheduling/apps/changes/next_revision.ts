@@ -110,8 +110,8 @@ export function nextRevision(
         checkGrants(template, { store, core, application: name, action: next.author.action, pending });
       }
     }
-    // If the service needs an image that is pinned to a digest, check that now. The placement of its replica
-    // would also reject it, but only after the rollout has stopped other replicas.
+    // A service with host privileges needs an image that is pinned to a digest. Check that now. The placement
+    // of its replica would also reject it, but only after the rollout has stopped other replicas.
     if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
   }
   const isCurrent = current !== undefined && bases[0] === current.revision &&

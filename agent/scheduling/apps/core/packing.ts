@@ -19,8 +19,8 @@ export interface Bundle {
    */
   isOnePerNode: boolean;
   /**
-   * Names and digests of the images of the replicas that have volumes. Bundles that share an image form a
-   * stateful set, and spreading them takes priority.
+   * Names and digests of the images of the bundle's replicas that have volumes. Bundles that share such an
+   * image are probably members of one clustered database, so spreading them over the nodes takes priority.
    */
   images: readonly string[];
   needs: Usage;
@@ -40,9 +40,9 @@ export interface FreeCapacity extends Usage {
 export type FreeCapacities = ReadonlyMap<string, FreeCapacity>;
 
 /**
- * Assigns a node id to each bundle so that all bundles fit, or returns undefined if it finds no such
- * assignment. This is bin packing by backtracking. The first search spreads the bundles, and the second fills
- * one node after another.
+ * Assigns a node id to each bundle (a set of replicas that must share a node) so that all bundles fit, or
+ * returns undefined if it finds no such assignment. This is bin packing by backtracking. The first search
+ * spreads the bundles, and the second fills one node after another.
  */
 export function pack(
   bundles: readonly Bundle[],
@@ -100,8 +100,8 @@ function search(
 }
 
 /**
- * Returns whether every bundle will fit no matter where the others are placed, because the others are too
- * small to fill all of its eligible nodes.
+ * Returns whether every bundle (a set of replicas that must share a node) will fit no matter where the others
+ * are placed, because the others are too small to fill all of its eligible nodes.
  */
 export function fitInAnyOrder(bundles: readonly Bundle[], freeCapacities: FreeCapacities): boolean {
   const all = total(bundles.map(({ needs }) => needs));

@@ -82,8 +82,9 @@ export function partialRevision(
     services,
     previous: lastComplete(rollout.serving, serving),
     backup: serving.backup,
-    // If the two revisions differ in `copies`, store neither value. Either would make the next repair convert
-    // the volumes of some services.
+    // If the old and the new revision differ in their number of volume copies, store neither value. With
+    // either one, the next automatic replacement of replicas would change the copies of some services'
+    // volumes.
     copies: target.copies === serving.copies ? target.copies : undefined,
   };
   const ids = services.flatMap(({ replicaIds }) => replicaIds);
@@ -108,9 +109,9 @@ export function partialRevision(
 }
 
 /**
- * Returns a replica that was kept from a failed update and is still unhealthy, if the target revision would
- * give the same image to another serving replica with data. Without this check, each retry of a failed update
- * would break one more member of a stateful set.
+ * Detects whether this rollout would spread a broken image. Returns a replica that was kept from a failed
+ * update and is still unhealthy, if the target revision would give its image to another serving replica with
+ * data. Without this check, each retry of a failed update would break one more member of a stateful set.
  */
 export function spreadingFailure(situation: Situation): DesiredReplica | undefined {
   const { application, target, serving, rollout, instances } = situation;
@@ -132,8 +133,8 @@ export function spreadingFailure(situation: Situation): DesiredReplica | undefin
 }
 
 /**
- * Returns whether an old replica without data must keep receiving requests, because its successors were kept
- * for their data but are not serving.
+ * Returns whether an old replica without data must keep receiving requests after a failed update. It must if
+ * its successors were not rolled back, to protect their data, but are not serving.
  */
 export function awaitsSuccessor({ serving, instances }: Situation, { workload }: ListedInstance): boolean {
   const request = workload.sourceRequest;
@@ -176,8 +177,8 @@ function dataWriters(situation: Situation): DesiredReplica[] {
 }
 
 /**
- * Returns the names of the services that keep the target revision's version: the services of the `kept`
- * replicas, and the services tied to them by a shared network, data, address or new dependency.
+ * Returns the names of the services that keep their new version after a failed update. These are the services
+ * of the `kept` replicas, and the services tied to them by a shared network, data, address or new dependency.
  */
 function updatedServices(situation: Situation, kept: readonly DesiredReplica[]): Set<string> {
   const { application, target, serving, instances } = situation;
@@ -228,8 +229,9 @@ function shareAddress(application: string, services: [Service, Service]): boolea
 }
 
 /**
- * Returns a release of the target revision, pinned to the image digest that its replicas run. If each replica
- * has its own data, the update stops where it is: slots without a kept replica keep their old replica.
+ * Returns the release that a service keeps after a failed update: that of the target revision, pinned to the
+ * image digest that its replicas run. If each replica has its own data, the update stops where it is, so
+ * slots without a kept new replica keep their old one.
  */
 function keptRelease(
   release: ServiceRelease,

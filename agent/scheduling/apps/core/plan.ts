@@ -196,7 +196,7 @@ export interface Restoring {
  * Returns the revision that `rollback` restores if no number is given, or undefined if there is none.
  * `revisions` must be ordered newest first. The result is:
  *
- * - after a partly kept update, the revision that served before that update
+ * - if some services have kept the version of a failed update, the revision that served before that update
  * - the serving revision, unless it is already the desired one
  * - otherwise the latest earlier revision that has different settings and no failed rollout
  */

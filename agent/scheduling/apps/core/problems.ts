@@ -21,8 +21,8 @@ export interface Observed {
   /** The containers of the replicas, by workload id. */
   instances: ReadonlyMap<string, ListedInstance>;
   /**
-   * Ids of the replicas that have completed. They need no container, which a later rollout or the loss of a
-   * node may have removed.
+   * Ids of the replicas that have completed. They count as available even without a container, which a later
+   * rollout or the loss of a node may have removed.
    */
   completedIds: readonly string[];
   /** Ids of the replicas that an operator had stopped when they were last seen. */

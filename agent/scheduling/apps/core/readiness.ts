@@ -107,8 +107,9 @@ export function isOver(situation: Situation, { id, release }: DesiredReplica): b
 export interface Wait {
   reason: string;
   /**
-   * Whether the rollout fails if this wait takes too long. True only if the dependency is an old replica: a
-   * new replica has its own time limit, and a job has no limit unless it has failed.
+   * Whether the rollout fails if the wait for this dependency takes too long. True only if the dependency is
+   * an old replica. A new replica has its own time limit to become ready, and a job may run for any time
+   * unless it has failed.
    */
   hasLimit: boolean;
 }
@@ -193,7 +194,8 @@ function isOtherServiceStarting(situation: Situation, service: string): boolean 
     const workload = instance?.workload;
     if (isReady(situation, replica)) {
       if (workload?.status !== "running" || workload.health === "healthy") return false;
-      // Without a passing health check, the other service can count as ready before it accepts connections.
+      // A service without a passing health check can count as ready before it accepts connections, so it may
+      // still be starting although it looks ready.
       return mayCreateData(situation, replica) ||
         (!rollout.servingIds.includes(id) && !memory.isUpFor(instance!, MIN_UPTIME_MS, nowMs));
     }

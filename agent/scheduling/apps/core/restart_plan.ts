@@ -27,7 +27,7 @@ export type RestartStep =
   | { kind: "begin" | "wait" | "restart"; replica: DesiredReplica; takesOver?: boolean };
 
 export interface RestartRequest extends Observed {
-  /** Names of the services to restart; empty for all. */
+  /** Names of the services to restart. If the list is empty, all services are restarted. */
   services: readonly string[];
   /** Returns the ids of the replicas that belong to the other members of a replica's stateful set. */
   otherMembers(replica: DesiredReplica): readonly string[];
@@ -129,8 +129,9 @@ export class RestartWatch {
     }
     if (this.#serving?.generation !== generation) this.#serving = { generation, sinceMs: nowMs };
     const isChecked = health !== "" && isHealthy(workload);
-    // If a healthy replica must take over another's requests, wait briefly so that the other nodes can route
-    // to it again.
+    // Choose how long the restarted replica must be up before it counts as ready. If it must take over the
+    // requests of the next replica to restart, wait briefly even after a passed health check, so that the
+    // other nodes route to it again.
     const [aloneMs, takeoverMs] = isChecked ? [0, FIRST_UPTIME_MS] : [FIRST_UPTIME_MS, MIN_UPTIME_MS];
     return nowMs - this.#serving.sinceMs >= (this.#options.takesOver ? takeoverMs : aloneMs) ? {} : undefined;
   }

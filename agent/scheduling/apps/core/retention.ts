@@ -54,7 +54,10 @@ export interface StoredRevisions {
   /** Keys of the desired and of the serving revision; empty if there is none. */
   desired: string;
   serving: string;
-  /** If a partial revision is serving, the key of the revision that a rollback would restore. */
+  /**
+   * The key of the revision that a rollback would restore. Set only if the serving revision is a partial one,
+   * left by a failed update in which some services kept their new version.
+   */
   complete?: string;
   /** Keys of the revisions whose rollouts have failed. */
   failed: readonly string[];

@@ -5,7 +5,7 @@ import { laneOf, paceOf } from "./update_pace.ts";
 
 /**
  * A new replica in an update. `slot` is its index within the service, starting at 1. `lanes` is the number of
- * replica groups that the service's rolling update replaces separately.
+ * steps into which the service's rolling update is divided, each replacing an old replica by its successors.
  */
 export interface Successor extends NewReplica {
   slot: number;
@@ -86,8 +86,8 @@ export function planAtSources(
   const near = atSources(replicas, { ...cluster, sourceNodes });
   const plan = planRollingCapacity(near, cluster);
   if ("problem" in plan) return undefined;
-  // Record the node explicitly. A volume that starts empty does not exist yet, so nothing else would place
-  // the replica on that node.
+  // Fix the node of each replica that was restricted to its source node. Its volume may not exist yet, so
+  // nothing else would make the rollout place the replica there.
   const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
   for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;
   return plan;

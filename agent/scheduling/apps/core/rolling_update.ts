@@ -15,11 +15,14 @@ import { laneCount, laneOf, type Pace, paceOf } from "./update_pace.ts";
  */
 interface Lane {
   wanted: readonly DesiredReplica[];
-  /** The lane's replicas that belong to other revisions and are on live nodes. */
+  /**
+   * The old replicas that this step (lane) of the rolling update replaces: those that belong to other
+   * revisions and are on live nodes.
+   */
   obsolete: readonly ListedInstance[];
   /** The obsolete replicas that still receive requests. */
   receiving: readonly ListedInstance[];
-  /** Whether all wanted replicas are ready. */
+  /** Whether all new replicas of this step (lane) of the rolling update are ready. */
   isReady: boolean;
   /** Whether the replacement of this lane's replicas has started or finished. */
   isOpen: boolean;
@@ -35,12 +38,15 @@ export class RollingUpdate {
   /** Obsolete replicas whose successors are ready. */
   readonly replaced: ListedInstance[] = [];
   /**
-   * Wanted replicas that an earlier update took out of service, and that are now due to be put back into
-   * service.
+   * Replicas of the desired revision that an earlier rolling update stopped routing requests to, and that are
+   * now due to receive requests again.
    */
   readonly returning: DesiredReplica[] = [];
   readonly #situation: Situation;
-  /** The lane of each wanted and obsolete replica, by workload id. */
+  /**
+   * The lane (the step of the rolling update that replaces an old replica by its successors) of each new and
+   * old replica, by workload id.
+   */
   readonly #lanes = new Map<string, Lane>();
   readonly #added: Set<string>;
   readonly #drained: Set<string>;
@@ -62,7 +68,9 @@ export class RollingUpdate {
     return this.returning.length > 0 || this.#lanes.values().some(({ isOpen }) => !isOpen);
   }
 
-  /** Returns whether a wanted replica must wait until other replicas have been replaced. */
+  /**
+   * Returns whether a new replica must wait to start until the rolling update has replaced other replicas.
+   */
   waits(id: string): boolean {
     return this.#lanes.get(id)?.isOpen === false;
   }
@@ -144,9 +152,10 @@ export class RollingUpdate {
   }
 
   /**
-   * Returns the lanes whose old replicas were restored by a rollback but are broken. A later rollout does not
-   * wait for these replicas, just as it does not wait for other replicas that it keeps. Returns none if
-   * skipping them would stop the only working replicas.
+   * Returns the lanes (steps of the rolling update) that the rollout does not wait for. These have an old
+   * replica that a rollback has restored, and that is unhealthy or crashing. The rollout keeps that replica,
+   * and does not wait for other kept replicas either. Returns none if skipping them would stop the only
+   * working replicas.
    */
   #skipped(lanes: readonly Lane[]): Lane[] {
     const { rollout, instances } = this.#situation;
@@ -199,7 +208,8 @@ export class RollingUpdate {
     const wantedIds = new Set(replicas.map(({ id }) => id));
     const working = all.filter(({ workload }) => isServing(workload) && !this.#drained.has(workload.id));
     const chosen = working.filter(({ workload }) => selected.has(workload.id));
-    // If no selected replica works, all working replicas receive requests. The routes have the same fallback.
+    // The replicas that the rollout has selected receive the requests. If none of them works, all working
+    // replicas do, because the routing has the same fallback.
     const receivers = new Set(chosen.length > 0 ? chosen : working);
     const others = Map.groupBy(
       all.filter(({ workload }) => !wantedIds.has(workload.id)),
@@ -236,13 +246,16 @@ export class RollingUpdate {
     if (instance === undefined || !this.#drained.has(id)) return true;
     const { health, generation } = instance.workload;
     if (health === "" && !memory.isUpFor(instance, MIN_UPTIME_MS, nowMs)) return false;
-    // A halted replica can still look ready, because its node may not have reported the stop yet. So wait
-    // before counting it.
+    // A replica that the rollout has just stopped can still look ready, because its node may not have
+    // reported the stop yet. So wait before counting it as ready.
     const isHalted = rollout.halted.some((each) => each.id === id && each.generation === generation);
     return !isHalted || memory.hasHeld(`spared ${id}`, ARRIVAL_MS, nowMs);
   }
 
-  /** Returns whether a lane's replacement has finished, so that the next lane may start. */
+  /**
+   * Returns whether one step (lane) of the rolling update has finished replacing its old replicas, so that
+   * the next may start.
+   */
   #isOver({ wanted, obsolete, isReady }: Lane, { delayMs }: Pace): boolean {
     const { rollout, memory, nowMs } = this.#situation;
     if (obsolete.length > 0) return false;

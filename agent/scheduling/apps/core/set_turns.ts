@@ -118,14 +118,14 @@ export class SetTurns {
     const instance = instances.get(id);
     if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
       if (instance === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
-      // Wait indefinitely once nothing blocks the new replica, because it either becomes ready or makes the
-      // rollout fail.
+      // Once the new replica has started or nothing blocks its start, the other members of the stateful set
+      // wait for it indefinitely. It either becomes ready or makes the rollout fail.
       return instance === undefined && obsolete.some(works) ? READY_MS : Infinity;
     }
     if (rollout.phase === "failed") {
       const declared = declaredBy(slotIdOf(application, replica));
-      // Wait indefinitely for an unreachable node. This rollback is automatic, and stopping more members
-      // would not bring the node back.
+      // During the automatic rollback of a failed rollout, wait indefinitely for a member on an unreachable
+      // node. Stopping more members of the stateful set would not bring that node back.
       if (
         instance?.isLive === false || absentPrimary([...requestedVolumes(service!.template!), ...declared])
       ) {

@@ -39,8 +39,8 @@ import {
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, after the
- * old replicas that use its volumes or write to its pinned directories have stopped. Members of a stateful
- * set stop one at a time.
+ * old replicas that use its volumes or write to its bind-mounted host directories have stopped. Members of a
+ * stateful set stop one at a time.
  */
 export class StartPlan {
   /**
@@ -108,8 +108,8 @@ export class StartPlan {
    * Starts a replica of the serving revision that is missing from all nodes. Waits while the node with its
    * volumes is unreachable.
    *
-   * If that node failed when it had no workload to reschedule with the volumes, for example in the middle of
-   * an update, this start makes the volumes fail over to their mirrors.
+   * Mirrored volumes normally fail over when their workload is rescheduled. If their node failed while it had
+   * no such workload, for example in the middle of an update, this start makes them fail over instead.
    */
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, instances, absentPrimary, declaredBy } = this.#situation;
@@ -141,8 +141,8 @@ export class StartPlan {
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
     if (primary.lacksMajority || !failover.failsOver || isRescheduled) return;
-    // There is no need to wait for a live node, because it has itself reported that it cannot start the
-    // replica.
+    // If the volumes' primary is live, fail over without a delay. It has itself reported that it cannot start
+    // the replica.
     const waitMs = this.#situation.isLive(primary.nodeId) ? 0 : MISSING_MS + failover.afterMs;
     if (memory.hasHeld(`lost ${replica.id} ${primary.nodeId}`, waitMs, nowMs)) {
       this.start(replica, primary.nodeId);
@@ -214,8 +214,8 @@ export class StartPlan {
     if (directory === undefined || requestedVolumes(request).length > 0) {
       return `node "${closed.nodeName}" has its volumes and is cordoned`;
     }
-    // Allow the stop if the new replica names another node. This is the only way to move a service with
-    // pinned directories off a drained node.
+    // Allow the old replicas on a cordoned node to stop if the new replica names another node. This is the
+    // only way to move a service with writable bind mounts off a drained node.
     if (![undefined, closed.nodeId, closed.nodeName].includes(namedNode(request))) return undefined;
     return `node "${closed.nodeName}" has its directory "${directory}" and is cordoned; uncordon it or, ${
       howToLeave(request)
@@ -232,19 +232,21 @@ export class StartPlan {
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
-    // A `halted` entry outlives a failed rollout. If the replica has run again since, its volumes may have
-    // moved, so the entry's node is outdated.
+    // The rollout's `halted` list says on which node the old replica was stopped, and outlives a failed
+    // rollout. If the replica has run again since, its volumes may have moved, so that node is outdated.
     const hasRunAgain = halt !== undefined &&
       (instances.get(before)?.workload.generation ?? 0n) > halt.generation;
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
     if (requestedVolumes(template).length > 0) {
       const earlier = this.#templates.get(before)!;
-      // A volume that replaces a host directory may have been seeded on another node.
+      // If a volume replaces the old replica's bind-mounted host directory, do not assume the old replica's
+      // node. The volume may have been filled on another node.
       if (pinnedDirectories(earlier).length > 0 && !shareData(template, earlier)) return undefined;
-      // Leave an unreachable node to the placer, which knows whether the volumes are still there, or were
-      // restored or discarded.
+      // If the old replica's node is unreachable, let the `Placer` choose the node. It knows whether the
+      // volumes are still there, or were restored or discarded.
       if (!haltedOn || !isLive(haltedOn)) return undefined;
-      // The volumes may have failed over to a mirror since the halt, even though the node is live.
+      // Check that the volumes are still on the node where the old replica was stopped. They may have failed
+      // over to a mirror since, even though that node is live.
       const primaries = primariesOf(requestedVolumes(template));
       return primaries.length === 0 || primaries.includes(haltedOn) ? haltedOn : undefined;
     }
@@ -269,8 +271,8 @@ export class StartPlan {
     if (!memory.isBackingOff(step, nowMs)) {
       const request = this.#request(replica);
       const { imageRef, imageDigest } = request;
-      // Check the node only if the new replica is known to start there. That is not the case for an
-      // additional replica, or for one that leaves a cordoned node.
+      // Ask the old replica's node whether it can start the new replica only if the new replica is known to
+      // start there. That is not the case for an additional replica, or for one that leaves a cordoned node.
       const checked = this.#situation.isCordoned(serving.nodeId) && !hasData(request)
         ? undefined
         : predecessor && request;
@@ -315,8 +317,8 @@ export class StartPlan {
    * Returns whether `replica` must wait until `other` has started, for one of these reasons:
    *
    * - The first replica of a service resolves the image tag to the digest that all replicas use.
-   * - The first replica of a group determines the node of the group's volumes.
-   * - The first replica with pinned directories determines the node for the application's other such
+   * - Of replicas that share volumes, the first determines the node of those volumes.
+   * - The first replica with writable bind mounts determines the node for the application's other such
    *   replicas.
    */
   #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
@@ -408,8 +410,8 @@ export function ailingPrimary(
 }
 
 /**
- * Returns whether pinned directories keep a replica on the node of its predecessor. `earlier` is the
- * predecessor's template.
+ * Returns whether bind-mounted host directories keep a replica on the node of its predecessor. `earlier` is
+ * the predecessor's template.
  */
 export function followsDirectories({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
   const template = release.service!.template!;
@@ -461,12 +463,14 @@ export function replicaRequest(
 }
 
 /**
- * Returns the replicas in `others` that must stop before `replica` starts. These are the replicas that use
- * its data. All replicas of its service must stop if they would listen in the same network namespace, or if
- * the service has `stopFirst` and no rolling update. For a global replica, only its own node is considered.
+ * Returns the replicas in `others` that must stop before `replica` starts:
  *
- * `templates` has the templates of `others` by workload id, because a published spawn request may omit
- * mounts.
+ * - the replicas that use its data
+ * - all replicas of its service, if they would listen in the same network namespace
+ * - all replicas of its service, if the service has `stopFirst` and no rolling update
+ *
+ * For a global replica, only its own node is considered. `templates` has the templates of `others` by
+ * workload id, because a published spawn request may omit mounts.
  */
 export function blockingReplicas(
   replica: DesiredReplica,
@@ -490,8 +494,9 @@ export function blockingReplicas(
     const isReplaced =
       ((service!.stopFirst && !isRolled) || (sharesPorts && theirs?.networkMode === networkMode)) &&
       sourceRequest?.replica?.service === service!.name;
-    // Replicas in the same slot share the anonymous volumes that their image declares. Also, a changed host
-    // path can still resolve to the same directory.
+    // The replica's predecessor in the same slot may share data with it even if their mounts differ. They
+    // share the anonymous volumes that their image declares, and a changed host path can still resolve to the
+    // same directory.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       [sourceRequest, theirs!].map(asBindMounts).some(hasData);
     const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);
@@ -511,7 +516,7 @@ export function sharesMounts(
 }
 
 /**
- * Returns whether two workloads have a volume in common, or can write to the same files in pinned
+ * Returns whether two workloads have a volume in common, or can write to the same files in bind-mounted host
  * directories.
  */
 export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {

@@ -79,7 +79,7 @@ export class AppBench implements AppsView {
   readonly instances = new Map<string, ListedInstance>();
   readonly stopped = new Set<string>();
   readonly down = new Set<string>();
-  /** The nodes in `down` whose agent was stopped on purpose. */
+  /** The nodes in `down` whose agent was stopped on purpose, rather than having failed. */
   readonly left = new Set<string>();
   readonly cordoned = new Set<string>();
   /** Steps that were performed, such as `start web.1 v2`. */

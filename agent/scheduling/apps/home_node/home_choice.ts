@@ -20,7 +20,7 @@ export interface HomeNodeChange extends Pick<HomeNode, "node" | "nodeId"> {
   isNew: boolean;
   /** Whether root is switching the application to `--no-in-place` with this change. */
   leavesPlace: boolean;
-  /** The application's directory record after the change. */
+  /** The application's record of host directories after the change. */
   folders: Pick<AppFolders, "home" | "volumes" | "rootMounts">;
   services: readonly Service[];
   /** Returns whether another node has a replica or a volume of a service. */

@@ -26,7 +26,7 @@ export interface LeftVolumesOptions {
   recordSync: Pick<RecordSync, "catchUpAll">;
   /** Moves unused volumes of this node. */
   sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
-  /** Makes this node the primary of mirrored volumes whose primary is unreachable. */
+  /** Makes this node the primary of unused mirrored volumes whose primary is unreachable. */
   takeOverUnused(names: string[], signal: AbortSignal): Promise<void>;
 }
 
@@ -36,11 +36,17 @@ export interface LeftGroup {
   volumes: string[];
   from: string;
   to: string;
-  /** Set if `from` is unreachable. This node has copies in sync, and takes the volumes over first. */
+  /**
+   * Set if the node `from` is unreachable. It is the id of a node with in-sync mirrors, which takes the
+   * volumes over first.
+   */
   mirror?: string;
 }
 
-/** The place of a replica in a revision. A service without replicas has one slot too. */
+/**
+ * A replica's position within its service in a revision, which its successors inherit. A service without
+ * replicas has one slot too.
+ */
 interface Slot {
   id: string;
   service: Service;
@@ -58,7 +64,10 @@ interface Slot {
 export class LeftVolumes {
   constructor(private readonly options: LeftVolumesOptions) {}
 
-  /** Returns what must move for these services. Throws `precondition` if a volume is needed and cannot move. */
+  /**
+   * Returns the volumes that must move to another node before these services can start. Throws `precondition`
+   * if a volume is needed and cannot move.
+   */
   find(application: string, releases: readonly ServiceRelease[], action: string): LeftGroup[] {
     const { volumeRecords } = this.options;
     const registers = Map.groupBy(
@@ -70,13 +79,17 @@ export class LeftVolumes {
       ...registers.keys().filter((name) => slotOfVolume(name) === id),
     ];
     return groupsOf(this.#slots(application, releases), volumesOf).flatMap(({ members, volumes }) => {
-      // After a partition, two volumes can have one name. The owner has to choose between them.
+      // Skip a name that two volumes have, which can happen after a network partition. The operator has to
+      // choose between them.
       const held = volumes.map((name) => registers.get(name) ?? []).filter(({ length }) => length === 1);
       return this.#movesOf(members, { application, action, held: held.flat() });
     });
   }
 
-  /** Moves a group's volumes. Throws `unavailable` if they stay. */
+  /**
+   * Moves the volumes of `group` to the node on which their services will start. Throws `unavailable` if they
+   * cannot be moved.
+   */
   async bring(
     { volumes, from, to, mirror }: Omit<LeftGroup, "slotIds">,
     { action, signal = new AbortController().signal }: { action: string; signal?: AbortSignal },
@@ -103,8 +116,11 @@ export class LeftVolumes {
   }
 
   /**
-   * Lets mirrors take over those of an application's volumes whose primary is unreachable, as far as they can. The volumes then get new
-   * mirrors, and can be backed up and exported. Leaves those to a failover whose node still has a running replica of the application.
+   * Fails an application's unused volumes over to their mirrors if their primary is unreachable, where
+   * possible. The volumes then get new mirrors, and can be backed up and exported.
+   *
+   * Skips a volume if a replica of the application that uses it was running on that node. The replica's own
+   * failover takes it over.
    */
   async takeOverIdle(
     application: string,
@@ -112,7 +128,8 @@ export class LeftVolumes {
   ): Promise<void> {
     const { nodeId, core, volumeRecords, volumeRecords: { homes } } = this.options;
     const slotIds = core.replicas(application).map(({ workload }) => workload.sourceRequest!.replica!.slotId);
-    // The home node itself fetches a managed directory, with the volumes that its services share.
+    // Skip the volumes of managed directories, and the volumes that their services share. The home node takes
+    // those over itself.
     const idle = volumeRecords.registers().filter((each) =>
       names.includes(each.name) && each.holder !== "" && !this.#isLive(each.holder) &&
       !this.#isUsed(each, slotIds) && homes.groupWith([each.name])?.group.isCovered !== true
@@ -124,7 +141,7 @@ export class LeftVolumes {
     }
   }
 
-  /** Reports whether a path is in a folder that is covered on the node of this name. */
+  /** Returns whether a path is inside a managed directory on the node with this name. */
   isInPlace(path: string, node: string): boolean {
     return this.options.volumeRecords.homes.all().some((home) =>
       !home.isLost && home.node === node && home.folders.some((each) => isWithin(path, each.path))
@@ -168,7 +185,8 @@ export class LeftVolumes {
     for (const [from, registers] of Map.groupBy(away, ({ holder }) => holder)) {
       let mirror: string | undefined;
       if (!this.#isLive(from)) {
-        // The placement explains that plain volumes need their node.
+        // Volumes without mirrors cannot leave an unreachable node. Plan no move, and let the placement of
+        // the replicas report that they need that node.
         if (home === undefined && !registers.every(isMirrored)) return [];
         const preferred = to ?? this.options.volumeRecords.homes.nodeOf(application)?.nodeId;
         mirror = this.#successor(registers, preferred);
@@ -180,7 +198,11 @@ export class LeftVolumes {
     return moves;
   }
 
-  /** Returns the id of the node that has the group's managed directory or, if a primary is unreachable, any of the other volumes. */
+  /**
+   * Returns the id of the node on which volumes that are used together should be gathered. This is the node
+   * with the volume of a managed directory, if there is one. Otherwise, if some of the volumes are on an
+   * unreachable node, it is a reachable node that has one of the others.
+   */
   #gatheringNode(held: readonly Register[]): string | undefined {
     const { homes } = this.options.volumeRecords;
     const reachable = held.filter(({ holder }) => this.#isLive(holder));
@@ -188,7 +210,10 @@ export class LeftVolumes {
     return (managed ?? (reachable.length < held.length ? reachable.at(0) : undefined))?.holder;
   }
 
-  /** Reports whether a workload on the volume's node mounts the volume or is in one of these slots. On an unreachable node, a stopped one does not count. */
+  /**
+   * Returns whether a workload on the volume's primary mounts the volume, or is a replica in one of these
+   * slots. If that node is unreachable, stopped workloads do not count.
+   */
   #isUsed({ name, holder }: Register, slotIds: readonly string[]): boolean {
     const { core } = this.options;
     return core.list().some(

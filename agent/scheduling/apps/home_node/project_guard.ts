@@ -30,7 +30,7 @@ export interface ProjectGuardOptions {
 
 /** The context in which a change of an application is checked. */
 interface Asking {
-  /** The application's current directory record. */
+  /** The application's current record of host directories. */
   folders: AppFolders;
   /** The client that requests the change. Absent if the cluster makes the change on its own. */
   client?: Principal;
@@ -86,8 +86,8 @@ export class ProjectGuard {
   }
 
   /**
-   * Returns the directory record after a deployment. `services` lists all services that the application then
-   * has, with their final mounts.
+   * Returns the application's record of host directories after a deployment. `services` lists all services
+   * that the application then has, with their final mounts.
    */
   afterDeploy(
     { home: from, trustsTokens, wantsCopies }: Application,
@@ -99,8 +99,9 @@ export class ProjectGuard {
     if (!isRoot(client)) return { ...folders, wantsCopies };
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });
-    // If only some services are deployed, keep the earlier read paths, because the command may not have read
-    // the files of the other services.
+    // The record lists the host paths that the CLI read for the deployment. If only some services are
+    // deployed, keep the earlier entries, because the command may not have read the files of the other
+    // services.
     const earlier = services.every(({ name }) => isChosen(name)) ? [] : folders.home?.readPaths ?? [];
     const readPaths = [...new Set([...earlier, ...from?.readPaths ?? []])].sort();
     const next = {
@@ -115,9 +116,10 @@ export class ProjectGuard {
     const isUsed = projectMounts(next).length > 0 ||
       folders.volumes.some(({ path }) => next.home !== undefined && isWithin(path, next.home.folder));
     const result = isUsed ? next : { ...next, home: undefined };
-    // Check the mounts of services that root has not deployed. Before root mounted any host path, a token
-    // could have added a service that mounts the project directory. Such a service without replicas also
-    // survives root's job or failed rollout.
+    // Check the mounts of the services that are not part of root's deployment and that a token may have
+    // defined. Before root mounted any host path, a token could have added a service that mounts the project
+    // directory. If such a service has no replicas, it can also still exist after root has run a job or a
+    // failed rollout.
     const isUnknown = ({ name, isDisabled }: Service) =>
       !folders.hadRealPaths || (isDisabled && folders.rootMounts.every(({ service }) => service !== name));
     const unchecked = services.filter((each) => !isChosen(each.name) && isUnknown(each));
@@ -130,8 +132,8 @@ export class ProjectGuard {
   }
 
   /**
-   * Checks the final mounts of a job, and returns the updated directory record. Root may have allowed the
-   * application additional paths for this job.
+   * Checks the final mounts of a job, and returns the application's updated record of host directories. Root
+   * may have allowed the application additional paths for this job.
    */
   afterJob(
     { home }: Application,
@@ -145,8 +147,8 @@ export class ProjectGuard {
   }
 
   /**
-   * Returns the directory record after a rollback. Throws `precondition` if a service would no longer mount
-   * its data in the project directory on the home node.
+   * Returns the application's record of host directories after a rollback. Throws `precondition` if a service
+   * would no longer mount its data in the project directory on the home node.
    */
   afterRollback(services: readonly Service[], { folders, client, action }: Asking): AppFolders {
     for (const { service, mount } of projectMounts(folders)) {

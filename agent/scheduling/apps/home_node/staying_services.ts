@@ -18,10 +18,11 @@ import { areNumbered, statefulSets } from "../../../storage/volumes/stateful_set
 type Home = Pick<HomeNode, "node" | "isMovedIn">;
 
 /**
- * Returns the services that start on the home node and fail back to it. In a project that was migrated from
- * Docker, these are all services that the Compose file does not spread. In other projects, they are only the
- * services that need something on that node, so that the node on which root works does not get the whole
- * cluster's load.
+ * Returns the services that start on the home node and fail back to it.
+ *
+ * In a project that was migrated from Docker, these are all services that the Compose file does not spread
+ * over nodes. In other projects, they are only the services that need something on the home node. Otherwise
+ * the node on which root runs `up` would get the whole cluster's load.
  */
 export function stayingServices(services: readonly Service[], { isMovedIn }: Home): Service[] {
   const releases = services.map((service) => create(ServiceReleaseSchema, { service, replicaIds: [""] }));
@@ -54,12 +55,12 @@ export function withHomeTies(services: readonly Service[], home: Home | undefine
 }
 
 /**
- * Names a host resource that the workload uses and that exists on every node, but differs between nodes, such
- * as the host network.
+ * Names a host resource that ties a workload to its machine: one that exists on every node but differs
+ * between nodes, such as the host network. Returns undefined if the workload uses none.
  *
- * Devices, sockets and other paths do not count, because a node accepts the workload only if root has allowed
- * that exact path there. Ports bound to one address do not count either, because that address's node forwards
- * them.
+ * Devices, sockets and other paths do not count, because another node accepts the workload only if root has
+ * allowed that exact path there. Ports bound to one address do not count either, because that address's node
+ * forwards them.
  */
 function useOfMachine(request: VmSpawnRequest): string | undefined {
   if (request.networkMode === "host") return "the host network";

@@ -1,7 +1,7 @@
 /**
- * Tracks the volumes and secrets that an application uses but that lack its name as a prefix. Only revisions
- * name these, and `down` deletes the revisions. So each change and each removal stores the names as the
- * application's claims, in the directory record, which outlives the application.
+ * Tracks an application's claims: the volumes and secrets that it uses but that lack its name as a prefix.
+ * Only its revisions name these, and `down` deletes the revisions. So each change and each removal stores the
+ * names in the application's record of host directories, which outlives the application.
  *
  * @module
  */
@@ -39,8 +39,9 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   const mounted = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
   const external = new Set([...stored.externalVolumes, ...services.flatMap((each) => each.externalVolumes)]);
   const registers = volumeRecords.registers().filter(({ name }) => !isNamedAfter(application, name));
-  // Version 0.4.0 stored no claims. Its directory record lists the volumes that were copied from Docker or
-  // backed up, but not which application declared them.
+  // Version 0.4.0 did not store which volumes an application uses. Fall back on its record of host
+  // directories, which lists the volumes that were copied from Docker or backed up, but not which application
+  // declared them.
   const recorded = registers.filter(({ id, name }) =>
     origins.some(({ volume }) => volume === name) || keptBackup?.volumeIds.includes(id)
   );
@@ -59,10 +60,12 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
 }
 
 /**
- * Returns the claims to store: the result of {@linkcode claimsOf} without the volumes that have neither data
- * nor backups. Returns undefined if no claim remains and the application leaves no other records. Otherwise
- * even empty claims are stored, to show that the application was not removed by version 0.4.0, which stored
- * none.
+ * Returns the claims (the volumes and secrets without the application's name prefix) to store: the result of
+ * {@linkcode claimsOf}, without the volumes that have neither data nor backups.
+ *
+ * Returns undefined if no claim remains and the application leaves no other records. If it does leave
+ * records, even empty claims are stored, because missing claims would mean that version 0.4.0 removed the
+ * application.
  */
 export function claimsToStore(application: string, sources: ClaimSources): AppClaims | undefined {
   const claims = claimsOf(application, sources);

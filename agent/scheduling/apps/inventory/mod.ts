@@ -179,7 +179,8 @@ export class AppInventory {
         return false;
       }
       if (isNamedAfter(application, name)) return true;
-      // A Compose file can mount another application's volume without declaring it as external.
+      // Do not count the volume as owned if its name starts with the name of another application. A Compose
+      // file can mount another application's volume without declaring it as external.
       const namesake = ownerByName(name);
       const isOfNamesake = namesake !== name && store.isKnown(namesake);
       return claims.declaredVolumeIds.includes(id) && !isOfNamesake;
@@ -284,8 +285,8 @@ export class AppInventory {
       ...home === undefined ? [] : [{ node: home.node, path: home.folder }],
       ...uses.flatMap(({ nodeName, paths }) => paths.map((path) => ({ node: nodeName, path }))),
     ];
-    // Skip outdated volumes, because a migration back to Docker turns a managed directory into a plain one
-    // again.
+    // Skip volumes that are marked as outdated. Their application was migrated back to Docker, which has
+    // turned the managed directory into a plain one again.
     const converted = [
       ...volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume)),
       ...managed.map(({ node, path }) => ({ node: node!.name, path })),

@@ -141,8 +141,8 @@ function dependsOn(
 }
 
 /**
- * Returns what an application uses according to its directory record, which still exists when the application
- * is down.
+ * Returns the volumes, secrets and host paths that an application uses according to its record of host
+ * directories, which still exists when the application is down.
  */
 function recordedUse(name: string, { claims, home, rootMounts, mounts, keptBackup }: AppFolders): Use {
   const all = [...rootMounts, ...mounts].map(({ mount }) => mount!);
@@ -151,7 +151,8 @@ function recordedUse(name: string, { claims, home, rootMounts, mounts, keptBacku
   return {
     user: use.user,
     owner: name,
-    // Include the ids of the backed-up volumes, because version 0.4.0 stored only these and no claims.
+    // Include the ids of the backed-up volumes. For an application that version 0.4.0 took down, they are the
+    // only record of which volumes it used.
     volumes: [...use.volumes, ...claims?.volumes ?? [], ...keptBackup?.volumeIds ?? []],
     secrets: claims?.secrets ?? [],
     hostPaths: [...use.hostPaths, ...project],

@@ -36,8 +36,8 @@ export class AppDirectories {
   }
 
   /**
-   * Returns the application's directory record, updated with the mounts of the current services and without
-   * the entries of removed volumes.
+   * Returns the application's record of host directories, updated with the mounts of the current services and
+   * without the entries of removed volumes.
    */
   of(application: string): Directories {
     const { store, volumeRecords } = this.#options;
@@ -73,8 +73,8 @@ export class AppDirectories {
   }
 
   /**
-   * Returns the stored directory record, without the managed directories and backup settings of volumes that
-   * have been removed.
+   * Returns the application's stored record of host directories, without the managed directories and backup
+   * settings of volumes that have been removed.
    */
   ofNodes(application: string): Directories {
     const { store, volumeRecords } = this.#options;
@@ -100,9 +100,9 @@ export class AppDirectories {
   }
 
   /**
-   * Returns the directory record after a change: the volumes of `given` are added, and its excluded paths
-   * replace the stored ones. Throws `precondition` if another change has assigned one of the directories to a
-   * different volume.
+   * Returns the application's record of host directories after a change: the volumes of `given` are added,
+   * and its excluded paths replace the stored ones. Throws `precondition` if another change has assigned one
+   * of the directories to a different volume.
    */
   after(
     application: string,

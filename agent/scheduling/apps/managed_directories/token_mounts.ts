@@ -51,7 +51,8 @@ export function checkMounts(
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
     const excess = template!.mounts.find((mount) =>
-      // If tokens are limited, reject every host path that root has not granted, because it could be a
+      // Reject a mount that reaches into any project directory. If root has given this application host
+      // paths, also reject every other host path that root's deployment does not mount, because it could be a
       // symlink to a path that the node still allows.
       (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
       !granted.some((each) =>
@@ -124,8 +125,9 @@ export function checkEntry(
   const folders = store.folders(application ?? "");
   const mounts = possibleMounts(request, store);
   checkMountRole({ mounts }, { store, folders, client });
-  // Also check the mounts that root's latest deployment does not grant. Root's jobs can mount anything, and a
-  // replica can be older than that deployment.
+  // A token may only access a container whose mounts it could have made itself. So check the mounts that go
+  // beyond root's latest deployment: root's jobs can mount anything, and a replica can be older than that
+  // deployment.
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );
@@ -186,8 +188,8 @@ function isCopyOfHome(record: string, all: ReadonlyMap<string, AppFolders>): boo
 }
 
 /**
- * Returns whether `mount` gives no more access than `granted`. The paths must be equal, because a
- * subdirectory could be one that root's deployment hides.
+ * Returns whether `mount` gives no more access than `granted`. The paths must be equal. Even a subdirectory
+ * of `granted` could give more access, because root's deployment may hide it under another mount.
  */
 function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
   const path = hostPathOf(mount, folders);
