@@ -1,9 +1,14 @@
 /** A volume, host path, tmpfs or image that is mounted into a container at the path `target`. */
-export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount | ShareMount;
+export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount | ShareMount | DockerSocketMount;
 
 interface MountPoint {
   target: string;
   isReadOnly: boolean;
+}
+
+/** Mount of the socket at which the agent serves Docker's API; see `DockerSockets`. */
+export interface DockerSocketMount extends MountPoint {
+  type: "docker-socket";
 }
 
 /** Mount of a volume, which must exist; see `VolumeStore`. */

@@ -1,3 +1,4 @@
+import type { DockerSockets } from "./files/docker_sockets.ts";
 import type { RuntimeSelection } from "./catalog/mod.ts";
 import type { DiskLevel, DiskLevels, DiskUsage } from "./disk_level.ts";
 import type { FileAccess } from "./files/file_access.ts";
@@ -30,6 +31,7 @@ export interface MetricsOptions {
 export interface ContainerEngine extends AsyncDisposable {
   readonly memory: MemoryGauge;
   readonly files: FileAccess;
+  readonly dockerSockets: Pick<DockerSockets, "serve">;
   /**
    * Creates and starts a container: pulls the image if it is missing, then creates snapshot, network,
    * containerd's record and task. A failure rolls back the completed steps.

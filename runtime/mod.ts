@@ -16,6 +16,7 @@ import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
 import type { ContainerEngine } from "./engine.ts";
 import { Shares } from "./volumes/shares.ts";
+import { DockerSockets } from "./files/docker_sockets.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { decodeRecord } from "./container/record.ts";
@@ -233,6 +234,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     volumesDir: volumes.dir,
     calls: mountCalls,
   });
+  const dockerSockets = stack.use(new DockerSockets(stateDir, mountCalls));
+  await dockerSockets.adopt(log);
   const engine = stack.use(
     new ContainerdEngine({
       client,
@@ -257,6 +260,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       dataDir,
       userNamespaces,
       shares: new Shares(stateDir),
+      dockerSockets,
       ramFiles: new RamFiles(stateDir, mountCalls),
       timeSlices: new TimeSlices(),
       log,

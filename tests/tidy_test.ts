@@ -69,7 +69,7 @@ const SUBSYSTEMS: Record<string, readonly string[]> = {
     "trial",
     "settings",
   ],
-  scheduling: ["logs", "apps", "forwarding", "moves", "placement", "cron"],
+  scheduling: ["docker_socket", "logs", "apps", "forwarding", "moves", "placement", "cron"],
   storage: ["managed_directories", "mirrors", "backups", "images", "volumes"],
   network: ["ingress", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],

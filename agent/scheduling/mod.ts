@@ -1,7 +1,7 @@
 /**
  * Scheduling decides what should run (apps/ for applications, cron/ for scheduled jobs), on which node it
  * starts (placement/), and how it moves to another node (moves/). It also forwards calls to a workload's node
- * (forwarding/) and reads logs (logs/).
+ * (forwarding/), reads logs (logs/), and serves Docker's API to containers (docker_socket/).
  *
  * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed
  * node's workload.
@@ -26,6 +26,7 @@ import { type Apps, openApps } from "./apps/mod.ts";
 import type { RunVotes } from "./cron/electors.ts";
 import { openRunVotes, openSchedules } from "./cron/mod.ts";
 import { ScheduleRecords } from "./cron/schedule_records.ts";
+import { openDockerSocket } from "./docker_socket/mod.ts";
 import { type Forwarding, openForwarding } from "./forwarding/mod.ts";
 import { requiredImages, secretUsers } from "./in_use.ts";
 import { logTag } from "./logs/log_tag.ts";
@@ -129,8 +130,7 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
     log,
   }));
   const { calls, logs: search, localWorkloads: local } = forwarding;
-  stack.add(
-    openLogs({
+  const logs = {
       nodeId,
       core: cluster.core,
       enrolled,
@@ -141,8 +141,18 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
       search,
       local,
       log,
-    }),
-  );
+    };
+  stack.add(openLogs(logs));
+  stack.add(openDockerSocket({
+    node: { id: nodeId, name: nodeName, version: node.version },
+    core: cluster.core,
+    apps: appStore,
+    discovery: options.discovery,
+    engine,
+    manager,
+    logs,
+    stats: forwarding.stats,
+  }));
   stack.add(openSchedules({
     config,
     nodeId,

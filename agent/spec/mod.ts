@@ -20,7 +20,7 @@ import { asRunOn } from "./home/home_paths.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { requestedMemoryMib, reservedBytes, reservedMilliCpus, usesFreeMemory } from "./resources.ts";
 import * as limits from "./limits.ts";
-import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
+import { checkCopies, checkDockerSocket, checkFileTarget, parseMounts } from "./mounts.ts";
 import { INTERNET_ONLY, joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
@@ -247,6 +247,7 @@ export function parseSpawn(given: VmSpawnRequest, context: ParseContext): Worklo
     ...(request.volumeMinCopies > 0 && { volumeMinCopies: request.volumeMinCopies }),
     ...parseReplica(request),
   };
+  checkDockerSocket(spec);
   if (isVm(spec)) checkVm(spec);
   return spec;
 }

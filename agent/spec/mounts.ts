@@ -82,6 +82,9 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
         return bindMount(mount);
       case "share":
         return shareMount(mount);
+      case "docker-socket":
+        if (source !== "") throw new Error("Docker's socket has no source");
+        return { type, target, isReadOnly: true };
       case "tmpfs":
         return tmpfsMount(mount);
       default:
@@ -184,6 +187,15 @@ export function canShareSockets(mounts: readonly ContainerMount[]): boolean {
   return mounts.some((mount) =>
     mount.type === "volume" ? !isOfSlot(mount.name) : mount.type === "bind" && !isSystemPath(mount.source)
   );
+}
+
+/** Throws `invalid` if a workload mounts Docker's socket, but does not run on the node's kernel. */
+export function checkDockerSocket({ runtime, mounts = [] }: Pick<ContainerSpec, "runtime" | "mounts">): void {
+  const socket = mounts.find(({ type }) => type === "docker-socket");
+  if (socket === undefined || ["runc", "crun"].includes(runtime.name)) return;
+  const reason = `the runtime "${runtime.name}" cannot use Docker's socket, which is a socket of the node; ` +
+    "use the default runtime, or connect over the network to a socket proxy in a container";
+  throw invalid("mounts", socket.target, reason);
 }
 
 /** Returns the names of the volumes among these mounts. */

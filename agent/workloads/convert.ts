@@ -19,6 +19,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     status: record.takenFrom === undefined || phase === "stopping" ? phase : "starting",
     generation: BigInt(record.generation),
     restarts: record.restarts,
+    hasWrittenToSocket: workload.hasWrittenToSocket,
     crashes: workload.crashes,
     givenUp: givenUp?.reason,
     url,

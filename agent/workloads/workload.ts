@@ -128,6 +128,8 @@ export class Workload {
   bootedFromMs?: number;
   /** Warning that the workload is near its disk limit; absent otherwise. */
   diskWarning?: string;
+  /** Whether the workload has tried to change something through Docker's socket since the agent started. */
+  hasWrittenToSocket = false;
   /** Set while the workload is evicted, because a fault of the node keeps it from serving. */
   givenUp?: WorkloadEviction;
   /**
@@ -292,6 +294,13 @@ export class Workload {
   setEvicted(givenUp: WorkloadEviction | undefined): void {
     if (this.givenUp?.reason === givenUp?.reason && this.givenUp?.hasEnded === givenUp?.hasEnded) return;
     this.givenUp = givenUp;
+    this.version++;
+    this.#changed(this);
+  }
+
+  noteSocketWrite(): void {
+    if (this.hasWrittenToSocket) return;
+    this.hasWrittenToSocket = true;
     this.version++;
     this.#changed(this);
   }

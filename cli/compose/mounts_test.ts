@@ -135,9 +135,12 @@ Deno.test("other absolute paths are those of the node", async () => {
     "/dev/dri:/dev/dri",
   ]]);
   assert.match(
-    await errorOf(withVolumes("/var/run/docker.sock:/var/run/docker.sock:ro")),
-    /volumes\[0\]: with the socket \/var\/run\/docker\.sock the service would control its node/,
+    await errorOf(withVolumes("/run/containerd/containerd.sock:/c.sock:ro")),
+    /volumes\[0\]: with the socket \/run\/containerd\/containerd\.sock the service would control its node/,
   );
+  const socket = await mountsOf({ "compose.yaml": withVolumes("/var/run/docker.sock:/tmp/docker.sock") });
+  assert.match(socket.mounts.join(), /^docker-socket +\/tmp\/docker\.sock/);
+  assert.match(socket.notes.join(), /Docker's socket is read-only/);
   const missing = await mountsOf({ "compose.yaml": withVolumes("./a.conf:/a.conf") });
   assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so web gets an empty directory/);
 });

@@ -6,6 +6,7 @@ import { type ContainerdClient, DEFAULT_CALL_TIMEOUT_MS } from "../containerd/cl
 import { isNotFound } from "../containerd/errors.ts";
 import type { TimeSlices } from "../deno/time_slices.ts";
 import type { Shares } from "../volumes/shares.ts";
+import type { DockerSockets } from "../files/docker_sockets.ts";
 import type { RamFiles } from "../files/ram_files.ts";
 import type { EnsureOptions, ImageHealthcheck } from "../image/mod.ts";
 import type { ContainerIo } from "../io/mod.ts";
@@ -70,6 +71,7 @@ export interface EngineContext {
     "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"
   >;
   shares: Pick<Shares, "pathOf" | "mount" | "release" | "owners">;
+  dockerSockets: Pick<DockerSockets, "serve" | "path" | "open" | "release" | "owners">;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;
   client: ContainerdClient;

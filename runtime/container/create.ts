@@ -10,7 +10,7 @@ import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
-import { filesInMemory, type PreparedMounts } from "../volumes/container_mounts.ts";
+import { filesInMemory, hasDockerSocket, type PreparedMounts } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
 import { enterNetwork, inheritedNames, ownAddress } from "./network_modes.ts";
@@ -284,8 +284,10 @@ export class Creation {
       snapshot: mounts,
       imagePaths: this.#views.paths,
       sharePath: (share) => this.#context.shares.pathOf(this.#spec.id, share),
+      dockerSocketPath: this.#context.dockerSockets.path(this.#spec.id),
       signal: this.#options.signal,
     });
+    if (hasDockerSocket(this.#spec)) await this.#context.dockerSockets.open(this.#spec.id, firstHostId);
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
       files: filesInMemory(this.#spec),
       firstHostId,
@@ -318,6 +320,7 @@ export class Creation {
     await this.#namespace?.[Symbol.asyncDispose]();
     await this.#files?.[Symbol.asyncDispose]();
     await this.#context.specs.release(this.#spec.id);
+    await this.#context.dockerSockets.release(this.#spec.id);
     await this.#context.vms.release(this.#spec.id);
     await this.#ownMounts?.undo();
   }

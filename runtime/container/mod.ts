@@ -90,6 +90,7 @@ export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" |
  */
 export class ContainerdEngine implements ContainerEngine {
   readonly files: ContainerFiles;
+  readonly dockerSockets: ContainerEngine["dockerSockets"];
   readonly memory: NodeMemory;
   readonly #context: ContainerdEngineOptions & EngineContext;
   readonly #metrics: TaskMetrics;
@@ -114,6 +115,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.memory = new NodeMemory(client.namespace);
     this.#metrics = new TaskMetrics({ client, log });
     this.#disk = new NodeDisks(options, options.dataDir);
+    this.dockerSockets = options.dockerSockets;
     this.files = new ContainerFiles(options);
     this.#context = { ...options, metrics: this.#metrics, onLeft };
     this.#pauseCleanup = new PauseCleanupProcesses(client);

@@ -89,6 +89,7 @@ export async function removeContainer(
       allDone([
         io.release(id, { keepLog: true, labels }),
         specs.release(id),
+        context.dockerSockets.release(id),
         context.vms.release(id),
         killOrphanedProcesses(context, id),
       ])),

@@ -25,7 +25,7 @@ import { findSnapshot, prepareSnapshot, syncSnapshot } from "./snapshot.ts";
 import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, originalSpec, TaskNamespace } from "./task_namespace.ts";
-import { filesInMemory } from "../volumes/container_mounts.ts";
+import { filesInMemory, hasDockerSocket } from "../volumes/container_mounts.ts";
 import { applicationByLabels } from "../volumes/application_label.ts";
 
 /** Result of {@linkcode restartContainer}. */
@@ -272,6 +272,7 @@ class Restart {
       networkRules: this.#record.networkRules ?? undefined,
       ...diskBytes !== undefined && { dir: this.#context.ownDisks.filesDir(id) },
     });
+    if (hasDockerSocket(this.#record.options)) await this.#context.dockerSockets.open(id, firstHostId);
     const { env = [] } = this.#options;
     const files = filesInMemory({ files: this.#options.files, mounts: this.#record.options.mounts });
     this.#files = await this.#context.ramFiles.mount(id, { files, firstHostId });

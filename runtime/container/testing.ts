@@ -10,6 +10,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { TimeSlices } from "../deno/time_slices.ts";
 import type { ContainerEngine, ContainerSpec } from "../engine.ts";
 import { Shares } from "../volumes/shares.ts";
+import { DockerSockets } from "../files/docker_sockets.ts";
 import { RamFiles } from "../files/ram_files.ts";
 import { ContainerIo } from "../io/mod.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -158,6 +159,7 @@ export class EngineBench implements AsyncDisposable {
       ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),
       dataDir: scratch,
       shares: new Shares(scratch),
+      dockerSockets: new DockerSockets(scratch, mountCalls),
       ramFiles: new RamFiles(scratch, mountCalls),
       timeSlices: new TimeSlices(),
       client: this.client,

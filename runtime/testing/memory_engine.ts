@@ -66,6 +66,8 @@ interface Entry {
  * ```
  */
 export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
+  /** Simulated containers make no requests. */
+  readonly dockerSockets = { serve() {} };
   /**
    * Simulates the memory of a machine on which only containers use memory. `used` has the bytes that each
    * container uses, by id.

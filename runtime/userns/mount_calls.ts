@@ -284,6 +284,12 @@ export class MountCalls {
     if (share() !== 0) throw this.#error(`share directory "${path}"`);
   }
 
+  /** Stops the propagation of mounts from and to a mount. */
+  makePrivate(path: string): void {
+    if (libc.mount(NONE, cString(path), NONE, MS_PRIVATE, NONE) === 0) return;
+    throw this.#error(`make the mount "${path}" private`);
+  }
+
   /** Mounts an overlay file system. `options` has the format of mount(8). */
   mountOverlay(target: string, options: string): void {
     const type = cString("overlay");

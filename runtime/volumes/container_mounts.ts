@@ -31,6 +31,8 @@ export interface MountRequest {
   imagePaths?: ReadonlyMap<string, string>;
   /** Returns the host path at which a share is mounted while the container starts. */
   sharePath?: (share: ShareMount) => string;
+  /** Host path of the socket for mounts of the type "docker-socket". */
+  dockerSocketPath?: string;
   signal?: AbortSignal;
 }
 
@@ -123,6 +125,11 @@ export class ContainerMounts {
   }
 
   async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
+    if (mount.type === "docker-socket") {
+      // `rslave` lets a restarted agent replace the socket; see `DockerSockets`.
+      const options = ["bind", "rslave"];
+      return { destination: mount.target, type: "bind", source: request.dockerSocketPath!, options };
+    }
     if (mount.type === "image") {
       const source = request.imagePaths!.get(mount.digest)!;
       const options = ["rbind", "rprivate", ...FLAGS, "ro"];
@@ -236,7 +243,7 @@ async function allMounts(
 
 /** Returns a mount for the OCI spec. `volumePath` returns the directory of a volume's data. */
 async function resolveMount(
-  mount: Exclude<ContainerMount, { type: "image" | "share" }>,
+  mount: Exclude<ContainerMount, { type: "image" | "share" | "docker-socket" }>,
   volumePath: (volume: VolumeMount) => Promise<string>,
 ): Promise<SpecMount> {
   const specMount = (type: string, source: string, options: readonly string[]) => (
@@ -270,6 +277,11 @@ async function resolveMount(
 interface VolumeRequest extends MountRequest {
   /** Set to which the names of newly created volumes are added; false if the volume must exist already. */
   created: Set<string> | false;
+}
+
+/** Reports whether a container or a spawn request mounts Docker's socket. */
+export function hasDockerSocket({ mounts = [] }: { mounts?: readonly { type: string }[] }): boolean {
+  return mounts.some(({ type }) => type === "docker-socket");
 }
 
 /** Returns the mounts in an OCI runtime spec. */

@@ -62,6 +62,11 @@ export class Directory {
     return this.#clients.get(container)?.member.id;
   }
 
+  /** Returns the zone of the local workloads that have exactly these networks; undefined if there are none. */
+  zoneOf(networks: readonly string[]): Zone | undefined {
+    return this.#zones.get(zoneKey({ networks }));
+  }
+
   /** Returns the rules for the kernel. They are sorted, so that the same networks give the same rules. */
   rules(): PrivateNetworkRules {
     const networks = [...this.#networks.keys()].sort().map((name) => {

@@ -104,6 +104,11 @@ export class PrivateNetworks implements AsyncDisposable {
     return this.#isReady;
   }
 
+  /** The snapshot of the networks whose rules are currently in the kernel. */
+  get directory(): Directory {
+    return this.#directory;
+  }
+
   /** Updates rules and names after a change of the members. Calls during an update are coalesced. */
   changed(): void {
     if (this.#cluster === undefined || this.#isStale) return;

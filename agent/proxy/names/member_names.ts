@@ -67,6 +67,6 @@ export function localClients({ selfId, members }: Pick<DirectoryState, "selfId" 
 }
 
 /** Returns the key of a member's DNS zone. Members with the same set of networks share a zone. */
-export function zoneKey({ networks }: NetworkMember): string {
+export function zoneKey({ networks }: Pick<NetworkMember, "networks">): string {
   return networks.toSorted().join();
 }

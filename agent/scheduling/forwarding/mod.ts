@@ -120,6 +120,7 @@ export interface Forwarding extends Feature {
   logs: LogSearch;
   localWorkloads: LocalWorkloads;
   answers: QueryAnswers;
+  stats: ServiceImpl<typeof StatsService>;
 }
 
 /** Opens the API services for workloads. */
@@ -181,7 +182,9 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
   const files = localFiles({ engine: { files: awake }, copies });
   const singleFiles = new SingleFiles({ files: awake, copies, view, network });
   const stats = localStats({ nodeName, manager, engine });
+  const allStats = clusterStats({ local: stats, core, view, network });
   return {
+    stats: allStats,
     calls,
     singleFiles,
     logs,
@@ -192,7 +195,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
       workloadApi(forwarded),
       terminalApi(terminalService(forwarded.exec)),
       fileApi(clusterFiles({ local: files, view, network })),
-      statsApi(clusterStats({ local: stats, core, view, network })),
+      statsApi(allStats),
     ],
     peerApis: [
       peerApi(ClusterService, {

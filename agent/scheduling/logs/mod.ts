@@ -58,7 +58,8 @@ export function openLogs(options: LogsOptions): Feature {
   };
 }
 
-async function* readLogs(
+/** Implements `LogService.Read`. */
+export async function* readLogs(
   request: ReadLogsRequest,
   context: HandlerContext,
   options: LogsOptions,

@@ -18,7 +18,6 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
-import { isTraefik, WITHOUT_TRAEFIK } from "../routes/traefik_service.ts";
 import { readVolumeCopies } from "../volume_copies.ts";
 import { SHARE_TYPES } from "../../../runtime/volumes/share_address.ts";
 import { mountShare } from "./shares.ts";
@@ -27,11 +26,10 @@ import type { Project, ServiceDraft } from "./service_draft.ts";
 import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 import { serviceVolumeName } from "../../../runtime/volumes/generated_names.ts";
 
-/** Matches the sockets of container engines. Mounting one would give a service control of its node. */
-const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
-const INSTEAD_OF_SOCKET = "remove the mount or the service: labels of Traefik and Caddy become routes, " +
-  "`deploy --pull` updates images, `dashboard`, `logs` and `stats` show the containers, " +
-  "and a CI runner can use a Docker engine in a service with `runtime: vm` and `privileged: true`";
+/** Matches the sockets that serve Docker's API. The agent serves a read-only replacement. */
+const DOCKER_SOCKET = /\/(docker|podman)\.sock(\.raw)?$/;
+/** Matches the sockets of container runtimes. Mounting one would give a service control of its node. */
+const RUNTIME_SOCKET = /\/(containerd|crio)\.sock$/;
 /** Matches the paths in /dev that are not devices. */
 const NO_DEVICE = /^\/dev\/(shm|log|disk|hugepages|mqueue)(\/|$)/;
 
@@ -184,14 +182,12 @@ function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
   const source = entry.source ?? requiredEntry(item, "source").path;
   const path = draft.project.variables.localPath(source, item);
   if (isDevice(path, draft)) return void draft.template.devices.push(`${path}:${entry.target}`);
-  if (ENGINE_SOCKET.test(path)) {
+  if (DOCKER_SOCKET.test(path)) return mountDockerSocket(entry, draft);
+  if (RUNTIME_SOCKET.test(path)) {
     throw invalid(
       item,
-      `with the socket ${
-        printable(path)
-      } the service would control its node, yet see none of Hypercore's containers; ${
-        isTraefik(draft.section) ? WITHOUT_TRAEFIK : INSTEAD_OF_SOCKET
-      }`,
+      `with the socket ${printable(path)} the service would control its node; ` +
+        "remove the mount, or mount /var/run/docker.sock, which shows the containers read-only",
     );
   }
   if (TIME_ZONE_FILES.includes(path)) return sendTimeZone(path, { entry, draft });
@@ -209,6 +205,24 @@ function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
     });
   }
   mountFromNode({ ...entry, source: path }, draft);
+}
+
+function mountDockerSocket(entry: VolumeEntry, draft: ServiceDraft): void {
+  const { project: { notes }, section, service: { name } } = draft;
+  addMount(draft, entry, { type: "docker-socket", readOnly: true });
+  const limit = "read-only: it shows the whole cluster, but cannot start, change or enter containers";
+  notes.action(entry.item, {
+    text: `Docker's socket is ${limit}`,
+    subject: name,
+    sentence: (services) => `for ${services}, Docker's socket is ${limit}`,
+  });
+  const mode = entryOf(section, "network_mode");
+  if (mode === undefined || isNull(mode) || textOf(mode) !== "host") return;
+  notes.action(
+    mode,
+    "in the host's network, Docker's socket lists containers without addresses; " +
+      "if the service connects to them, as a proxy does, give it their networks and publish its ports instead",
+  );
 }
 
 function sendTimeZone(

@@ -35,7 +35,7 @@ import { type PlannedRoute, RoutePlan } from "./routing/route_plan.ts";
 import { Serving, type ServingRevision } from "./routing/service_plan.ts";
 import type { NodeView } from "./state_table.ts";
 import { StateTracker } from "./broadcast/state_tracker.ts";
-import { TemporaryUnavailability } from "./routing/temporary_unavailability.ts";
+import { type Availability, TemporaryUnavailability } from "./routing/temporary_unavailability.ts";
 import { GOSSIP } from "./tags.ts";
 import { TombstoneWatch } from "./tombstone_watch.ts";
 import type { WitnessQuestion } from "./liveness/witnesses.ts";
@@ -513,6 +513,11 @@ export class ClusterCore {
   /** Returns the members of this node's private networks. A `networks` effect announces changes of the result. */
   networkMembers(): readonly NetworkMember[] {
     return this.#networks.list();
+  }
+
+  /** Returns the availability of the service to which a workload belongs. */
+  availabilityOf(id: string): Availability {
+    return this.#unavailability.availabilityOf(id);
   }
 
   /** Whether this node has joined other nodes and received the states of all live nodes. */

@@ -4,8 +4,8 @@ import { ownerOf } from "./findings.ts";
 import type { Snapshot } from "./snapshot.ts";
 
 /**
- * Returns a warning for each mount whose source was replaced while its workload was running. Requires the
- * nodes' probe results.
+ * Returns a warning for each mount whose source was replaced while its workload was running, which requires
+ * the nodes' probe results. Also warns about each service whose writing calls Docker's socket has rejected.
  */
 export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const findings = workloads.flatMap((workload) => {
@@ -25,6 +25,20 @@ export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "wo
         : `${command} switches to the files that are there now`,
     }));
   });
+  findings.push(...workloads.filter(({ state }) => state.hasWrittenToSocket).map(socketFinding));
   // The replicas of a service on one node share a finding.
   return [...new Map(findings.map((each) => [`${each.subject} ${each.aspect}`, each])).values()];
+}
+
+function socketFinding(workload: Snapshot["workloads"][number]): Finding {
+  const service = workload.request.replica?.service;
+  return {
+    status: "warning",
+    topic: "mount",
+    subject: ownerOf(workload).subject,
+    aspect: `${service} docker-socket`,
+    text: `${service} tried to change containers through Docker's socket, which is read-only`,
+    remedy: 'update images with "hypercore deploy --pull", manage containers with "hypercore dashboard", ' +
+      'and give a CI runner its own Docker engine in a service with "runtime: vm" and "privileged: true"',
+  };
 }

@@ -1,0 +1,206 @@
+import { createHash } from "node:crypto";
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { slotId } from "../../../runtime/volumes/generated_names.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded, isRunning } from "../../cluster/state/core/instances.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
+import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
+import { replicaName } from "../../spec/replica_name.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import { desiredReplicas } from "../apps/core/situation.ts";
+
+/** The part of a listed container that stays the same until the next deployment. */
+interface Description {
+  /** 64 hexadecimal digits. The first 12 are the default host name of a replica, as in Docker. */
+  id: string;
+  name: string;
+  /** Name with which the logs are read: `APP/SERVICE.N`, or the id of a standalone workload. */
+  logName: string;
+  /** See `NetworkMember.owner`. */
+  owner: string;
+  slot: number;
+  /** Id of the workload that the revision has assigned to this replica number. */
+  workloadId: string;
+  labels: Readonly<Record<string, string>>;
+  /** Docker's name of each private network, by the network's name in the cluster. */
+  networks: Readonly<Record<string, string>>;
+  /** Only the fields of the spawn request that the socket may show. */
+  request: Pick<VmSpawnRequest, "imageRef" | "imageDigest" | "tty" | "networkMode" | "publish">;
+  /** TCP ports in the container to which our own proxy routes. */
+  httpPorts: readonly number[];
+  hostname: string;
+}
+
+/** What the socket lists as a container: one replica number of a service, or a standalone workload. */
+export interface Container extends Description {
+  state: "created" | "running" | "restarting" | "exited";
+  /** "starting", "healthy" or "unhealthy"; empty without a health check. */
+  health: string;
+  /** The workload that currently has this replica number; absent while there is none. */
+  workload?: Pick<
+    WorkloadState,
+    "id" | "createdAtMs" | "startedAtMs" | "changedAtMs" | "exitCode" | "restarts"
+  >;
+  /** Virtual address at which the client reaches the container; empty if they share no network. */
+  address: string;
+}
+
+export interface ContainersOptions {
+  core: Pick<ClusterCore, "list" | "availabilityOf">;
+  apps: Pick<AppStore, "names" | "record" | "rollout" | "revision" | "desiredReleases" | "watch">;
+  discovery: Pick<PrivateNetworks, "directory">;
+}
+
+/**
+ * Lists the containers of the whole cluster. A container stands for a replica number, so that its id, name
+ * and address survive restarts, updates and moves. A proxy then never has to follow these changes.
+ */
+export class Containers {
+  readonly #options: ContainersOptions;
+  /** Cache by application, because decoding all revisions at every poll would be slow. */
+  readonly #described = new Map<string, Description[]>();
+
+  constructor(options: ContainersOptions) {
+    this.#options = options;
+    options.apps.watch((name) => this.#described.delete(name));
+  }
+
+  /** Returns all containers, with the addresses that the local workload `client` can use. */
+  list(client: { id: string; networks: readonly string[] }): Container[] {
+    const { core, apps, discovery: { directory } } = this.#options;
+    const instances = core.list().filter(({ workload }) => workload.sourceRequest !== undefined);
+    const byOwner = Map.groupBy(instances, ({ workload }) => ownerOf(workload));
+    const replicas = [...apps.names].flatMap((name) => this.#replicas(name));
+    const owners = new Set(replicas.map(({ owner }) => owner));
+    const standalone = instances.flatMap(({ workload }) =>
+      workload.sourceRequest!.replica !== undefined || owners.has(ownerOf(workload))
+        ? []
+        : describeStandalone(workload)
+    );
+    const awaited = new Set(directory.state.members.flatMap(({ owner, isAwaited }) => isAwaited ? owner : []));
+    const book = directory.zoneOf(client.networks)?.book;
+    return [...replicas, ...standalone].map((description) => {
+      const { owner, slot, workloadId } = description;
+      const siblings = byOwner.get(owner) ?? [];
+      const instance = currentInstance(siblings, description);
+      // After a restart, this agent knows the services on a node whose agent is down only from the directory.
+      const availability = siblings.length === 0 && awaited.has(owner)
+        ? "switching"
+        : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);
+      // Traefik picks any network of a container, so leave out the networks in which it has no address.
+      const shared = Object.entries(description.networks).filter(([name]) => client.networks.includes(name));
+      return {
+        ...description,
+        ...stateOf(instance, availability),
+        ...shared.length > 0 && { networks: Object.fromEntries(shared) },
+        workload: instance?.workload,
+        address: shared.length > 0 && book?.addressOf({ owner, slot, isExclusive: false }) || "",
+      };
+    });
+  }
+
+  /**
+   * Describes the replicas of the serving revision, and of the services that a rollout is adding. All
+   * replicas of a service get the labels of one revision, because Traefik drops a router that two containers
+   * define differently.
+   */
+  #replicas(application: string): Description[] {
+    const known = this.#described.get(application);
+    if (known !== undefined) return known;
+    const { apps } = this.#options;
+    const serving = apps.revision(application, apps.rollout(application)?.value.serving ?? "")?.services;
+    const releases = [...apps.desiredReleases(application), ...serving ?? []];
+    const byService = new Map(releases.map((release) => [release.service!.name, release]));
+    const described = [...byService.values()].flatMap((release) => describeService(application, release));
+    // An encrypted revision may become readable without a change of its record, so do not cache its absence.
+    if (releases.length > 0) this.#described.set(application, described);
+    return described;
+  }
+}
+
+function describeService(application: string, release: ServiceRelease): Description[] {
+  const { name: service, template } = release.service!;
+  return desiredReplicas({ services: [{ ...release, outdated: {} }] }).map(({ id, slot }) => ({
+    ...describe(template!, slotId({ application, service, slot })),
+    name: `${application}-${service}-${slot}`,
+    logName: replicaName({ application, service, slot }),
+    owner: `${application}/${service}`,
+    slot,
+    workloadId: id,
+    hostname: release.hostnames[id] ?? template!.hostname,
+    labels: {
+      ...template!.labels,
+      "com.docker.compose.project": application,
+      "com.docker.compose.service": service,
+      "com.docker.compose.container-number": String(slot),
+      "com.docker.compose.oneoff": "False",
+    },
+  }));
+}
+
+function describeStandalone(workload: WorkloadState): Description {
+  const request = workload.sourceRequest!;
+  return {
+    ...describe(request, workload.id),
+    name: request.name || workload.id,
+    logName: workload.id,
+    owner: ownerOf(workload),
+    slot: 1,
+    workloadId: workload.id,
+    hostname: request.hostname || request.name || workload.id,
+    labels: request.labels,
+  };
+}
+
+function describe(request: VmSpawnRequest, key: string) {
+  const { imageRef, imageDigest, tty, networkMode, publish, ports, networks } = request;
+  return {
+    id: dockerId(key),
+    request: { imageRef, imageDigest, tty, networkMode, publish },
+    httpPorts: [...new Set(Object.values(ports))],
+    networks: Object.fromEntries(networks.map((name) => [name, name])),
+  };
+}
+
+/** Derives an id in Docker's format from a stable name. */
+export function dockerId(name: string): string {
+  return createHash("sha256").update(name).digest("hex");
+}
+
+function ownerOf({ id, sourceRequest }: WorkloadState): string {
+  const { replica, name } = sourceRequest!;
+  if (replica !== undefined) return `${replica.application}/${replica.service}`;
+  return name === "" ? id : `${name}/${name}`;
+}
+
+/** Chooses among the instances with one replica number. During an update there are two. */
+function currentInstance(
+  siblings: readonly ListedInstance[],
+  { slot, workloadId }: Description,
+): ListedInstance | undefined {
+  const own = siblings.filter(({ workload }) => (workload.sourceRequest!.replica?.slot ?? 1) === slot);
+  return own.find(({ workload }) => workload.id === workloadId) ?? own.at(0);
+}
+
+/**
+ * Returns Docker's state for a replica number. The state is "running" while the container is being replaced,
+ * because the virtual address then leads to another replica, or connections wait there.
+ */
+function stateOf(
+  instance: ListedInstance | undefined,
+  availability: Availability,
+): Pick<Container, "state" | "health"> {
+  const { status = "starting", health = "" } = instance?.workload ?? {};
+  if (availability === "switching") return { state: "running", health: health && "healthy" };
+  if (instance !== undefined && (hasEnded(instance.workload) || status === "stopped")) {
+    return { state: "exited", health: "" };
+  }
+  if (status === "backing-off") return { state: "restarting", health: "" };
+  if (availability === "serving") {
+    return { state: "running", health: health === "starting" ? "healthy" : health };
+  }
+  if (instance?.isLive && isRunning(instance.workload)) return { state: "running", health };
+  return { state: status === "starting" ? "created" : "exited", health: "" };
+}

@@ -1,0 +1,111 @@
+import { isDeepStrictEqual } from "node:util";
+import { sleep } from "../../../runtime/lib/async.ts";
+import type { Container } from "./containers.ts";
+
+/** How often a client's list of containers is renewed while the client uses it, in milliseconds. */
+export const POLL_MS = 250;
+/** Longest expected time between a client's list and its subscription to events, in milliseconds. */
+const RECENT_MS = 10_000;
+/** Number of past events that are kept for a client. A stream that falls further behind is closed. */
+export const MAX_EVENTS = 4096;
+
+/** A change of a container. `action` is Docker's name for it, such as "start" or "health_status: healthy". */
+export interface ContainerEvent {
+  action: string;
+  container: Container;
+  atMs: number;
+}
+
+/**
+ * One client's view of the containers. Derives events by comparing each list with the previous list. The list
+ * is computed at most once per {@linkcode POLL_MS}, however many requests and streams the client has.
+ */
+export class ContainerWatch {
+  readonly #list: () => Container[];
+  readonly #events: ContainerEvent[] = [];
+  /** Number of events that were dropped from the start of `#events`. */
+  #dropped = 0;
+  #containers?: ReadonlyMap<string, Container>;
+  #listedMs = -Infinity;
+
+  constructor(list: () => Container[]) {
+    this.#list = list;
+  }
+
+  /** Returns the current containers by id. */
+  current(): ReadonlyMap<string, Container> {
+    if (performance.now() - this.#listedMs < POLL_MS) return this.#containers!;
+    const after = new Map(this.#list().map((container) => [container.id, container]));
+    const before = this.#containers ?? after;
+    const atMs = Date.now();
+    for (const [id, container] of new Map([...before, ...after])) {
+      for (const action of actionsOf(before.get(id), after.get(id))) {
+        this.#events.push({ action, container, atMs });
+      }
+    }
+    this.#dropped += this.#events.splice(0, this.#events.length - MAX_EVENTS).length;
+    this.#listedMs = performance.now();
+    return this.#containers = after;
+  }
+
+  /**
+   * Yields the events from `sinceMs` to `untilMs`, both in milliseconds since the epoch. Without `sinceMs`,
+   * yields the changes since the client's last list, if that was recent. A client that lists and then
+   * subscribes therefore misses no change.
+   */
+  async *follow(
+    { sinceMs, untilMs = Infinity, signal }: { sinceMs?: number; untilMs?: number; signal: AbortSignal },
+  ): AsyncGenerator<ContainerEvent> {
+    if (performance.now() - this.#listedMs > RECENT_MS) this.current();
+    let next = this.#dropped + (sinceMs === undefined ? this.#events.length : 0);
+    while (true) {
+      this.current();
+      if (next < this.#dropped) return;
+      const events = this.#events.slice(next - this.#dropped);
+      next += events.length;
+      yield* events.filter(({ atMs }) => atMs >= (sinceMs ?? 0) && atMs <= untilMs);
+      if (Date.now() >= untilMs) return;
+      await sleep(POLL_MS, signal);
+    }
+  }
+}
+
+/** Returns the actions of the events that lead from one state of a container to the next. */
+function actionsOf(before: Container | undefined, after: Container | undefined): string[] {
+  const wasRunning = before?.state === "running";
+  const actions = before === undefined ? ["create"] : [];
+  if (after?.state !== "running") {
+    if (wasRunning) actions.push("die", "stop");
+    return after === undefined ? [...actions, "destroy"] : actions;
+  }
+  // Docker cannot change the labels or address of a running container, so proxies reread them only at "start".
+  if (!wasRunning || !isDeepStrictEqual(routingOf(before), routingOf(after))) actions.push("start");
+  else if (after.workload?.startedAtMs && after.workload.startedAtMs !== before.workload?.startedAtMs) {
+    actions.push("restart");
+  }
+  if (after.health !== before?.health && ["healthy", "unhealthy"].includes(after.health)) {
+    actions.push(`health_status: ${after.health}`);
+  }
+  return actions;
+}
+
+function routingOf({ name, labels, networks, address, httpPorts, request }: Container) {
+  return [name, labels, networks, address, httpPorts, request.publish];
+}
+
+/** Returns an object of `GET /events`. The fields in lower case are for clients of old API versions. */
+export function eventMessage({ action, container, atMs }: ContainerEvent) {
+  const { id, name, labels, request: { imageRef: image }, workload } = container;
+  const exit = action === "die" && { exitCode: String(workload?.exitCode ?? 0) };
+  return {
+    status: action,
+    id,
+    from: image,
+    Type: "container",
+    Action: action,
+    Actor: { ID: id, Attributes: { ...labels, ...exit, image, name } },
+    scope: "local",
+    time: Math.floor(atMs / 1000),
+    timeNano: atMs * 1e6,
+  };
+}

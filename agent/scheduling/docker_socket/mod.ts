@@ -1,0 +1,80 @@
+/**
+ * Serves a read-only subset of the Docker Engine API to the services that mount Docker's socket. It shows the
+ * whole cluster. containers.ts decides what is listed, events.ts derives events from the changes of that
+ * list, and api.ts has the endpoints. runtime/files/docker_sockets.ts owns the sockets. See
+ * docs/reference/docker-socket.md.
+ */
+
+import { create } from "@bufbuild/protobuf";
+import { createContextValues, type HandlerContext, type ServiceImpl } from "@connectrpc/connect";
+import { getRequestListener } from "@hono/node-server";
+import { ReadLogsRequestSchema } from "../../../proto/gen/hypercore/v1/log_pb.ts";
+import {
+  ReadStatsRequestSchema,
+  type StatsService,
+  WorkloadStatsSchema,
+} from "../../../proto/gen/hypercore/v1/stats_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { CLIENT } from "../../rpc/principal.ts";
+import { DOCKER_SOCKET } from "../../spec/grants.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { AppStore } from "../apps/app_store.ts";
+import { readLogs } from "../logs/mod.ts";
+import type { LogsOptions } from "../logs/types.ts";
+import { dockerApi, type DockerApiOptions } from "./api.ts";
+import { Containers, type ContainersOptions } from "./containers.ts";
+import { ContainerWatch } from "./events.ts";
+
+export interface DockerSocketOptions extends ContainersOptions {
+  apps: ContainersOptions["apps"] & Pick<AppStore, "isGranted">;
+  node: Omit<DockerApiOptions["node"], "memoryBytes">;
+  engine: Pick<ContainerEngine, "dockerSockets" | "memory">;
+  manager: Pick<WorkloadManager, "find">;
+  logs: LogsOptions;
+  stats: ServiceImpl<typeof StatsService>;
+}
+
+/**
+ * Opens the feature. Requests wait until the node has the states of the other nodes, because a proxy would
+ * drop the routes that are missing from an incomplete list.
+ */
+export function openDockerSocket(options: DockerSocketOptions): Feature {
+  const containers = new Containers(options);
+  return {
+    start() {
+      options.engine.dockerSockets.serve((id) => {
+        const { fetch } = dockerApi(clientOptions(id, { ...options, containers }));
+        return getRequestListener(fetch, { hostname: "docker", overrideGlobalObjects: false });
+      });
+    },
+  };
+}
+
+/** Returns what the API needs in order to answer the local workload with this id. */
+function clientOptions(id: string, options: DockerSocketOptions & { containers: Containers }): DockerApiOptions {
+  const { containers, manager, apps, engine, stats } = options;
+  const request = () => manager.find(id)?.record.request;
+  // The client has a name, so that it gets only a share of each node's log streams.
+  const principal = { name: `docker-socket-${id}`, role: "operate" } as const;
+  const values = createContextValues().set(CLIENT, { principal, host: "" });
+  const contextOf = (signal: AbortSignal) => ({ values, signal, requestHeader: new Headers() }) as HandlerContext;
+  return {
+    node: { ...options.node, memoryBytes: engine.memory.totalBytes() },
+    watch: new ContainerWatch(() => containers.list({ id, networks: request()?.networks ?? [] })),
+    isGranted: () => apps.isGranted(request()?.replica?.application ?? "", DOCKER_SOCKET),
+    onWrite: () => manager.find(id)?.noteSocketWrite(),
+    readLogs({ logName }, { follow, tail, sinceMs, untilMs, signal }) {
+      const times = { ...sinceMs && { sinceMs: BigInt(sinceMs) }, ...untilMs && { untilMs: BigInt(untilMs) } };
+      const query = create(ReadLogsRequestSchema, { names: [logName], follow, tail, ...times });
+      return readLogs(query, contextOf(signal), options.logs);
+    },
+    async measure(workloadId, signal) {
+      const read = async (ids: string[]) =>
+        await stats.read(create(ReadStatsRequestSchema, { ids }), contextOf(signal));
+      // An error means that the workload was removed a moment ago.
+      const response = workloadId === undefined ? undefined : await read([workloadId]).catch(() => undefined);
+      return { ...create(WorkloadStatsSchema, response?.workloads?.at(0)), atMs: Date.now() };
+    },
+  };
+}

@@ -1,0 +1,137 @@
+import http from "node:http";
+import { once } from "node:events";
+import { keepAccepting } from "../deno/keep_accepting.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { directories, ignoreMissing } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
+import type { MountCalls } from "../userns/mount_calls.ts";
+import { readMountTable } from "../volumes/mount_table.ts";
+
+/** Maximum number of open connections of one container. A log viewer needs two for each listed container. */
+export const MAX_SOCKET_CONNECTIONS = 512;
+/** Maximum size of a request's URL and headers, in bytes. */
+const MAX_HEADER_BYTES = 16 << 10;
+/** Time within which a client must send a whole request, in milliseconds. */
+const REQUEST_TIMEOUT_MS = 10_000;
+
+/** Returns the function that handles the HTTP requests of the container with this id. */
+export type SocketHandler = (id: string) => http.RequestListener;
+
+/**
+ * The Unix sockets that containers mount in place of Docker's socket. Each container has a separate socket,
+ * which identifies the caller.
+ *
+ * A socket file cannot be bound a second time, so a container's mount would go stale when the agent restarts.
+ * The socket is therefore a shared mount on the host, and a slave mount in the container. A restarted agent
+ * mounts a new socket over the old one, and the kernel propagates that mount into the running container.
+ */
+export class DockerSockets implements AsyncDisposable {
+  readonly #dir: string;
+  readonly #calls: Pick<MountCalls, "bind" | "unmount" | "makePrivate" | "share">;
+  readonly #servers = new Map<string, http.Server>();
+  readonly #handler = Promise.withResolvers<SocketHandler>();
+
+  constructor(stateDir: string, calls: Pick<MountCalls, "bind" | "unmount" | "makePrivate" | "share">) {
+    this.#dir = `${stateDir}/sockets`;
+    this.#calls = calls;
+  }
+
+  /** Starts to answer requests. Requests that arrived earlier have waited for this call. */
+  serve(handler: SocketHandler): void {
+    this.#handler.resolve(handler);
+  }
+
+  /** Returns the host path that a container mounts. */
+  path(id: string): string {
+    return `${this.#dir}/${id}/first`;
+  }
+
+  /**
+   * Creates a new socket before a container's task is created. `firstHostId` is the host uid of the
+   * container's root, who is the only user of the host that can reach the socket.
+   */
+  async open(id: string, firstHostId = 0): Promise<void> {
+    await this.release(id);
+    await Deno.mkdir(this.#dir, { recursive: true, mode: 0o711 });
+    await Deno.mkdir(`${this.#dir}/${id}`, { mode: 0o710 });
+    await Deno.chown(`${this.#dir}/${id}`, 0, firstHostId);
+    const path = this.path(id);
+    await this.#listen(id, path);
+    this.#calls.bind(path, path);
+    // Leave the peer group of the parent mount first, so that later mounts propagate only to the container.
+    this.#calls.makePrivate(path);
+    this.#calls.share(path);
+  }
+
+  /** Replaces the sockets that an earlier agent process has left in running containers. Logs failures. */
+  async adopt(log: Log): Promise<void> {
+    for (const id of await this.owners()) {
+      try {
+        await this.#removeReplacement(id);
+        await this.#listen(id, this.#replacementPath(id));
+        this.#calls.bind(this.#replacementPath(id), this.path(id));
+      } catch (error) {
+        log.error("cannot renew the Docker socket of a container; restart the container", {
+          id,
+          error: reasonOf(error),
+        });
+      }
+    }
+  }
+
+  /** Closes and deletes a container's socket. Idempotent. */
+  async release(id: string): Promise<void> {
+    await this.#close(id);
+    // There are up to two mounts: the first socket, and the replacement on top of it.
+    this.#calls.unmount(this.path(id));
+    this.#calls.unmount(this.path(id));
+    await Deno.remove(`${this.#dir}/${id}`, { recursive: true }).catch(ignoreMissing);
+  }
+
+  /** Returns the ids of the containers that have a socket. */
+  owners(): Promise<string[]> {
+    return directories(this.#dir);
+  }
+
+  /** Stops listening, but keeps the mounts for the next agent process. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const id of [...this.#servers.keys()]) await this.#close(id);
+  }
+
+  #replacementPath(id: string): string {
+    return `${this.#dir}/${id}/later`;
+  }
+
+  /** Removes the socket that an earlier agent process has mounted over the first socket, if there is one. */
+  async #removeReplacement(id: string): Promise<void> {
+    const mounts = readMountTable().filter(({ path }) => path.endsWith(`/sockets/${id}/first`));
+    if (mounts.some(({ root }) => !root.endsWith("/first"))) this.#calls.unmount(this.path(id));
+    await Deno.remove(this.#replacementPath(id)).catch(ignoreMissing);
+  }
+
+  async #listen(id: string, path: string): Promise<void> {
+    const listener = this.#handler.promise.then((handler) => handler(id));
+    const server = http.createServer({
+      maxHeaderSize: MAX_HEADER_BYTES,
+      headersTimeout: REQUEST_TIMEOUT_MS,
+      requestTimeout: REQUEST_TIMEOUT_MS,
+    }, async (request, response) => (await listener)(request, response));
+    server.maxConnections = MAX_SOCKET_CONNECTIONS;
+    // Docker's clients keep idle connections open, and some do not retry a request on a closed connection.
+    server.keepAliveTimeout = 0;
+    await once(server.listen(path), "listening");
+    this.#servers.set(id, server);
+    keepAccepting(server);
+    // Every user in the container may connect, because the group "docker" of the host has no meaning there.
+    await Deno.chmod(path, 0o666);
+  }
+
+  async #close(id: string): Promise<void> {
+    const server = this.#servers.get(id);
+    if (server === undefined) return;
+    this.#servers.delete(id);
+    const closed = once(server.close(), "close");
+    server.closeAllConnections();
+    await closed;
+  }
+}
