@@ -131,17 +131,17 @@ export function openScheduling(node: NodeContext, options: SchedulingOptions): S
   }));
   const { calls, logs: search, localWorkloads: local } = forwarding;
   const logs = {
-      nodeId,
-      core: cluster.core,
-      enrolled,
-      network,
-      engine,
-      manager,
-      apps: appStore,
-      search,
-      local,
-      log,
-    };
+    nodeId,
+    core: cluster.core,
+    enrolled,
+    network,
+    engine,
+    manager,
+    apps: appStore,
+    search,
+    local,
+    log,
+  };
   stack.add(openLogs(logs));
   stack.add(openDockerSocket({
     node: { id: nodeId, name: nodeName, version: node.version },

@@ -216,6 +216,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.WorkloadState.rank": "Rank of this instance, which decides among duplicate instances after a partition. The node's rank by\ndefault.",
   "cluster.services.api.WorkloadState.schedule": "Set for a schedule, which List shows like a workload without a node and with the status \"scheduled\".",
   "cluster.services.api.WorkloadState.stall": "Set while writes to one of the workload's mirrored volumes are blocked, or a hung runtime has missed the\nexit of the process. List then shows a running workload with the status \"stalled\".",
+  "cluster.services.api.WorkloadState.has_written_to_socket": "Whether Docker's socket has rejected a writing call of the workload since the node's agent started.",
   "cluster.services.api.Stall.reason": "A clause that names the cause.",
   "cluster.services.api.Stall.waited_ms": "How long writes had been blocked when the stall was first published, in milliseconds; zero if unknown.",
   "cluster.services.api.ScheduleState": "State of a cron schedule. Times are in milliseconds since the epoch.",

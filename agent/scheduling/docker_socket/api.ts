@@ -93,7 +93,8 @@ function logs(c: Context, options: DockerApiOptions & { container: Container }):
   const format = { hasTerminal: container.request.tty, hasTimestamps: isSet(c, "timestamps") };
   return stream(c, {
     type: `application/vnd.docker.${format.hasTerminal ? "raw" : "multiplexed"}-stream`,
-    isWanted: () => options.isGranted() && (!follow || watch.current().get(container.id)?.state === "running"),
+    isWanted: () =>
+      options.isGranted() && (!follow || watch.current().get(container.id)?.state === "running"),
     async *read(signal) {
       if (isSet(c, "stdout")) yield* logFrames(options.readLogs(container, { ...query, signal }), format);
     },

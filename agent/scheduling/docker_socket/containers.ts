@@ -79,7 +79,9 @@ export class Containers {
         ? []
         : describeStandalone(workload)
     );
-    const awaited = new Set(directory.state.members.flatMap(({ owner, isAwaited }) => isAwaited ? owner : []));
+    const awaited = new Set(
+      directory.state.members.flatMap(({ owner, isAwaited }) => isAwaited ? owner : []),
+    );
     const book = directory.zoneOf(client.networks)?.book;
     return [...replicas, ...standalone].map((description) => {
       const { owner, slot, workloadId } = description;

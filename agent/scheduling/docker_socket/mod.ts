@@ -52,20 +52,27 @@ export function openDockerSocket(options: DockerSocketOptions): Feature {
 }
 
 /** Returns what the API needs in order to answer the local workload with this id. */
-function clientOptions(id: string, options: DockerSocketOptions & { containers: Containers }): DockerApiOptions {
+function clientOptions(
+  id: string,
+  options: DockerSocketOptions & { containers: Containers },
+): DockerApiOptions {
   const { containers, manager, apps, engine, stats } = options;
   const request = () => manager.find(id)?.record.request;
   // The client has a name, so that it gets only a share of each node's log streams.
   const principal = { name: `docker-socket-${id}`, role: "operate" } as const;
   const values = createContextValues().set(CLIENT, { principal, host: "" });
-  const contextOf = (signal: AbortSignal) => ({ values, signal, requestHeader: new Headers() }) as HandlerContext;
+  const contextOf = (signal: AbortSignal) =>
+    ({ values, signal, requestHeader: new Headers() }) as HandlerContext;
   return {
     node: { ...options.node, memoryBytes: engine.memory.totalBytes() },
     watch: new ContainerWatch(() => containers.list({ id, networks: request()?.networks ?? [] })),
     isGranted: () => apps.isGranted(request()?.replica?.application ?? "", DOCKER_SOCKET),
     onWrite: () => manager.find(id)?.noteSocketWrite(),
     readLogs({ logName }, { follow, tail, sinceMs, untilMs, signal }) {
-      const times = { ...sinceMs && { sinceMs: BigInt(sinceMs) }, ...untilMs && { untilMs: BigInt(untilMs) } };
+      const times = {
+        ...sinceMs && { sinceMs: BigInt(sinceMs) },
+        ...untilMs && { untilMs: BigInt(untilMs) },
+      };
       const query = create(ReadLogsRequestSchema, { names: [logName], follow, tail, ...times });
       return readLogs(query, contextOf(signal), options.logs);
     },

@@ -1,0 +1,152 @@
+import assert from "node:assert/strict";
+import type { LiveAgent } from "../../e2e/support/live_agent.ts";
+import { listOn, LiveCluster, step } from "../../e2e/support/live_cluster.ts";
+import { debianLayer } from "../../support/debian_layer.ts";
+import { downloadDocker } from "../../support/docker.ts";
+import { busyboxImage } from "../../support/images.ts";
+
+/** A client as an unprivileged user, in an image in which /var/run is a link. */
+const TOOLS = `
+services:
+  client:
+    image: client
+    user: "1000"
+    read_only: true
+    tmpfs: [/tmp]
+    restart: always
+    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]
+    networks: [front]
+networks:
+  front: {name: front}
+`;
+
+const shop = (color: string) => `
+services:
+  web:
+    image: web
+    command: [sh, -c, "(while sleep 1; do echo tick ${color}; done) & exec /bin/start"]
+    environment: [PASSWORD=hunter2]
+    labels: {color: ${color}}
+    networks: [front, default]
+    deploy: {replicas: 2}
+  db:
+    image: web
+    container_name: database
+networks:
+  front: {name: front, external: true}
+`;
+
+Deno.test("Docker's CLI reads the whole cluster through the socket", async (test) => {
+  await using cluster = await LiveCluster.start(3);
+  const binDir = await downloadDocker();
+  let [agent] = cluster.agents;
+  const programs = await debianLayer({ programs: [`${binDir}/docker`, "/usr/bin/curl"] });
+  const image = busyboxImage({
+    compression: "none",
+    layers: [programs, { "run": { dir: true }, "var": { dir: true }, "var/run": { symlink: "/run" } }],
+    config: { Env: [`PATH=${binDir}:/usr/bin:/bin`] },
+  });
+  for (const each of cluster.agents) {
+    await each.load(image, "client");
+    await each.load(busyboxImage({ text: "shop" }), "web");
+  }
+  const up = async (name: string, compose: string) => {
+    await Deno.mkdir(`${agent.dir}/${name}`, { recursive: true });
+    await Deno.writeTextFile(`${agent.dir}/${name}/compose.yaml`, compose);
+    return await agent.ok("up", "-d", "--yes", "-f", `${agent.dir}/${name}/compose.yaml`);
+  };
+  const run = (script: string) => agent.cli(["exec", "tools/client", "--", "sh", "-c", script]);
+  const sh = async (script: string) => {
+    const { code, out, err } = await run(script);
+    assert.equal(code, 0, `${script}: ${out}${err}`);
+    return out.trim();
+  };
+  const shows = (script: string, pattern: RegExp) =>
+    cluster.until(`"${script}" prints ${pattern}`, async () => pattern.test((await run(script)).out));
+  const webIds = () => sh("docker ps -q --no-trunc -f label=com.docker.compose.service=web | sort");
+  const clientAgent = async (): Promise<LiveAgent> => {
+    const client = (await listOn(agent)).find(({ image }) => image.includes("client"))!;
+    return cluster.agents.find(({ name }) => name === client.node)!;
+  };
+  await up("tools", TOOLS);
+  await up("shop", shop("red"));
+
+  await step(test, "ps lists replica numbers, with filters and Compose's labels", async () => {
+    await shows("docker ps --format '{{.Names}}' | sort | xargs", /^database shop-web-1 shop-web-2 tools-cl/);
+    const filters = "-f label=com.docker.compose.project=shop -f label=color=red -f name=2$";
+    assert.match(await sh(`docker ps ${filters} --format '{{.Names}} {{.Status}}'`), /^shop-web-2 Up \d+ \w+$/);
+    assert.match((await run("docker ps -f volume=x")).err, /"volume" is not supported/);
+  });
+
+  await step(test, "inspect has a usable address, and neither variables nor commands", async () => {
+    assert.doesNotMatch(await sh("docker inspect shop-web-1"), /hunter2|PASSWORD|tick/);
+    const address = "docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}'";
+    assert.equal(await sh(`curl -s $(${address} shop-web-2):8080`), "shop");
+    assert.equal(await sh(`${address} database`), "");
+    assert.equal(await sh("docker inspect -f '{{.Name}}' $(hostname)"), "/tools-client-1");
+    assert.match(await sh("docker version; docker info; docker network ls"), /Hypercore[^]*shop_default/);
+  });
+
+  await step(test, "logs and stats come from every node", async () => {
+    for (const name of ["shop-web-1", "shop-web-2"]) {
+      await shows(`docker logs -t --tail 1 ${name}`, /^20\S+Z tick red\n$/);
+    }
+    const stats = await sh("docker stats --no-stream --format '{{.Name}} {{.CPUPerc}} {{.MemUsage}}'");
+    assert.equal(stats.match(/^\S+ [\d.]+% [1-9][\d.]*[KM]iB \/ [1-9]/gm)?.length, 4, stats);
+  });
+
+  await step(test, "ids, logs -f and events last through an update", async () => {
+    const before = await webIds();
+    await sh("docker logs -f shop-web-1 >/tmp/log 2>&1 & docker events -f label=color >/tmp/events 2>&1 &");
+    await shows("cat /tmp/log", /tick red/);
+    await up("shop", shop("blue"));
+    await shows("cat /tmp/log", /tick red[^]*tick blue/);
+    await shows("cat /tmp/events", /container start .*color=blue.*name=shop-web-2/);
+    assert.doesNotMatch(await sh("cat /tmp/events"), /container (die|destroy)/);
+    assert.equal(await webIds(), before);
+    await agent.ok("stop", "shop");
+    await shows("cat /tmp/events", /container die .*name=shop-web-1/);
+    await up("shop", shop("blue"));
+  });
+
+  await step(test, "writing calls and files are rejected, and check reports the writes", async () => {
+    assert.match((await run("docker export database")).err, /serves only/);
+    assert.match((await run("docker cp database:/www /tmp")).err, /403|serves only|Forbidden/);
+    assert.doesNotMatch((await agent.cli(["check"])).out, /Docker's socket/);
+    assert.match((await run("docker rm -f database")).err, /read-only/);
+    await cluster.until(
+      "check names the client",
+      async () => /client tried to change containers/.test((await agent.cli(["check"])).out),
+    );
+  });
+
+  await step(test, "the socket outlasts restarts of the agent and of the container", async () => {
+    const own = await clientAgent();
+    for (const signal of ["SIGTERM", "SIGKILL", "SIGTERM"] as const) {
+      await own.end(signal);
+      await own.run();
+      await shows("docker ps; ls /tmp", /shop-web-1[^]*\nevents\n/);
+    }
+    assert.equal(await sh("grep -c docker.sock /proc/self/mountinfo"), "2");
+    await agent.ok("restart", "tools/client");
+    await own.end("SIGTERM");
+    await own.run();
+    await shows("docker ps", /shop-web-1/);
+  });
+
+  await step(test, "the socket works after a failover", async () => {
+    await cluster.isWhole();
+    const dead = await clientAgent();
+    agent = cluster.agents.find((each) => each !== dead)!;
+    await dead.killMachine();
+    await shows("docker ps -f label=color -q | wc -l", /^2/);
+  });
+
+  await step(test, "node disallow closes the socket, and down removes it", async () => {
+    await agent.ok("node", "disallow", "app:tools:docker-socket");
+    await shows("docker ps 2>&1", /grant was withdrawn/);
+    const { stateDir } = await clientAgent();
+    await agent.cli(["remove", "tools", "--yes"]);
+    await cluster.until("the socket is gone", () => [...Deno.readDirSync(`${stateDir}/sockets`)].length === 0);
+  });
+});
