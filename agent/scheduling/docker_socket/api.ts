@@ -76,6 +76,14 @@ export function dockerApi(options: DockerApiOptions): Hono {
     if (name === undefined) throw new RuntimeError("not-found", `network ${id} not found`);
     return c.json(networkOf(name));
   });
+  // Dashboards look up the name of each container's image.
+  app.get("/images/:id{.+}/json", (c) => {
+    const id = c.req.param("id");
+    const image = all().find(({ request }) => request.imageRef === id || request.imageDigest.endsWith(id))
+      ?.request;
+    if (image === undefined) throw new RuntimeError("not-found", `No such image: ${id}`);
+    return c.json({ Id: image.imageDigest, RepoTags: [image.imageRef], RepoDigests: [], Config: {} });
+  });
   app.notFound(() => {
     throw denied("Hypercore serves only containers, networks, logs, statistics and events");
   });

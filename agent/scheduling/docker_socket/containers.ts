@@ -7,6 +7,7 @@ import { hasEnded, isRunning } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
+import { DOCKER_NAMES, listedLabels } from "../../spec/labels.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { desiredReplicas } from "../apps/core/situation.ts";
@@ -75,7 +76,7 @@ export class Containers {
     const replicas = [...apps.names].flatMap((name) => this.#replicas(name));
     const owners = new Set(replicas.map(({ owner }) => owner));
     const standalone = instances.flatMap(({ workload }) =>
-      workload.sourceRequest!.replica !== undefined || owners.has(ownerOf(workload))
+      !workload.sourceRequest!.isListed || workload.sourceRequest!.replica || owners.has(ownerOf(workload))
         ? []
         : describeStandalone(workload)
     );
@@ -124,18 +125,27 @@ export class Containers {
 
 function describeService(application: string, release: ServiceRelease): Description[] {
   const { name: service, template } = release.service!;
-  return desiredReplicas({ services: [{ ...release, outdated: {} }] }).map(({ id, slot }) => ({
+  const labels = listedLabels(release.service!);
+  if (labels === undefined) return [];
+  const replicas = desiredReplicas({ services: [{ ...release, outdated: {} }] });
+  const serviceKey = labels[DOCKER_NAMES.service] ?? service;
+  const containerName = replicas.length === 1 ? labels[DOCKER_NAMES.container] : undefined;
+  const shown = Object.entries(labels).filter(([name]) => !name.startsWith(DOCKER_NAMES.prefix));
+  return replicas.map(({ id, slot }) => ({
     ...describe(template!, slotId({ application, service, slot })),
-    name: `${application}-${service}-${slot}`,
+    name: containerName ?? `${application}-${serviceKey}-${slot}`,
+    networks: Object.fromEntries(
+      template!.networks.map((name) => [name, labels[DOCKER_NAMES.network + name] ?? name]),
+    ),
     logName: replicaName({ application, service, slot }),
     owner: `${application}/${service}`,
     slot,
     workloadId: id,
     hostname: release.hostnames[id] ?? template!.hostname,
     labels: {
-      ...template!.labels,
+      ...Object.fromEntries(shown),
       "com.docker.compose.project": application,
-      "com.docker.compose.service": service,
+      "com.docker.compose.service": serviceKey,
       "com.docker.compose.container-number": String(slot),
       "com.docker.compose.oneoff": "False",
     },
@@ -153,16 +163,16 @@ function describeStandalone(workload: WorkloadState): Description {
     workloadId: workload.id,
     hostname: request.hostname || request.name || workload.id,
     labels: request.labels,
+    networks: Object.fromEntries(request.networks.map((name) => [name, name])),
   };
 }
 
 function describe(request: VmSpawnRequest, key: string) {
-  const { imageRef, imageDigest, tty, networkMode, publish, ports, networks } = request;
+  const { imageRef, imageDigest, tty, networkMode, publish, ports } = request;
   return {
     id: dockerId(key),
     request: { imageRef, imageDigest, tty, networkMode, publish },
     httpPorts: [...new Set(Object.values(ports))],
-    networks: Object.fromEntries(networks.map((name) => [name, name])),
   };
 }
 
