@@ -12,6 +12,7 @@ import { ServiceSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import { CONTENT_KEYS } from "./content_keys.ts";
 import { readDependencies } from "../dependencies.ts";
+import { addDockerNames } from "./docker_names.ts";
 import { readExtension } from "./extension.ts";
 import { readHealthCheck } from "./health.ts";
 import { completeNamespaces, NAMESPACE_KEYS } from "./namespace_keys.ts";
@@ -64,6 +65,7 @@ export function readService(key: string, { section, project }: { section: Value;
   const extension = entryOf(section, "x-hypercore");
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);
+  addDockerNames(draft, key);
   completeNamespaces(draft);
   completeDirectories(draft);
   if (template.imageRef === "" && entryOf(section, "build") === undefined) {

@@ -1,0 +1,145 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
+import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
+import { Directory } from "../../network/discovery/directory.ts";
+import { dockerApi, type DockerApiOptions } from "./api.ts";
+import { Containers, type ContainersOptions } from "./containers.ts";
+import { ContainerWatch, MAX_EVENTS, POLL_MS } from "./events.ts";
+
+function revision(color: string, { isListed = true, replicaIds = ["a"] } = {}) {
+  const template = { labels: { color }, env: ["PASSWORD=hunter2"], args: ["hunter2"], networks: ["my-net"] };
+  const privateLabels = { users: "hash", "hypercore.docker.network.my-net": "My.Net" };
+  return create(AppRevisionSchema, {
+    services: [{ replicaIds, service: { name: "web", isListed, privateLabels, template } }],
+  });
+}
+
+/** The application "shop" with the service "web", as one client of the socket sees it. */
+class Shop {
+  serving = revision("red");
+  desired = this.serving;
+  status?: string = "running";
+  availability: Availability = "serving";
+  isGranted = true;
+  writes = 0;
+  changed = (_name: string) => {};
+  readonly #containers = new Containers({
+    core: { list: () => this.#instances(), availabilityOf: () => this.availability },
+    apps: fake<ContainersOptions["apps"]>({
+      names: new Set(["shop"]),
+      rollout: () => undefined,
+      revision: () => this.serving,
+      desiredReleases: () => this.desired.services,
+      watch: (changed) => this.changed = changed,
+    }),
+    discovery: { directory: new Directory() },
+  });
+  readonly list = () => this.#containers.list({ id: "client", networks: [] });
+  readonly watch = new ContainerWatch(this.list);
+  readonly api = dockerApi(fake<DockerApiOptions>({
+    watch: this.watch,
+    node: { id: "1", name: "n1", version: "1", memoryBytes: 1 },
+    isGranted: () => this.isGranted,
+    onWrite: () => this.writes++,
+  }));
+
+  deploy(serving: Shop["serving"], desired = serving): void {
+    Object.assign(this, { serving, desired });
+    this.changed("shop");
+  }
+
+  #instances(): ListedInstance[] {
+    if (this.status === undefined) return [];
+    const sourceRequest = { replica: { application: "shop", service: "web", slot: 1 } };
+    const workload = create(WorkloadStateSchema, { id: "a", status: this.status, sourceRequest });
+    return [{ nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload }];
+  }
+}
+
+Deno.test("a replica number is running while its container is being replaced", () => {
+  const cases: [string | undefined, Availability, string][] = [
+    [undefined, "switching", "running"],
+    ["backing-off", "switching", "running"],
+    ["starting", "serving", "running"],
+    ["starting", "down", "created"],
+    ["backing-off", "down", "restarting"],
+    ["stopped", "down", "exited"],
+    ["failed", "serving", "exited"],
+  ];
+  for (const [status, availability, state] of cases) {
+    assert.equal(Object.assign(new Shop(), { status, availability }).list()[0].state, state, `${status}`);
+  }
+});
+
+Deno.test("all replicas have the labels of the serving revision", () => {
+  const shop = new Shop();
+  shop.deploy(revision("red", { replicaIds: ["a", "b"] }), revision("blue", { replicaIds: ["c", "d"] }));
+  assert.deepEqual(shop.list().map(({ labels }) => labels.color), ["red", "red"]);
+});
+
+Deno.test("a service that must not be listed has no entry, logs or statistics", async () => {
+  const shop = new Shop();
+  shop.deploy(revision("red", { isListed: false }));
+  assert.deepEqual(await (await shop.api.request("/containers/json?all=1")).json(), []);
+  for (const part of ["json", "logs", "stats"]) {
+    assert.equal((await shop.api.request(`/containers/shop-web-1/${part}`)).status, 404);
+  }
+});
+
+Deno.test("inspect has private labels and Docker's names, but no variables", async () => {
+  const text = await (await new Shop().api.request("/v1.24/containers/shop-web-1/json")).text();
+  assert.doesNotMatch(text, /hunter2|hypercore\.docker/);
+  const { Config, NetworkSettings } = JSON.parse(text);
+  assert.deepEqual([Config.Labels.users, Object.keys(NetworkSettings.Networks)], ["hash", ["My.Net"]]);
+});
+
+Deno.test("only allowed reading calls are served, and only with the grant", async () => {
+  const shop = new Shop();
+  const status = async (path: string, method = "GET") => (await shop.api.request(path, { method })).status;
+  for (const part of ["archive?path=/", "export", "attach/ws", "top", "changes"]) {
+    assert.equal(await status(`/containers/shop-web-1/${part}`), 403);
+  }
+  assert.deepEqual([await status("/_ping", "HEAD"), shop.writes], [200, 0]);
+  for (const method of ["POST", "PUT", "DELETE"]) assert.equal(await status("/containers/json", method), 403);
+  assert.equal(shop.writes, 3);
+  shop.isGranted = false;
+  assert.equal(await status("/containers/json"), 403);
+});
+
+Deno.test("filters need all labels, and invalid or oversized filters are rejected", async () => {
+  const { api } = new Shop();
+  const count = async (filters: unknown) => {
+    const response = await api.request(`/containers/json?filters=${JSON.stringify(filters)}`);
+    return response.ok ? (await response.json()).length : response.status;
+  };
+  assert.equal(await count({ label: { "color=red": true, users: true }, name: ["^/shop-", "x"] }), 1);
+  assert.equal(await count({ label: ["color=red", "constructor"] }), 0);
+  const names = [["("], ["a{999}"], ["a".repeat(300)], Array(3000).fill("a")];
+  for (const filters of [{ constructor: ["a"] }, ...names.map((name) => ({ name }))]) {
+    assert.equal(await count(filters), 400);
+  }
+});
+
+Deno.test("a client that lists and then subscribes misses no change of labels", async () => {
+  using time = new FakeTime();
+  const shop = new Shop();
+  shop.watch.current();
+  shop.deploy(revision("blue"));
+  await time.tickAsync(POLL_MS);
+  const events = await Array.fromAsync(shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }));
+  assert.deepEqual(events.map(({ action, container }) => `${action} ${container.labels.color}`), ["start blue"]);
+});
+
+Deno.test("an event stream that falls too far behind is closed", async () => {
+  using time = new FakeTime();
+  const shop = new Shop();
+  const next = shop.watch.follow({ signal: new AbortController().signal }).next();
+  shop.deploy(revision("red", { replicaIds: Array.from({ length: MAX_EVENTS }, (_, i) => `${i}`) }));
+  await time.tickAsync(POLL_MS);
+  assert.equal((await next).done, true);
+});
