@@ -1,5 +1,11 @@
 /** A volume, host path, tmpfs or image that is mounted into a container at the path `target`. */
-export type ContainerMount = VolumeMount | BindMount | TmpfsMount | ImageMount | ShareMount | DockerSocketMount;
+export type ContainerMount =
+  | VolumeMount
+  | BindMount
+  | TmpfsMount
+  | ImageMount
+  | ShareMount
+  | DockerSocketMount;
 
 interface MountPoint {
   target: string;

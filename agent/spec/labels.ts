@@ -33,3 +33,15 @@ export function withListing(request: VmSpawnRequest, client: Principal | undefin
 export function isProxyLabel(name: string): boolean {
   return /^(traefik\.|caddy(_\d+)?(\.|$))/i.test(name);
 }
+
+/**
+ * Keys in `Service.privateLabels` for the names that Docker would use, if they differ from the cluster's names.
+ * `network` is followed by the network's name in the cluster. These names can steer a proxy too, so they are
+ * stored as labels, to which the rules for scoped tokens apply.
+ */
+export const DOCKER_NAMES = {
+  prefix: "hypercore.docker.",
+  service: "hypercore.docker.service",
+  container: "hypercore.docker.container",
+  network: "hypercore.docker.network.",
+} as const;

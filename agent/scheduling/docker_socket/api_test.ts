@@ -130,9 +130,13 @@ Deno.test("a client that lists and then subscribes misses no change of labels", 
   const shop = new Shop();
   shop.watch.current();
   shop.deploy(revision("blue"));
-  await time.tickAsync(POLL_MS);
-  const events = await Array.fromAsync(shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }));
-  assert.deepEqual(events.map(({ action, container }) => `${action} ${container.labels.color}`), ["start blue"]);
+  await time.tick(POLL_MS);
+  const events = await Array.fromAsync(
+    shop.watch.follow({ untilMs: Date.now(), signal: new AbortController().signal }),
+  );
+  assert.deepEqual(events.map(({ action, container }) => `${action} ${container.labels.color}`), [
+    "start blue",
+  ]);
 });
 
 Deno.test("an event stream that falls too far behind is closed", async () => {
@@ -140,6 +144,6 @@ Deno.test("an event stream that falls too far behind is closed", async () => {
   const shop = new Shop();
   const next = shop.watch.follow({ signal: new AbortController().signal }).next();
   shop.deploy(revision("red", { replicaIds: Array.from({ length: MAX_EVENTS }, (_, i) => `${i}`) }));
-  await time.tickAsync(POLL_MS);
+  await time.tick(POLL_MS);
   assert.equal((await next).done, true);
 });

@@ -9,7 +9,7 @@ import { busyboxImage } from "../../support/images.ts";
 const TOOLS = `
 services:
   client:
-    image: client
+    image: client:1
     user: "1000"
     read_only: true
     tmpfs: [/tmp]
@@ -23,14 +23,14 @@ networks:
 const shop = (color: string) => `
 services:
   web:
-    image: web
+    image: web:1
     command: [sh, -c, "(while sleep 1; do echo tick ${color}; done) & exec /bin/start"]
     environment: [PASSWORD=hunter2]
     labels: {color: ${color}}
     networks: [front, default]
     deploy: {replicas: 2}
   db:
-    image: web
+    image: web:1
     container_name: database
 networks:
   front: {name: front, external: true}
@@ -47,8 +47,8 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     config: { Env: [`PATH=${binDir}:/usr/bin:/bin`] },
   });
   for (const each of cluster.agents) {
-    await each.load(image, "client");
-    await each.load(busyboxImage({ text: "shop" }), "web");
+    await each.load(image, "client:1");
+    await each.load(busyboxImage({ text: "shop" }), "web:1");
   }
   const up = async (name: string, compose: string) => {
     await Deno.mkdir(`${agent.dir}/${name}`, { recursive: true });
@@ -74,7 +74,10 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
   await step(test, "ps lists replica numbers, with filters and Compose's labels", async () => {
     await shows("docker ps --format '{{.Names}}' | sort | xargs", /^database shop-web-1 shop-web-2 tools-cl/);
     const filters = "-f label=com.docker.compose.project=shop -f label=color=red -f name=2$";
-    assert.match(await sh(`docker ps ${filters} --format '{{.Names}} {{.Status}}'`), /^shop-web-2 Up \d+ \w+$/);
+    assert.match(
+      await sh(`docker ps ${filters} --format '{{.Names}} {{.Status}}'`),
+      /^shop-web-2 Up \d+ \w+$/,
+    );
     assert.match((await run("docker ps -f volume=x")).err, /"volume" is not supported/);
   });
 
@@ -147,6 +150,9 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     await shows("docker ps 2>&1", /grant was withdrawn/);
     const { stateDir } = await clientAgent();
     await agent.cli(["remove", "tools", "--yes"]);
-    await cluster.until("the socket is gone", () => [...Deno.readDirSync(`${stateDir}/sockets`)].length === 0);
+    await cluster.until(
+      "the socket is gone",
+      () => [...Deno.readDirSync(`${stateDir}/sockets`)].length === 0,
+    );
   });
 });
