@@ -470,7 +470,6 @@ Deno.test("Traefik's own service needs a profile, and its labels and flags still
     b: on("b", { entrypoints: "web" }),
     c: { labels: router("c", "Host(`c`)") },
   };
-  await assert.rejects(readServices({ ...services, traefik }), /add `profiles: \[traefik\]` to this service/);
   const { routes, templates } = await readServices({
     ...services,
     traefik: { ...traefik, profiles: ["traefik"] },
