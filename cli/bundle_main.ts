@@ -1,8 +1,9 @@
 import { runCompiled } from "../runtime/deno/compiled_program.ts";
 
 /**
- * Main module of the bundle that tools/build.sh creates. Runs `agent.script` for the command `agent`, and the smaller `commands.script`,
- * which does not contain the agent, for all other commands. The first successful run of each command stores its compiled code.
+ * Main module of the bundle that tools/build.sh creates. Runs `agent.script` for the command `agent`. All
+ * other commands run the smaller `commands.script`, which does not contain the agent. The first successful
+ * run of each command caches the compiled code, so that later runs start faster.
  */
 const [word = ""] = Deno.args;
 // The proxy starts through this module too, because a compiled executable cannot run any other script. The
@@ -15,8 +16,8 @@ const program = runCompiled<typeof import("./mod.ts")>(
   new URL(isAgent ? "agent.script" : "commands.script", import.meta.url),
   new URL(`${command}.code`, import.meta.url),
 );
-// Whether to cache the compiled code. A compiled executable's files are read-only, and `--help` runs none of
-// the command's code.
+// Whether to cache the compiled code. A compiled executable cannot, because its files are read-only. With
+// `--help` the cache would be useless, because none of the command's code gets compiled.
 const isStored = !Deno.build.standalone && !Deno.args.includes("--help") && !Deno.args.includes("-h");
 const storeCode = isStored ? program.storeCode : undefined;
 const code = await program.exports.main({ onReady: storeCode });

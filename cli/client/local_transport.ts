@@ -36,7 +36,7 @@ export function localTransport(
   onConnect?.(() => client.close());
   const send: typeof fetch = (input, init) =>
     fetch(input, { ...init, client }).catch((error) => {
-      throw error.cause ?? error; // the error itself only says "fetch failed"
+      throw error.cause ?? error; // Throw the cause, because the error itself only says "fetch failed".
     });
   // Omit the port from the URL, because `fetch` blocks some ports. The HTTP client already connects to the
   // right one.

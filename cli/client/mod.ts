@@ -134,8 +134,9 @@ export function apiEndpoint(options: ClientOptions, io: Io) {
   const hasTls = ownPin !== undefined || (token !== undefined && !isLocal);
   if (hasTls && !namesScheme(options)) url.protocol = "https:";
   const usesPin = pin !== undefined && options.apiCa === undefined && url.protocol === "https:";
-  // Send the token file's token without TLS only while that file is locked, which shows that the agent, and
-  // not another program, owns the port. Each call checks again, because it may open a new connection.
+  // Without TLS, send the token from the token file only while the agent holds its lock on that file. The
+  // lock shows that the agent is running, so no other program can be listening on its port. Each call checks
+  // again, because it may open a new connection.
   const needsLock = options.token === undefined && url.protocol === "http:";
   const authorization = (): Record<string, string> =>
     token === undefined || (needsLock && !io.isLocked(`${options.dataDir}/${TOKEN_FILE}`))
@@ -204,10 +205,11 @@ export function apiError(
 
 function callReason(error: ConnectError, api: Api): string {
   const text = printable(error.rawMessage, MAX_MESSAGE);
-  // A message that begins with "Cannot" was written by the agent. "Connection refused" in it can refer to another server, such as a
-  // registry.
+  // A message that begins with "Cannot" was written by the agent, so show it as it is. "Connection refused"
+  // in such a message is not about the agent, but about another server such as a registry.
   if (text.startsWith("Cannot ") && error.code !== Code.Unauthenticated) return text;
-  // The agent ended a running call whose token was valid when the call began.
+  // The agent has ended a running call, because the token is no longer valid. Its message already explains
+  // that.
   if (text.startsWith("Cannot go on")) return text;
   if (/ECONNREFUSED|connection refused/i.test(text)) {
     return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
@@ -289,7 +291,7 @@ function localPin(dataDir: string, io: Io): string | undefined {
     const certificate = io.readTextFile(`${dataDir}/${API_CERT_FILE}`);
     return pinOf(new X509Certificate(certificate).publicKey);
   } catch {
-    return undefined; // the API uses no such certificate, or only root can read the directory
+    return undefined; // There is no pin: the API has no self-signed certificate, or only root can read the directory.
   }
 }
 

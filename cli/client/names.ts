@@ -7,8 +7,8 @@ import { isWorkloadId } from "../parse/values.ts";
 import { type Api, apiError } from "./mod.ts";
 
 /**
- * Error codes that are treated as "no such application". They include the responses to a token with another
- * scope, and from the upstream Go agent.
+ * Error codes that are treated as "no such application". They include the errors for a token whose scope
+ * excludes the application, and for an agent of the upstream Go implementation, which has no applications.
  */
 const WITHOUT_APPLICATIONS = new Set([Code.NotFound, Code.PermissionDenied, Code.Unimplemented]);
 

@@ -84,8 +84,8 @@ function isSelected({ kind, volume, workload }: VolumeOperation, wanted: Selecti
   const { kinds, application } = wanted;
   if (kinds?.every((each) => each !== kind) || volume !== (wanted.volume ?? volume)) return false;
   if (application === undefined) return true;
-  // Prefer the workload's name to find the owner, because another application can give its volume a name with
-  // the same prefix.
+  // Find the volume's application from the workload's name if possible. The volume's name is less reliable,
+  // because another application can choose a name with the same prefix.
   const [owner] = workload.includes("/") ? workload.split("/") : volume.split(/[._]/);
   return [application].flat().includes(owner);
 }

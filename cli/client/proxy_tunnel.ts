@@ -62,7 +62,10 @@ function readResponse(socket: net.Socket): void {
   });
 }
 
-/** Reports whether an entry of `ProxySettings.direct` applies to a name or an IP address. */
+/**
+ * Reports whether an entry of the NO_PROXY list (`ProxySettings.direct`) matches a host name or an IP
+ * address.
+ */
 function covers(entry: string, host: string): boolean {
   if (isIP(host) === 0) return entry === "*" || host === entry || host.endsWith(`.${entry}`);
   const [family, bits] = isIP(host) === 4 ? ["ipv4", 32] as const : ["ipv6", 128] as const;

@@ -79,10 +79,10 @@ export async function agent(address: string | undefined, options: AgentOptions, 
       onJoinWarnings: (texts) => warning = `${WARNING}while joining the cluster, ${texts.join("; and ")}`,
       onRuntimeResult: (failure) => void setStatus(failure ?? warning),
       async onReady() {
-        await notifying; // `install` reads the status as soon as the service has started
+        await notifying; // Wait until the status has reached systemd, because `hypercore install` reads it as soon as the service has started.
         await notifyReady(notifySocket);
-        // Restart the cleanup processes of unfinished deployments. A reboot kills both a deploying command
-        // and its cleanup process.
+        // Restart the cleanup processes, which roll back a deployment if its command dies. A reboot kills
+        // both the deploying command and its cleanup process.
         for (const path of openJournals(`${config.dataDir}/${JOURNALS}`)) {
           await startCleanupProcess(path, io).catch((error) =>
             log.warn("cannot undo an interrupted deployment", { path, error: reasonOf(error) })
@@ -241,10 +241,12 @@ const PR_SET_DUMPABLE = 4;
 const CAP_SYS_PTRACE = 19n;
 
 /**
- * Prevents core dumps of this process, whose memory contains keys and tokens. Throws an Error if that is not possible.
+ * Prevents core dumps of this process, whose memory contains keys and tokens. Throws an Error if that is not
+ * possible.
  *
- * It clears the attribute "dumpable", which the kernel resets for each new program. RLIMIT_CORE and `coredump_filter` would be
- * inherited by containerd and all workloads, and the limit does not apply if `core_pattern` is a pipe, as with systemd-coredump.
+ * Clears the process attribute "dumpable", which the kernel resets on exec, so child programs are not
+ * affected. RLIMIT_CORE and `coredump_filter` would be inherited by containerd and all workloads. RLIMIT_CORE
+ * is also ignored if `core_pattern` is a pipe, as with systemd-coredump.
  */
 function disableCoreDumps(): void {
   // If the agent is not dumpable, tar needs CAP_SYS_PTRACE to open the agent's /proc/PID/fd.

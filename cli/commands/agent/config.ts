@@ -98,8 +98,8 @@ export function agentConfig(
 }
 
 /**
- * Throws {@linkcode UsageError} if another flag conflicts with a floating address, which the machine has only
- * some of the time.
+ * Throws {@linkcode UsageError} if another flag, such as an advertised address, relies on a floating IP
+ * address. A floating address moves between nodes, so this machine does not always have it.
  */
 function checkFloatingAddresses(options: AgentOptions): void {
   const { floatingAddress = [], proxyBindAddr = ["::"], advertiseAddr, clusterBindAddr } = options;

@@ -13,7 +13,8 @@ import { readProject, selectServices } from "./project/read_project.ts";
 import { printDone } from "../../output/done.ts";
 
 /**
- * The kinds of external access that a build can make. The other kinds need consent only when a service runs.
+ * The kinds of access to resources outside the Compose project that a build can make, and that need the
+ * user's consent first. The other kinds need consent only when a service runs.
  */
 const BUILD_ACCESS_KINDS: readonly ExternalAccess["kind"][] = ["file", "variable", "build", "application"];
 

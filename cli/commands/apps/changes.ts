@@ -79,7 +79,10 @@ export async function update(
   }, { options, io });
 }
 
-/** Follows a rollout as `--json` and `--verbose` say. Returns the exit code. */
+/**
+ * Prints the progress of a rollout until it ends, in the format that `--json` and `--verbose` select. Returns
+ * the exit code.
+ */
 async function follow(rollout: Rollout, { options, io }: { options: Options; io: Io }): Promise<number> {
   const notes = new NotePrinter({ io, isVerbose: options.verbose });
   const code = await followRollout({ ...rollout, json: options.json, notes }, io);

@@ -57,7 +57,8 @@ export async function checkout(
   const root = new RootAccess(options.dataDir, application);
   const isNewHomeNode = home !== undefined && known.folders?.home !== undefined;
   if (isNewHomeNode) requireClosedDirectory(home.folder, { root, action });
-  // Managed directories outlive a removed application, but the stored project files do not.
+  // If the application was removed, its managed directories still exist, but the project files that the
+  // cluster stored for it do not.
   const stored = home === undefined || known.isDeployed
     ? await apps.getProject({ application }, interrupt.callOptions).catch(fail)
     : undefined;

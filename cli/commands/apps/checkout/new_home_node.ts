@@ -39,7 +39,9 @@ export interface NewHomeNode {
   /** Whether the project directory already exists as a plain directory with files. Those files are kept. */
   readonly hasFiles: boolean;
   readonly isEmpty: boolean;
-  /** The application's directory record as it will be after the change of home node. */
+  /**
+   * The application's record of managed directories and mounts, as it will be after the change of home node.
+   */
   readonly record: AppFolders;
   /**
    * The volumes to mount on this node: the managed directories, and the volumes shared with other
@@ -71,8 +73,8 @@ export async function planNewHomeNode(
     new CommandError(printable(`${action} to "${path}": ${reason}`, Infinity));
   const root = new RootAccess(options.dataDir, application);
   const present = (await root.managedDirectories()).map(({ path, movedTo }) => ({ path: movedTo ?? path }));
-  // Check for managed directories first, because a path cannot be resolved inside one whose volume is
-  // unavailable.
+  // Check first whether the path lies in a managed directory. Resolving the path would fail if that
+  // directory's volume is unavailable.
   const entered = enteredDirectory(checkout.folder, present);
   if (entered?.rest) {
     throw refusal(checkout.folder, `it is inside ${entered.path}; choose a directory outside that path`);
@@ -117,7 +119,7 @@ export async function takeHome(
   const { application, action, interrupt, options, api } = checkout;
   const fail = api.failure(action, interrupt);
   const root = new RootAccess(options.dataDir, application);
-  // No timeout, because mirrors may have to take over many volumes.
+  // No timeout, because the call may have to fail over many volumes to their mirrors.
   const call = { ...interrupt.callOptions, timeoutMs: 0 };
   await api.client(AppService).getProject({ application, homeFolder: folder }, call).catch(fail);
   for (const { path, isShared } of mounts) {
@@ -178,14 +180,14 @@ export function withoutLiveFiles(project: Project, { folder, record, isCovered }
     ...record.rootMounts.filter(({ mount }) => !mount!.readOnly).map(({ mount }) => mount!.source),
   ];
   const files = project.files.filter(({ path, service }) =>
-    // Keep a Compose file unless it is in a managed directory. With a mount like `.:/app`, it is inside a
-    // path that a service writes, but must still be written.
+    // Skip a Compose file only if a managed directory provides it. With a mount like `.:/app`, the Compose
+    // file lies inside a path that a service writes to, but must still be checked out.
     !(service === "" ? record.volumes.map(({ path }) => path) : live).some((each) =>
       isWithin(resolve(folder, path), each)
     )
   );
-  // If the project directory is managed, only variables and absolute paths are still missing. All other
-  // entries are inside the directory.
+  // If the whole project directory is a managed directory, it provides all relative paths. Only variables and
+  // absolute paths can still be missing.
   const missing = project.missing.filter((text) => !isCovered || /^the variable |(^| )\//.test(text));
   return { ...project, files, missing, dataFolders: [] };
 }
