@@ -130,8 +130,8 @@ export interface AppsOptions
 export interface Apps extends Feature {
   store: AppStore;
   /**
-   * Wakes the controller when records or replicas change. Start it only after the node has begun to perform
-   * the cluster core's effects.
+   * Wakes the application controller when records or replicas change. Start it only after the node has begun
+   * to act on the cluster's state, that is, to perform the effects that `ClusterCore` returns.
    */
   watcher: AppWatcher;
   replicaBackups: ReplicaBackups;
@@ -540,7 +540,8 @@ function replicaCalls(
         await calls.stop(id, { by, isController: true });
       } catch (error) {
         if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
-        // An unreachable node may still run the workload. The tombstone stops it when that node returns.
+        // If the workload's node is unreachable, it may still run the workload. Publish a tombstone, which
+        // stops the workload when that node comes back.
         driver.tombstone({ id, generation: 0n });
       }
     },

@@ -98,8 +98,7 @@ interface RolloutChanges {
   replaced: ListedInstance[];
   ending: ListedInstance[];
   /**
-   * The replaced instances that stop before their successors start, but only when a rolling update reaches
-   * them.
+   * The old replicas that stop before their successors start, but only once a rolling update reaches them.
    */
   yielding: ListedInstance[];
   /** The replaced instances of services that the revision no longer has. */
@@ -176,8 +175,8 @@ export class Preflight {
         ...each,
         nodeIds: each.nodeIds.filter((id) => freeCapacities.has(id)),
       }));
-      // Count on the capacity of old replicas only after all nodes were asked, because an unasked node may
-      // have capacity for all new replicas.
+      // Plan to reuse the capacity of old replicas only after all nodes were asked. Until then, a node that
+      // was not asked yet may have capacity for all new replicas.
       const predecessors = unasked.length > 0
         ? []
         : this.#predecessors(application, { ...turnover, usedMib });
@@ -333,8 +332,8 @@ export class Preflight {
   }
 
   /**
-   * In a migration from Docker, keeps the replicas with pinned directories on this node, where their data is.
-   * Returns a map from their ids to this node's id.
+   * In a migration from Docker, keeps the replicas that bind-mount host directories with data on this node,
+   * where that data is. Returns a map from their ids to this node's id.
    */
   #pinHere(starts: readonly Start[]): Record<string, string> {
     const { nodeId, core } = this.#options;
@@ -372,8 +371,8 @@ export class Preflight {
   }
 
   /**
-   * Asks a node whether it would accept the new replicas, and excludes it for those that it rejects. `room`
-   * in the result is absent if the node does not respond.
+   * Asks a node whether it would accept the new replicas, and excludes it for those that it rejects.
+   * `capacity` in the result is absent if the node does not respond.
    */
   async #survey(
     nodeId: string,
@@ -406,8 +405,8 @@ export class Preflight {
       for (const [at, replicas] of services.entries()) {
         const { refusal, portRefusal, servicesOnSameData } = answer.verdicts[at];
         const { name: service, template } = replicas[0].service;
-        // If the node cannot compare mounts, assume that every removed service with data there uses the same
-        // files.
+        // Find the old services that use the same files as the new one. If the node has not compared their
+        // mounts, assume that every removed service with data on that node does.
         const earlier = answer.hasComparedMounts || !hasData(template!)
           ? servicesOnSameData
           : servicesWithData(options.removed, nodeId);

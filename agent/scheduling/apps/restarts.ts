@@ -34,7 +34,7 @@ export interface RestartsOptions extends RolloutSources {
 }
 
 export interface RestartOptions extends ChangeOptions {
-  /** Names of the services to restart. Empty for all services. */
+  /** Names of the services to restart. If the list is empty, all services are restarted. */
   services: readonly string[];
   /** Time between the stop signal and SIGKILL, in milliseconds. Defaults to each service's own setting. */
   graceMs?: number;
@@ -192,8 +192,8 @@ export class Restarts {
   }
 
   /**
-   * Performs a restart step under a lock, so that no other restart or move of a stateful set's member stops
-   * one of the application's replicas at the same time.
+   * Performs a restart step under the application's lock for stateful sets. The lock keeps a concurrent
+   * restart or move from stopping another of the application's replicas at the same time.
    */
   async #takeTurn(step: ReplicaStep, run: Run): Promise<string | undefined> {
     const { locks } = this.#options;

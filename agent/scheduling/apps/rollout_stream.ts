@@ -36,8 +36,8 @@ export const POLL_MS = 1_000;
  */
 const RECOVERY_MS = 5_000;
 /**
- * Used instead of {@linkcode RECOVERY_MS} while a replica is starting or about to start, for example after a
- * failed update. In milliseconds.
+ * How long a change that alters nothing waits for a service whose replica is starting or about to start, for
+ * example after a failed update, in milliseconds. Applies instead of {@linkcode RECOVERY_MS}.
  */
 const START_MS = 60_000;
 
@@ -59,7 +59,7 @@ export interface Following {
    * starts.
    */
   starts?: AsyncIterable<RolloutMessage>;
-  /** The services that the client has asked to run. Empty for all services. */
+  /** The services that the client has asked to run. An empty list means all services. */
   named?: readonly string[];
   merge?: Merge;
   signal: AbortSignal;
@@ -256,7 +256,8 @@ export async function* followRemoval(
     await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
-  // Fetch the states of the replicas' nodes, because the deletion of the records can arrive before them.
+  // Fetch the states of the replicas' nodes. The deletion of the application's records can reach this node
+  // before those states, which would then still list the replicas.
   const listed = sources.core.replicas(name).filter(({ isLive, isSelf }) => isLive && !isSelf);
   await Promise.all(
     Array.from(new Set(listed.map(({ nodeId }) => nodeId)), (nodeId) => sources.states.catchUp(nodeId)),

@@ -144,8 +144,8 @@ export class ServiceJobs {
   }
 
   /**
-   * Checks the job's mounts, and records the volumes that the job is the first to write. The user's
-   * keep/switch choices apply only to this job.
+   * Checks the job's mounts, and records the volumes that the job is the first to write. If the user has
+   * chosen to keep or switch a mount's source, that choice applies only to this job.
    */
   async #guard(
     asked: Application,
@@ -200,7 +200,7 @@ function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): 
 
 /**
  * Returns the spawn request for a job of a service. The job receives none of the service's traffic, and runs
- * on the node that has the service's pinned directories.
+ * on the node that has the service's bind-mounted host directories.
  */
 function jobRequest(
   service: Service,

@@ -13,15 +13,16 @@ import type { ClusterConfig } from "../../config.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 
 /**
- * Maximum number of electors, the members that vote on the runs of a schedule. The number is even, so that two majorities still
- * overlap if two nodes disagree about one elector.
+ * Maximum number of electors, the members that vote on which node starts a scheduled run. The number is even,
+ * because a majority of an even number has a vote to spare: two majorities still overlap if two nodes
+ * disagree about one elector.
  */
 export const MAX_ELECTORS = 8;
 /** Timeout of a request for a vote, in milliseconds. */
 const VOTE_MS = 5_000;
 /**
- * Maximum result of {@linkcode Electors.rank}. A node with this rank never starts a run: when its turn comes, the run already
- * counts as missed.
+ * Maximum result of {@linkcode Electors.rank}. Each node waits in proportion to its rank before it starts a
+ * due run. A node with this rank would wait so long that the run counts as missed, so it never starts one.
  */
 const MAX_RANK = 6;
 
@@ -190,8 +191,8 @@ export class RunVotes {
       return { objection: "a node has lost its record of which runs were started", taken: false };
     }
     const latest = this.#votes.get(scheduleId);
-    // Ignore a stored vote whose due time is still in the future. It was cast while this node's clock was
-    // ahead, and would block all runs until that time.
+    // Ignore a stored vote for a run whose due time is still far in the future. It was cast while this node's
+    // clock was ahead, and would block all runs of the schedule until that time.
     const given = latest !== undefined && latest.dueMs > nowMs + MAX_CLOCK_AHEAD_MS ? undefined : latest;
     if (given !== undefined && given.dueMs > dueMs) {
       return { objection: "a later run has already been assigned", taken: true };

@@ -18,7 +18,10 @@ import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_rec
 
 /** Maximum number of finished runs that are kept per schedule. Older ones are removed. */
 export const MAX_ENDED_RUNS = 3;
-/** Delay before this node asks the electors again after an objection, in milliseconds. */
+/**
+ * Delay before this node asks again for the votes to start a scheduled run, after a voter has objected, in
+ * milliseconds.
+ */
 const RETRY_MS = 5_000;
 /**
  * Maximum interval between two checks for due runs, in milliseconds. It limits how late a run can start after a change of the
@@ -26,9 +29,9 @@ const RETRY_MS = 5_000;
  */
 const MAX_SLEEP_MS = 10_000;
 /**
- * How long to wait before revoking a decision about runs that lie in the future, in milliseconds. Such a
- * decision was made while a clock was ahead, for example after a boot. Revoking it sooner could repeat runs,
- * because this node's own clock might be the wrong one.
+ * How long to wait before revoking a record that says that scheduled runs in the future were already started
+ * or skipped, in milliseconds. Such a record was written while a clock was ahead, for example after a boot.
+ * Revoking it sooner could repeat runs, because this node's own clock might be the wrong one.
  */
 export const CLOCK_WAIT_MS = 300_000;
 /**
@@ -63,11 +66,17 @@ export class Scheduler implements Disposable {
   readonly #options: SchedulerOptions;
   /** This node's work in progress on starting or skipping a run, by schedule id. */
   readonly #busy = new Map<string, Promise<void>>();
-  /** Time at which this node asks the electors again after an objection, by schedule id. */
+  /**
+   * Time at which this node asks again for the votes to start a run, after a voter has objected. By schedule
+   * id.
+   */
   readonly #retryMs = new Map<string, number>();
   /** Due time of the last run for which {@linkcode #blocked} has emitted an event, by schedule id. */
   readonly #blockedMs = new Map<string, number>();
-  /** When this node first noticed that a schedule's last decision lies in the future, by schedule id. */
+  /**
+   * When this node first noticed that a schedule's last run is recorded with a time in the future, by
+   * schedule id.
+   */
   readonly #aheadMs = new Map<string, number>();
   #timer: ReturnType<typeof setTimeout> | undefined;
 

@@ -117,8 +117,9 @@ export class ClusterCalls {
     const member = membership.members().get(nodeId);
     if (member !== undefined && isForeign(member)) {
       const node = await this.#upstreamNodes.stop(member, id);
-      // A node that runs the upstream Go implementation publishes no state after its last workload has
-      // stopped. The tombstone informs the other members instead.
+      // A node that runs the upstream Go implementation publishes no state once its last workload has
+      // stopped, so the other members would keep listing that workload. Publish a tombstone to tell them that
+      // it is gone.
       driver.tombstone({ id, generation });
       return node;
     }

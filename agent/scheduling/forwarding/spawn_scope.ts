@@ -42,8 +42,9 @@ export const SPAWN_FIELDS: FieldRules = [
     runtime: limitPrivileged,
     ...all("nested", "health mounts publish job backup files"),
     ...all("free", "volumeCopies volumeMinCopies"),
-    // A scoped token may set the digest only for its own built images; otherwise nodes set it. A digest is
-    // looked up only within the image's repository.
+    // A token that is restricted to some applications may set the image digest only for those applications'
+    // built images. For other images, the nodes set it. The digest cannot select a foreign image, because it
+    // is looked up only within the image's repository.
     imageDigest({ imageRef, imageDigest }, scope) {
       if (imageDigest === "" || scope.covers(ownerOfImage(parseReference(imageRef)) ?? "")) return;
       throw denied("set field", "image_digest", "it must be empty, except for a built image");

@@ -39,7 +39,8 @@ async function removeLogsOfEarlier(name: string, { apps, engine, log }: Options)
       if (applicationOf(kept) !== name) return false;
       if (!apps.names.has(name)) return true;
       ids ??= apps.idsOf(name);
-      // If `ids` is empty, the application's revision has not arrived yet, so keep the log.
+      // An empty `ids` means that the application's revision has not reached this node yet. It is then
+      // unknown whether the log belongs to an earlier application with the same name, so keep it.
       return ids.length > 0 && kept.applicationId !== "" && !ids.includes(kept.applicationId);
     });
   } catch (error) {

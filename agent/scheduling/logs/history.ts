@@ -20,8 +20,8 @@ const NEWLINE = 10;
 /** Reads the log lines that already exist when a call begins. */
 export class History {
   /**
-   * The range of each log that remains to be followed, oldest log first. For a removed container, this is
-   * whatever a later container with the same id writes.
+   * For each log, where to continue following it once its existing lines have been read, oldest log first. If
+   * the container was removed, following continues with any later container that has the same id.
    */
   readonly rests = new Map<ListedLog, LogRange>();
   readonly #request: ReadLogsRequest;
@@ -68,8 +68,8 @@ export class History {
   }
 
   async *#send(log: ListedLog, range: LogRange): AsyncGenerator<Lines> {
-    // Lines of containers that were removed before following began get no position, because a resumed call
-    // skips those containers.
+    // Lines of containers that were removed before following began get no position to resume from, because a
+    // resumed call skips those containers anyway.
     const isPast = log.removedMs !== undefined &&
       log.removedMs < (this.#request.resume?.followingMs ?? Infinity);
     for await (const lines of this.#lines(log, range)) {

@@ -9,8 +9,8 @@ import { applicationOf } from "../../../runtime/io/log_owner.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 
 /**
- * Maximum number of hashes in the log tag, which is sent with every state update. A node with more is asked
- * by every log call.
+ * Maximum number of hashes in the tag with which a node advertises whose logs it has. The tag is sent with
+ * every state update. A node that would need more hashes is asked by every log call.
  */
 export const MAX_LOG_KEYS = 64;
 
@@ -19,8 +19,8 @@ const HASH_LENGTH = 3;
 
 export interface LogTagOptions {
   /**
-   * Returns whether a workload was stopped permanently. The log of such a workload is found by `LogSearch`
-   * instead of the tag.
+   * Returns whether a workload was stopped permanently. Such a workload is left out of the node's tag that
+   * advertises its logs, because `LogSearch` finds its log by asking all nodes.
    */
   isStopped(id: string): boolean;
   /** Returns whether this workload was converted to an application of the same name. */

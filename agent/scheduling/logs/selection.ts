@@ -24,7 +24,10 @@ interface OwnedLog {
 
 /** An instance of a selected workload. */
 export interface SelectedInstance extends LogSource {
-  /** Whether it is the highest-ranked instance of its workload. */
+  /**
+   * Whether this is the workload's current instance. A workload can have instances on several nodes, for
+   * example after a move or a failover.
+   */
   isCurrent: boolean;
   /** Whether the instance can still write log lines. */
   isActive: boolean;
@@ -164,7 +167,7 @@ export class Selection {
     const ids = this.#applications.get(application)!;
     if (ids.includes(applicationId)) return name;
     // A log without a known application id may belong to an earlier application with this name and another
-    // owner. So hide it from scoped tokens if its container was removed.
+    // owner. So if its container was removed, hide it from tokens that are restricted to some applications.
     const isUnknown = applicationId === "" || ids.length === 0;
     return isUnknown && (scope === undefined || !isRemoved) ? name : undefined;
   }

@@ -42,7 +42,7 @@ const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
  * slow.
  */
 const STATE_CALLS = 5;
-/** Number of restarts after which a workload of a moved group counts as unhealthy. */
+/** Number of restarts after which a workload that has moved together with others counts as unhealthy. */
 const MAX_GROUP_RESTARTS = 3;
 /**
  * Timeout of a call that stops a workload's instance on another node, in milliseconds. It is longer than any
@@ -83,7 +83,7 @@ export interface Movable {
 export interface Member extends Movable {
   /** The workload's name, for messages. */
   name: string;
-  /** Ids of the other group members that must be healthy before this workload starts. */
+  /** Ids of the other workloads in the same move that must be healthy before this workload starts. */
   awaitedIds: readonly string[];
 }
 
@@ -343,8 +343,8 @@ export class ClusterMoves {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
-      // Look up the group members on that node at each attempt, because their application can start them
-      // there at any time.
+      // Find the workloads of the group that run on the node being left, anew at each attempt. Their
+      // application's controller can start them there at any time.
       const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
       try {
         await this.#options.placer.putBack(request, {
@@ -500,8 +500,8 @@ export class ClusterMoves {
       const { workload, isLive } = this.#instance(id, nodeId) ?? {};
       if (workload !== undefined) {
         if (!isLive) return "the node is unreachable";
-        // A workload with a health check needs no watching, because the check passed before the volumes were
-        // handed over.
+        // Stop watching for a crash if the workload has a health check, because that check already passed
+        // before the volumes were handed over.
         if (workload.health !== "" || workload.status === "completed") return undefined;
         const hasExited = workload.status === "backing-off" || workload.status === "failed";
         if (hasExited || workload.restarts > restarts) return endOf(workload);

@@ -11,7 +11,7 @@ import { tiedGroups } from "../core/service_groups.ts";
 
 export interface DataNotesOptions {
   changes: readonly ServiceChange[];
-  /** The nodes on which the application has used pinned directories. */
+  /** The nodes on which the application has bind-mounted host directories that tie it to a node. */
   uses: readonly DirectoryUse[];
   isReachable: (nodeId: string) => boolean;
   /**

@@ -1,8 +1,8 @@
 /**
- * Prevents a service from accidentally getting old or empty data instead of a seeded volume or a volume
- * migrated from Docker. mount_rules.ts has the rules, and origin_copies.ts records unfinished copies. Only
- * deployments, rollbacks and jobs are checked; restarts, moves and recoveries are not. See
- * docs/explanations/files.md.
+ * Prevents a service from accidentally getting old or empty data in place of a volume that was filled from a
+ * host path (seeded) or migrated from Docker. mount_rules.ts has the rules, and origin_copies.ts records
+ * unfinished copies. Only deployments, rollbacks and jobs are checked; restarts, moves and recoveries are
+ * not. See docs/explanations/files.md.
  */
 
 import type { AppFolders, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -31,7 +31,7 @@ export interface DataGuardOptions extends SeededFilesOptions {
 export interface Guarded {
   /** The services, with the previous mount sources restored wherever the user chose to keep them. */
   services: readonly Service[];
-  /** The directory record to store with the change. */
+  /** The application's record of host directories, to be stored with the change. */
   folders: AppFolders;
   warnings: string[];
 }

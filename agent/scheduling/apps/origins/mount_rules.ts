@@ -1,6 +1,7 @@
 /**
- * Rejects changes that would give a guarded mount a different source, empty a path that had files, or use an
- * incomplete copy. Performs no I/O.
+ * Rejects changes that would silently give a service other data: a different source for a mount whose data
+ * was copied into a volume (a guarded mount), an empty path that used to have files, or an incompletely
+ * copied volume. Performs no I/O.
  */
 
 import { posix } from "node:path";
@@ -136,8 +137,8 @@ export function requireCompleteCopies({ services, folders, sources, isDryRun, ac
 }
 
 /**
- * Returns whether a deployment deletes this volume if its copy is incomplete, either to copy the data again
- * or to start without it.
+ * Returns whether a deployment deletes this volume if an earlier deployment did not finish copying data into
+ * it. It does so either to copy the data again, or to start without it.
  */
 export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMove }: MountSources): boolean {
   return copies.some((each) => each.volume === volume) ||
@@ -145,8 +146,9 @@ export function isReplaced({ volume, kind }: VolumeOrigin, { copies, abandonsMov
 }
 
 /**
- * Throws `precondition` if a service would replace the mount of a seeded path with a new mount of a parent
- * directory, which lacks the data written since.
+ * Throws `precondition` if a service would stop mounting a volume that was filled from a project path, and
+ * mount a parent directory of that path instead. The parent directory lacks everything written to the volume
+ * since.
  */
 export function requireInnerPaths(
   { services, folders, sources, action }: Proposal,
@@ -201,7 +203,7 @@ type Change = Proposal & { present: readonly Service[] };
 
 /**
  * Returns the changes of mount sources that the user must confirm. As in Docker, a bind mount or a path in a
- * managed directory may change freely, unless it becomes a seeded volume.
+ * managed directory may change freely, unless it changes to a volume that is filled from a host path.
  */
 function guardedChanges(
   service: Service,

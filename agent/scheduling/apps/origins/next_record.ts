@@ -54,9 +54,9 @@ export function checkSources(
 }
 
 /**
- * Returns the directory record after a proposal that has passed the checks. The mounts of the `present`
- * services keep their entries, because the rollout may fail. `AppFolders.of` later updates them according to
- * the rollout's outcome.
+ * Returns the application's record of host directories after a proposed deployment, rollback or job that has
+ * passed the checks. The mounts of the `present` services keep their entries, because the rollout may fail.
+ * `AppDirectories.of` later updates them according to the rollout's outcome.
  */
 export function nextRecord(proposal: Proposal, present: readonly Service[]): AppFolders {
   const { application, services, sources, folders } = proposal;
@@ -72,8 +72,9 @@ export function nextRecord(proposal: Proposal, present: readonly Service[]): App
 }
 
 /**
- * Returns the volume origins after a proposal. Marks the proposal's copies as complete, and records the
- * latest project path of each seeded volume, even one that started empty.
+ * Returns where each volume's initial data came from, after a proposed deployment, rollback or job. Marks the
+ * data that it has copied into volumes as complete, and records the latest project path of each seeded
+ * volume, even one that started empty.
  */
 function nextOrigins({ application, services, sources, folders }: Proposal): VolumeOrigin[] {
   const mounts = placedMounts(services);
@@ -93,8 +94,8 @@ function nextOrigins({ application, services, sources, folders }: Proposal): Vol
 }
 
 /**
- * Applies the user's choice to a guarded mount. `keep` remembers the replaced source as an alias, so that the
- * user is not asked again. `switch` clears the aliases.
+ * Applies the user's answer on whether a mount keeps its source or switches to a new one. `keep` remembers
+ * the rejected source as an alias, so that the user is not asked again. `switch` clears the aliases.
  */
 function withChoice(guard: GuardedMount, { choices }: MountSources): GuardedMount {
   const choice = entryFor({ service: guard.service, target: guard.mount!.target }, choices);

@@ -55,8 +55,8 @@ export class OriginCopies {
     const { application } = request;
     const { signal } = call;
     const { action, sources } = this.#accept(request, call);
-    // This early check keeps a rejected client from taking the copy lock. The authoritative check is repeated
-    // under the application's lock.
+    // Check the client's permission early, so that a rejected client does not take the lock for copying data
+    // into the application's volumes. The authoritative check is repeated under the application's lock.
     this.#checkAuthor(application, { ...call, action });
     const copyId = newId();
     const take = () => locks.take(`app-copy/${application}`, call.by ?? "another client");
@@ -90,7 +90,10 @@ export class OriginCopies {
     await released;
   }
 
-  /** Implements `AppService.CancelCopy`, which deletes the incomplete copies of a deployment. */
+  /**
+   * Implements `AppService.CancelCopy`, which deletes the volumes into which a deployment has not finished
+   * copying data.
+   */
   async cancel(request: CopyRequest, call: Call): Promise<void> {
     const { action, sources } = this.#accept(request, call);
     await this.#update(request.application, { ...call, action }, async (before) => {
@@ -125,7 +128,10 @@ export class OriginCopies {
     return { action, sources };
   }
 
-  /** Copies belong to a deployment, so only a client that may deploy the application may begin or cancel them. */
+  /**
+   * Throws unless the client may deploy the application. Copying data into its volumes is part of a
+   * deployment, so beginning or canceling a copy needs the same permission.
+   */
   #checkAuthor(application: string, { client, action }: Call & { action: string }): void {
     checkAuthor(application, { store: this.#options.store, client, action, definesServices: true });
   }
@@ -145,7 +151,10 @@ export class OriginCopies {
     }
   }
 
-  /** Deletes the incomplete copies that `sources` replaces. Returns the remaining volume origins. */
+  /**
+   * Deletes the incompletely copied volumes that `sources` replaces. Returns the records of where the
+   * remaining volumes' data came from.
+   */
   async #discard(
     { origins }: Directories,
     { sources, action, by }: Call & { sources: MountSources; action: string },

@@ -1,6 +1,6 @@
 /**
- * Updates an application's guarded mounts, which record where each mount's current data is, to match its
- * services and volumes. Performs no I/O.
+ * Updates an application's guarded mounts to match its services and volumes. A guarded mount records where a
+ * mount's current data is, so that its source changes only if the user confirms that. Performs no I/O.
  */
 
 import { create } from "@bufbuild/protobuf";
@@ -9,8 +9,8 @@ import { type GuardedMount, GuardedMountSchema } from "../../../../proto/gen/hyp
 import { isSeededVolume, mountName, mountsOf, sourceKey } from "../../../spec/home/mount_sources.ts";
 
 /**
- * Returns the guarded mounts that apply once these services run. If several services have the same name, the
- * last one wins.
+ * Returns the guarded mounts (those whose source may change only if the user confirms it) that apply once
+ * these services run. If several services have the same name, the last one wins.
  */
 export function guardsWith(
   services: readonly Service[],

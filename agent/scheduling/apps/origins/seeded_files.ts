@@ -33,9 +33,11 @@ interface SeededFile {
 type Call = SeededFilesOptions & { signal?: AbortSignal };
 
 /**
- * Returns the directory record without the guarded mounts of small files that the proposal no longer mounts
- * and that no service has modified. A file that cannot be read stays guarded. If the rollout fails,
- * `AppFolders.of` guards the files again.
+ * Stops guarding the mounts of small files that were copied into volumes, if the proposed change no longer
+ * mounts them and no service has modified them. The user then need not confirm the change. Returns the
+ * updated record of host directories.
+ *
+ * A file that cannot be read stays guarded. If the rollout fails, `AppDirectories.of` guards the files again.
  */
 export async function withoutUnwrittenFiles(
   { services, folders }: Proposal,
@@ -45,7 +47,8 @@ export async function withoutUnwrittenFiles(
   const used = placedMounts([...services, ...others]).map(({ mount }) => mount.source);
   const mounts = await Promise.all(folders.mounts.map(async (guard) => {
     const { source: volume, subpath: path, noCopy } = guard.mount!;
-    // Only small files qualify. Directories and large files are recognized by `noCopy`.
+    // Only the mount of a single small file can be dropped without the user's confirmation. The mounts of
+    // directories and large files have `noCopy` set.
     const isSmallFile = volume === guard.volume && path !== "" && !noCopy &&
       !folders.origins.some((each) => each.volume === volume && each.kind === "docker");
     if (!isSmallFile || used.includes(volume)) return guard;
@@ -74,8 +77,8 @@ export async function checkEditedFiles(
       const { isWritten, digests } = await inspectFile({ volume: mount.source, path: mount.subpath }, call);
       if (!isWritten || digests.some((each) => each.startsWith(digest))) return [];
     } catch (error) {
-      // Only warn if the volume cannot be read now. The node itself never overwrites a modified file, so the
-      // other services need not wait.
+      // If the volume with the file cannot be read now, only warn that the edit may not apply. That is safe,
+      // because the volume's node never overwrites a file that a service has modified.
       return `an edit of ${local.path} applies only if no service has written that file: ${reasonOf(error)}`;
     }
     throw refusal(
