@@ -1,6 +1,7 @@
 /**
- * Handles a project directory that is managed and whose volume is unavailable, so that its Compose files
- * cannot be read. The placeholder mount at that path still identifies the application.
+ * Handles a project directory that was converted to a volume (a managed directory) while that volume is
+ * unavailable, so that the Compose files cannot be read. The placeholder mount at that path still identifies
+ * the application.
  */
 
 import { resolve } from "node:path";

@@ -98,8 +98,9 @@ export function agentConfig(
 }
 
 /**
- * Throws {@linkcode UsageError} if another flag, such as an advertised address, relies on a floating IP
- * address. A floating address moves between nodes, so this machine does not always have it.
+ * Throws {@linkcode UsageError} if the proxy would not listen on a floating IP address, or if another flag
+ * binds or advertises that address. A floating address moves between nodes, so this machine does not always
+ * have it.
  */
 function checkFloatingAddresses(options: AgentOptions): void {
   const { floatingAddress = [], proxyBindAddr = ["::"], advertiseAddr, clusterBindAddr } = options;

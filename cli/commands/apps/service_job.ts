@@ -91,7 +91,8 @@ export async function startServiceJob(
   allowed.defer(await allowPaths(mounts.allowances, mounting));
   allowed.defer(await giveGrants(mounts.grants, mounting));
   const code = await provide(read, { name, dependencies, action, options, api, io });
-  // Keep the allowlist entries even after a failure, because the dependencies may use the same paths.
+  // Keep the new entries in the node's mount allowlist even if the job fails, because the services that it
+  // depends on may use the same paths.
   allowed.move();
   if (code !== exitCode.ok) {
     throw new CommandError(`${action}: a service that it depends on is not running; --no-deps runs it alone`);
@@ -135,8 +136,8 @@ async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interr
 }
 
 /**
- * Returns a copy of the project with the command-line overrides applied to one service. For an in-place job,
- * paths in the flags refer to this machine, as the project's paths do.
+ * Returns a copy of the project with the command-line overrides applied to one service. If the job
+ * bind-mounts the project's paths, then the paths in the flags refer to this machine too.
  */
 function withJob(
   project: ComposeApplication,

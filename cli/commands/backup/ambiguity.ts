@@ -35,9 +35,11 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
     // Unlike the list of applications, this call also finds an application that is down.
     await api.client(AppService).listBackups({ application: word });
   } catch (error) {
-    // A token that may not see the application cannot back it up either.
+    // Treat "permission denied" as "no such application": a token that may not see the application cannot
+    // back it up either, so the word must mean the subcommand.
     const isAbsent = [Code.NotFound, Code.PermissionDenied].includes(ConnectError.from(error).code);
-    // If the agent does not respond, fail only for `restore`, the one subcommand that replaces data.
+    // If the agent does not respond, it is unknown whether the word names an application. Assume the
+    // subcommand, except for `restore`, the one subcommand that replaces data.
     if (isAbsent || word !== "restore") return;
     throw apiError("Cannot restore", api, error);
   }

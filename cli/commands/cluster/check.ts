@@ -39,8 +39,8 @@ export async function printForecast(
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
-    // Skip findings that would mislead right after a deployment: the floating address has not followed the
-    // services yet, and the deployment reports its own rollout.
+    // Skip findings that would mislead right after a deployment. A floating IP address has not yet moved to
+    // the services' node, and the deployment reports its own rollout.
     for (
       const finding of findings.filter(({ topic }) => !["visitors", "replicas", "rollout"].includes(topic))
     ) {

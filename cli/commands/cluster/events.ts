@@ -64,7 +64,7 @@ async function followEvents(reading: Reading): Promise<void> {
     const stream = api.client(ClusterAdminService).watchCluster({}, { ...interrupt.callOptions, signal })
       [Symbol.asyncIterator]();
     let next = stream.next();
-    next.catch(() => {}); // errors surface when `next` is awaited below
+    next.catch(() => {}); // Errors surface when `next` is awaited below.
     const past = since === undefined ? [] : await readPast(reading);
     await print(past, reading);
     const keyOf = ({ atMs, node, name, event }: ClusterEvent) => `${atMs} ${node} ${name} ${event.case}`;
@@ -87,7 +87,8 @@ async function readPast(reading: Reading): Promise<ClusterEvent[]> {
   const request = { names: [...given], sinceMs: BigInt(since), untilMs: BigInt(until), limit: PAST_EVENTS };
   const { events, truncated } = await api.client(HistoryService).listEvents(request)
     .catch(api.failure("Cannot read past events"));
-  // Check the names only if there are no events. A name with events is valid even if its workload is gone.
+  // Check that the given names exist only if they have no events. A name with events is valid even if its
+  // workload is gone.
   if (events.length === 0) await requireKnown(reading, "find");
   if (truncated) {
     await io.err(
@@ -129,7 +130,7 @@ async function concerns(
     return given.some((one) => one === event.value.id || isPartOf(known, one));
   }
   if (event.case !== "note") return false;
-  // Notes are plain text, in which names appear in quotation marks.
+  // A note event has no field for its subject, so search its text for the name in quotation marks.
   return given.some((one) =>
     isPartOf(name, one) || event.value.includes(`"${one}"`) || event.value.includes(`"${one}/`)
   );

@@ -389,7 +389,8 @@ function addNodeCommands(node: Command, io: Io, finish: Finish): void {
       "declare dead nodes permanently lost, and restart their workloads from mirrors or backups; data that only they had is discarded",
     )
     .argument("<node...>", "names or ids of the nodes")
-    // `--yes` cannot be set by a variable or settings file, which would also confirm every later `node lost`.
+    // Accept `--yes` only on the command line. From a variable or settings file, it would silently confirm
+    // every later `node lost`.
     .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
     .option("--dry-run", "show what would be restored and what would be lost, without changing anything")
     .addOption(jsonOption())

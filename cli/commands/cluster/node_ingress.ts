@@ -8,9 +8,9 @@ import { printable } from "../../output/mod.ts";
 import type { SshLogin } from "./ssh_login.ts";
 
 /**
- * Returns the shell-quoted `install` flags that let a new node take part in the cluster's ingress. They
- * include the live members' floating addresses that are in one of the machine's networks, and the entry
- * command if that file exists on the machine. Prints a note about anything omitted.
+ * Returns the shell-quoted `install` flags that let a new node receive the cluster's incoming traffic. They
+ * name the members' floating IP addresses that are in one of the new machine's networks, and the program of
+ * `--entry-command` if it exists on that machine. Prints a note about anything omitted.
  */
 export async function ingressFlagsForNode(
   { members, entryCommand }: Pick<MembersResponse, "members" | "entryCommand">,

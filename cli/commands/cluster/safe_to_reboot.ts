@@ -62,8 +62,8 @@ export async function waitUntilSafeToReboot(
     const blockers = typeof view === "string" ? [view] : rebootBlockers(view);
     const nowMs = performance.now();
     if (typeof view !== "string" && blockers.length === 0) {
-      // Require the state to stay clear for a while, because detecting a failure or announcing a failback
-      // takes some seconds.
+      // Require that nothing blocks the reboot for some time, because detecting a failure or announcing a
+      // failback takes some seconds.
       clearSinceMs ??= nowMs;
       if (nowMs - clearSinceMs >= STABLE_MS) return await conclude(safeLines(view), []);
     } else {

@@ -5,9 +5,9 @@ import { DockerEngine } from "../migration/docker/engine.ts";
 import { LABEL, unblockCommands } from "../migration/docker/network_block.ts";
 
 /**
- * Throws {@linkcode CommandError} if `uninstall` would leave projects blocked in Docker, unless `--force` is
- * given. Prints how to unblock them with Docker alone. Never lifts a block itself, because the cluster has
- * newer data and its workloads may keep running.
+ * Throws {@linkcode CommandError} if `uninstall` would leave migrated projects blocked from starting in
+ * Docker, unless `--force` is given. Prints how to unblock them with Docker alone. Never unblocks a project
+ * itself, because the cluster has newer data and its workloads may keep running.
  */
 export async function checkDockerBlocks({ force }: { force?: true }, io: Io): Promise<void> {
   const advise = (state: string, application: string) =>

@@ -17,8 +17,8 @@ const NETWORK_MANAGERS = [
     of: "/etc/NetworkManager",
     service: "NetworkManager.service",
     path: "/etc/NetworkManager/conf.d/hypercore.conf",
-    // Use both settings: another file can override `unmanaged-devices`, and reloading NetworkManager 1.52
-    // does not apply `managed` to existing interfaces.
+    // Use both `unmanaged-devices` and `managed`. Another file can override the first, and reloading
+    // NetworkManager 1.52 does not apply the second to existing interfaces.
     text: `${HEADING}\n[keyfile]\nunmanaged-devices+=interface-name:${INTERFACES}\n\n` +
       `[device-hypercore]\nmatch-device=interface-name:${INTERFACES}\nmanaged=0\n`,
   },

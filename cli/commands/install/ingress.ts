@@ -9,17 +9,17 @@ import { DEFAULT_API } from "../../options/mod.ts";
 import { envName, installedSettings } from "../../options/settings.ts";
 
 /**
- * Throws {@linkcode CommandError} if the agent would reject a floating address or the entry command. Changes
- * nothing. `isNode` means that the machine is already in a cluster, and `isJoining` that it is about to join
- * one.
+ * Throws {@linkcode CommandError} if the agent would reject the value of `--floating-address` or
+ * `--entry-command`. Changes nothing. `isNode` means that the machine is already in a cluster, and
+ * `isJoining` that it is about to join one.
  */
 export async function checkGivenIngress(
   entry: IngressConfig,
   { dataDir, isNode, isJoining, io }: { dataDir: string; isNode: boolean; isJoining: boolean; io: Io },
 ): Promise<void> {
   const known = isNode ? await addressesOfMembers(dataDir, io) : isJoining ? undefined : [];
-  // If the cluster's floating addresses are unknown, accept an address that is in use. After joining, the
-  // agent checks whether a member holds it.
+  // A floating address that is already in use on the network is fine if a member of the cluster holds it. If
+  // the cluster's addresses are unknown, assume so. The agent checks this after joining.
   const mayBeHeld = (address: string) => known?.includes(address) ?? true;
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld }).catch((cause) => {
     throw new CommandError(reasonOf(cause), exitCode.failed, { cause });

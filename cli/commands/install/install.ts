@@ -89,7 +89,7 @@ export async function install(
   const read = reader(machine);
   const settings = read(SETTINGS_PATH);
   const present = await readAgentSettings(read);
-  await dataDirOf(machine); // throws if the data directory's disk is not mounted
+  await dataDirOf(machine); // This throws if the data directory's disk is not mounted.
   const chosen = options.dataDir === undefined
     ? {}
     : chooseDataDisk(options.dataDir, { machine, present: present.dataDir });
@@ -130,8 +130,8 @@ export async function install(
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: agent });
   const files = [...installedFiles(options, flags), ...await networkManagerFiles(machine)];
-  // Writing the allowlist also creates the data directory, so that `node allow` works before the agent's
-  // first start.
+  // Writing the empty mount allowlist also creates the data directory, so that `node allow` works before the
+  // agent's first start.
   files.push({ path: `${agent.dataDir}/${ALLOWLIST_FILE}`, text: "", isSettings: true });
   const steps = planInstall(files, options, {
     read,

@@ -103,7 +103,7 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
         await Deno.chown(at(step.path), Deno.uid(), Deno.gid());
         return await Deno.chmod(at(step.path), 0o700);
       case "link":
-        if (existsSync(at(step.path))) return; // a data disk kept from an earlier installation already has the link
+        if (existsSync(at(step.path))) return; // A data disk that was kept from an earlier installation already has the link.
         await Deno.symlink(at(step.target), at(step.path));
         return await syncDirectory(dirname(at(step.path)));
       case "executable":
@@ -326,10 +326,12 @@ export function reader({ root }: Machine): (path: string) => string | undefined 
 }
 
 /**
- * Removes what the stopped agent has left in the kernel and in `/run`, and prints each removal. If an agent
- * or containers are still running, removes at most the floating addresses, and says so. With `dryRun`, only
- * prints; `stopsAgent` then says whether the real run would stop the agent first. Returns whether anything
- * was found. Throws {@linkcode CommandError}.
+ * Removes what the stopped agent has left in the kernel and in `/run`, and prints each removal. Returns
+ * whether anything was found. Throws {@linkcode CommandError}.
+ *
+ * If an agent or containers are still running, removes at most the floating IP addresses, and says so. With
+ * `dryRun`, only prints what would be removed; `stopsAgent` then says whether a real run would stop the agent
+ * first.
  */
 export async function removeTraces(
   settings: AgentSettings,

@@ -31,7 +31,8 @@ export async function kill(
     done: "Sent the signal to",
     onServices: (selection, call) => targets.api.client(AppService).stop({ ...selection, graceMs: 0 }, call),
     async onWorkload(id) {
-      // A job needs only the signal, because it is never restarted.
+      // For a job, sending the signal is enough. It need not be marked as stopped, because a job is never
+      // restarted.
       if (isFinal && !(await workloads.inspect({ id })).workload?.sourceRequest?.job) {
         await workloads.suspend({ id, graceMs: 0 });
       } else await sendSignal(targets.api, { id, signal });
@@ -46,7 +47,7 @@ async function asReplicas(targets: Targets): Promise<Targets> {
       const name of services.length === 0 ? [application] : services.map((each) => `${application}/${each}`)
     ) {
       const { workloads } = await expandNames(targets.api, [name]);
-      // Pass on a name without replicas, so that the agent reports the error.
+      // If a name has no replicas, pass the name itself to the agent, so that the agent reports the error.
       ids.push(...workloads.length === 0 ? [name] : workloads.map(({ id }) => id));
     }
   }

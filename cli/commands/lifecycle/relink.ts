@@ -118,8 +118,8 @@ async function relinksOf(
     const { mounts, files } = workload!.sourceRequest!;
     for (const mount of mounts) {
       const declared = declaredPathOf({ service, mount }, context);
-      // A managed directory's files are on the node that runs its services, so a path inside it cannot be
-      // resolved while they run elsewhere.
+      // Skip a path inside a managed directory while the services run on another node. The directory's files
+      // are then on that node, so the path cannot be resolved here.
       if (declared === undefined || (!isHere && enteredDirectory(declared.path, managedDirectories()))) {
         continue;
       }
@@ -154,16 +154,16 @@ function declaredPathOf(
   const realPath = hostPathOf(mount, folders);
   const home = managedDirectoryOf(mount, folders)?.node ?? mount.home;
   if (home !== "" && home !== node) return undefined;
-  // Whether root deployed this mount. An API token cannot choose the mounts of an application that has had
-  // bind mounts.
+  // Whether root deployed this mount. Once an application has had bind mounts, only root can choose its
+  // mounts; a client with an API token cannot.
   const isRoots = folders.hadRealPaths &&
     folders.rootMounts.some((each) => each.service === service && each.mount!.target === target);
   if (!isRoots) return undefined;
   const own = stored.filter((each) => each.service === service && each.target === target);
   const known = own.find((each) => each.realPath === realPath);
   if (known !== undefined || mount.home === "") return known;
-  // Release 0.4.0 stored no declared paths. Fall back to the stored consent, which lists the paths outside
-  // the project.
+  // Release 0.4.0 did not store the mount paths as written in the Compose file. Fall back to the user's
+  // stored consent, which lists the paths outside the project.
   const allowed = allowedLinks(application, io).filter((each) => each.realPath === realPath);
   const isClear = new Set(allowed.map(({ path }) => path)).size === 1;
   return isClear ? { ...allowed[0], service, target, ownsFolder: false } : undefined;
@@ -183,8 +183,9 @@ function resolve({ service, path }: DeclaredPath, { action }: Context): Resolved
 }
 
 /**
- * Whether a declared path now resolves to a different target. Errors count as no change: a service that got a
- * copy does not need the path, so its restart must not fail.
+ * Whether a mount path from the Compose file now resolves to a different target than at the deployment. An
+ * error counts as no change: a service that got a copy of the files does not need the path, so its restart
+ * must not fail.
  */
 function leadsElsewhere({ path, realPath }: DeclaredPath): boolean {
   try {
@@ -286,8 +287,9 @@ async function missingEntry(
   if (mount.type !== "bind") return undefined;
   const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: realPath, access: "rw" });
   const entry = await root.missingEntry({ source: realPath, readOnly: mount.readOnly, allowsSetuid });
-  // Reject an entry for any other path. It would mean that a symbolic link has appeared since the path was
-  // resolved, leading somewhere that nobody agreed to.
+  // Reject an allowlist entry for any path other than the resolved one. Such an entry would mean that a
+  // symbolic link has appeared since the path was resolved, and leads somewhere that the user has not agreed
+  // to.
   return entry !== undefined && subjectOf(entry) === realPath ? entry : undefined;
 }
 
@@ -314,8 +316,8 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   await root.recordWritable(
     relinks.filter(({ mount }) => !mount.readOnly).map(({ resolved }) => resolved.realPath),
   );
-  // Store the old target as well as the new one. The old one is not yet recorded if the path came from the
-  // consent stored by release 0.4.0.
+  // Record both the old and the new target of the mount's path. The old target is not yet recorded if release
+  // 0.4.0 made the deployment.
   await root.declaredPaths.add(
     relinks.flatMap(({ declared, resolved: { realPath } }) => [declared, { ...declared, realPath }]),
   );

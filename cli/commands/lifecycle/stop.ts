@@ -39,9 +39,9 @@ export async function stop(given: readonly string[], options: TargetOptions, io:
 }
 
 /**
- * Runs `hypercore down`. With arguments, it is the same as `remove`. Without, it removes the project's active
- * services, and the whole application if it has no others. As in Compose, it succeeds if the application does
- * not exist.
+ * Runs `hypercore down`. With arguments, it is the same as `remove`. Without arguments, it removes the
+ * services of the project's active profiles, and the whole application if no other services remain. As in
+ * Compose, it succeeds if the application does not exist.
  */
 export async function down(
   given: readonly string[],
@@ -163,8 +163,8 @@ export async function removeTargets(
         ? apps.scale({ application, replicas }, call)
         : apps.remove({ application, removeVolumes: options.volumes }, call);
       for await (const message of messages) {
-        // Hide the volumes to renew from the agent's list of kept volumes, because they are about to be
-        // renamed.
+        // Leave the anonymous volumes that will be replaced by fresh ones out of the agent's list of kept
+        // volumes, because they are about to be renamed.
         if (message.event.case === "outcome") {
           const { value } = message.event;
           value.volumes = value.volumes.filter(({ name }) => !renewed.includes(name));

@@ -49,8 +49,8 @@ export async function writeStoredFiles(files: readonly ProjectFile[], checkout: 
   const writeAll = async (folder: string) => {
     for (const file of files) missing.push(...await write(file, { ...checkout, folder }));
   };
-  // If this machine is a node, its workloads may mount a parent of the new directory. That is so even if the
-  // command calls a remote agent.
+  // If this machine is a node, its workloads may have a parent of the new directory mounted, and could tamper
+  // with the path. Create the directory safely then, even if the command calls a remote agent.
   const isNode = Deno.uid() === 0 && existsSync(options.dataDir);
   try {
     if (isNode) await new RootAccess(options.dataDir, application).createDirectory(folder, writeAll);

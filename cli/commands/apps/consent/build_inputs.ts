@@ -74,7 +74,8 @@ export class BuildInputs implements AsyncDisposable {
       }
     }
     if (result.#opened.size > 0) {
-      // Root stages the inputs in the data directory, because workloads may have /tmp mounted.
+      // For root, create the private directory for the build inputs in the data directory, because workloads
+      // may have /tmp mounted.
       const dir = Deno.uid() === 0 ? inquiry.options.dataDir : undefined;
       const created = await Deno.makeTempDir({ dir, prefix: "draft-" });
       result.#directory = result.#held.adopt(await Deno.realPath(created), removeAll);

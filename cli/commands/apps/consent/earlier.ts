@@ -20,8 +20,8 @@ const ACTION = "Cannot find out whether the application's name is in use";
 const UNANSWERED = [Code.PermissionDenied, Code.Unimplemented, Code.NotFound];
 
 /**
- * Filters `ownIfNew` down to the applications, volumes and networks that already exist in the cluster.
- * Secrets are always included.
+ * Returns those of the given applications, volumes and networks that already exist in the cluster, and so may
+ * belong to someone else. Secrets are always returned.
  */
 export async function existing(ownIfNew: readonly ExternalAccess[], api: Api): Promise<ExternalAccess[]> {
   if (ownIfNew.length === 0) return [];
@@ -45,14 +45,14 @@ export async function existing(ownIfNew: readonly ExternalAccess[], api: Api): P
 }
 
 /**
- * Whether the application was deployed from the project's directory: it is the directory on the home node, or
- * the source of the current revision.
+ * Whether the application was deployed from this project directory. That is so if the directory is the
+ * application's project directory on its home node, or if the current revision was deployed from it.
  */
 export async function isDeployedFrom({ folder, application }: ProjectKey, api: Api): Promise<boolean> {
   if (await hasHomeAt({ folder, application }, api)) return true;
   if (await findApplication(api, application.name) === undefined) return false;
   const stored = await api.client(AppService).getProject({ application: application.name })
-    .catch(() => undefined); // on failure, the user is asked for consent
+    .catch(() => undefined); // If the call fails, the user is asked for consent.
   return stored?.project?.folder === folder;
 }
 

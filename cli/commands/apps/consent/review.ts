@@ -58,9 +58,10 @@ type Project =
   >;
 
 /**
- * Returns what a command needs the user's consent to. Without `api`, an application that is named by its
- * Compose files is assumed to exist. `createsApplication` is false for a command that leaves the
- * application's name unused.
+ * Returns what a command needs the user's consent to.
+ *
+ * Without `api`, the cluster cannot be asked, so the application that the Compose files name is assumed to
+ * exist already. Set `createsApplication` to false if the command does not create the application.
  */
 export async function reviewConsent(
   project: Project,
@@ -71,7 +72,8 @@ export async function reviewConsent(
 ): Promise<Consent> {
   const stored = await readConsent(project, inquiry.io);
   const given = new Set(stored.allowed);
-  // A grant is listed only while it is missing. It needs new consent even if root gave it before and withdrew it.
+  // A grant, such as access to the host network, appears here only if the application lacks it now. So it
+  // always needs new consent, even if root gave it before and withdrew it.
   const isNew = (reach: ExternalAccess) =>
     reach.kind === "grant" || keysOf(reach).some((key) => !given.has(key));
   const ownIfNew = await mayHaveForgedName(project, { ...inquiry, stored })
@@ -94,12 +96,13 @@ export async function reviewConsent(
   const reaches = [
     ...asked,
     ...new Map(escaping.map((each) => [each.path, linkAccess(each)])).values(),
-    // Report new mounts only if a workload had the project's source files mounted. If services write only
-    // their data, paths inside a managed directory need no consent, as in a plain directory.
+    // Ask about new mounts only if a workload could have changed the project's Compose files, and so added
+    // the mounts itself. If services write only their own data, new mounts inside the project need no
+    // consent.
     ...newMounts.length > 0 && project.sourcePaths.some((each) => writers.wasMounted(each)) ? newMounts : [],
   ];
-  // Remember links that are harmless now, so that they stay allowed with the same target if a service later
-  // gets write access to their directory.
+  // Also store consent for the symbolic links that are harmless now. They then stay allowed with the same
+  // target if a service later gets write access to their directory.
   const remembered = [
     ...asked.filter(({ kind }) => kind !== "grant"),
     ...linked.map(linkAccess),
@@ -155,8 +158,9 @@ export function grantName(reach: ExternalAccess): string {
 }
 
 /**
- * Whether a workload could have chosen the application's name by renaming the project directory. If that was
- * possible at the first deployment, the stored consent names the application, and the result stays true.
+ * Whether a workload could have chosen the application's name, which comes from the project directory's name,
+ * by renaming that directory. If that was possible at the first deployment, the user had to consent to the
+ * name, and the result stays true for later deployments.
  */
 async function mayHaveForgedName(
   project: Project,
@@ -164,8 +168,8 @@ async function mayHaveForgedName(
 ): Promise<boolean> {
   if (project.ownByDirectory.length === 0) return false;
   if (stored.allowed.includes(keyOf({ kind: "application", name: project.application.name }))) return true;
-  // Earlier consent shows that the user knows this directory. Consent to links does not, because links are
-  // stored without asking.
+  // If the user has given consent in this directory before, the user knows the directory and its name. Stored
+  // consent for symbolic links does not prove that, because it is stored without asking.
   if (stored.mounts.length > 0 || stored.allowed.some((key) => !/^(\[")?link /.test(key))) return false;
   const path = dirname(project.folder);
   const parent = { path, realPath: path, links: [] };

@@ -94,6 +94,6 @@ export function allowedLinks(
       });
     });
   } catch {
-    return []; // `readConsent` reports a damaged file
+    return []; // Ignore a damaged file here. `readConsent` reports it.
   }
 }

@@ -40,7 +40,10 @@ interface HomeHistory {
   isDownInDocker?: boolean;
 }
 
-/** The option with which a migration tells what the project has mounted in Docker. */
+/**
+ * An option that a migration from Docker sets, to report the host paths that the project's Docker containers
+ * have mounted.
+ */
 export interface DockerMountOptions {
   bindSourcesInDocker?(project: ProjectKey, io: ProjectSource["io"]): Promise<string[]>;
 }

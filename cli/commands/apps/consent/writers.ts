@@ -89,8 +89,8 @@ export class Writers {
   }
 
   /**
-   * Like {@linkcode couldWrite}, but counts only the mounts that this machine has recorded, and not unknown
-   * writers.
+   * Reports whether this machine has recorded a writable workload mount that contains the path or a link on
+   * the way to it. Unlike {@linkcode couldWrite}, this ignores paths whose writers are unknown.
    */
   wasMounted(resolved: ResolvedPath): boolean {
     return this.#around(resolved).some(({ isMounted }) => isMounted);
@@ -135,9 +135,9 @@ export class Writers {
 }
 
 /**
- * Records that a directory holds files from the cluster, which workloads on any node may have written.
- * `folders` is the application's directory record, if this node becomes its home node. A failure only prints
- * a warning, because the files are already written.
+ * Records that a checked-out directory holds files from the cluster, which workloads on any node may have
+ * written. `folders` describes the application's mounts, and is given if this node becomes its home node. A
+ * failure only prints a warning, because the files are already written.
  */
 export async function recordCheckout(
   directory: string,
@@ -202,7 +202,8 @@ function readCheckouts(file: string | undefined, io: Io): WritablePath[] {
   try {
     return file === undefined ? [] : JSON.parse(io.readTextFile(file));
   } catch (error) {
-    // Without access to the file, the user cannot have stored a checkout in it.
+    // Treat an unreadable file as empty: a user who cannot access the list of checkouts cannot have added to
+    // it.
     if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied) return [];
     throw new CommandError(`Cannot read "${file}": ${printable(fileProblem(error))}`, undefined, {
       cause: error,
@@ -231,7 +232,7 @@ function isReplacedOnlyByRoot(path: string): boolean {
     const isShared = (mode! & WRITABLE_BY_OTHERS) !== 0;
     return uid === 0 && (!isShared || ((mode! & STICKY) !== 0 && Deno.lstatSync(path).uid === 0));
   } catch {
-    return false; // the path has just changed
+    return false; // The path has changed while it was being checked, so do not trust it.
   }
 }
 

@@ -52,8 +52,8 @@ export async function planTransfers(
     const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
     const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
     const settings = {
-      // Send 0 (unset) for a single copy. An explicit 1 would override the setting of the other volumes in
-      // the group.
+      // For a single copy, send 0, which means unset. An explicit 1 would also remove the mirrors of the
+      // other volumes that are used together with this one.
       copies: copies > 1 ? copies : 0,
       minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),
@@ -109,22 +109,28 @@ export class Copier implements Disposable {
     this.#deployment = deployment;
   }
 
-  /** Creates the volumes that stay on this node, and runs the first copy pass. */
+  /**
+   * Creates the volumes that are stored on this node, and copies the source directories into them for the
+   * first time.
+   */
   async begin(transfers: readonly Transfer[]): Promise<void> {
     for (const each of transfers) this.#transfers.push({ ...each, path: await this.#viewOf(each) });
     for (const each of this.#direct) await this.#precopy(each);
   }
 
   /**
-   * Copies the changes since the previous pass. Anything written on the node after this call adds to the
-   * downtime.
+   * Copies what has changed in the source directories since they were last copied. Whatever is written on the
+   * node after this call must be processed while the services are stopped, and so adds to the downtime.
    */
   async catchUp(): Promise<void> {
     // Copy the largest first, so that few new changes accumulate while the smaller ones are copied.
     for (const { volume } of largestFirst(this.#direct)) await this.#pass({ volume, isLast: false });
   }
 
-  /** Runs the final copy pass. Call this once nothing writes to the source directories. */
+  /**
+   * Copies the last changes from the source directories to the volumes. Call this once nothing writes to the
+   * source directories.
+   */
   async finish(): Promise<void> {
     const { api, interrupt, io } = this.#deployment;
     await io.err(formatLines(this.#direct.map(({ label }) => `copying the last changes in ${label}`)));
@@ -157,7 +163,7 @@ export class Copier implements Disposable {
       { signal: AbortSignal.any([ending.signal, interrupt.signal]), timeoutMs: 0 },
     )[Symbol.asyncIterator]();
     await stream.next().catch(api.failure(action, interrupt));
-    stream.next().catch(() => {}); // the next call reports a stream that has broken
+    stream.next().catch(() => {}); // Ignore errors of this stream. If it breaks, the next call to the agent reports that.
   }
 
   async #pass(request: { volume: string; isLast: boolean }): Promise<void> {

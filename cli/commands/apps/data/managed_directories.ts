@@ -90,7 +90,7 @@ export async function awaitManagedDirectories(managing: ConvertingDeployment): P
     await sleep(POLL_MS, interrupt.signal).catch(api.failure(action, interrupt));
     states = await settle(managing, { interrupt });
   }
-  io.cwd(); // re-enters the working directory, which may have a new mount on it
+  io.cwd(); // Re-enter the working directory, because a volume may now be mounted on it.
   const failed = states.find(({ problem }) => problem !== "");
   if (failed === undefined) return;
   throw new CommandError(

@@ -13,13 +13,16 @@ export interface Journal {
 
 /** What a deployment has changed, or is about to change. */
 export interface Changes {
-  /** The `CopyRequest`s that the deployment has begun, as JSON. */
+  /**
+   * The requests with which the deployment has announced that it is seeding volumes (`CopyRequest`), as JSON.
+   */
   copies: JsonValue[];
   /** Names of the images that the deployment has imported from Docker. */
   images: string[];
   /**
    * For each Docker project, the directories that the migration converts to managed directories. `isRaised`
-   * is set once Docker can no longer start the project. A rollback removes that block.
+   * is set once the project's container and network names are occupied, so that Docker can no longer start
+   * it. A rollback frees these names.
    */
   covers: (DockerBlock & { paths: string[]; isRaised?: boolean })[];
   stoppedServices: StoppedServices[];
@@ -28,8 +31,8 @@ export interface Changes {
   /** The applications that replace the stopped Docker projects, in rollout order. */
   takeOvers: StartedMigration[];
   /**
-   * Docker blocks that are temporarily lifted, while Compose creates the containers for a migration back to
-   * Docker.
+   * The Docker blocks (occupied names that keep Docker from starting a project) that are temporarily lifted,
+   * so that Compose can create the containers for a migration back to Docker.
    */
   liftedBarriers: DockerBlock[];
   /** The migrations back to Docker, in the order in which Docker starts the projects. */
@@ -63,8 +66,10 @@ export interface MigrationToDocker {
   services?: string[];
   /**
    * Whether starting the project in Docker must recreate its containers, which preserves their anonymous
-   * volumes. This is needed if the project joins a network of another migrating project: Compose stores an
-   * external network's id in each container, and the network gets a new id when its Docker block is lifted.
+   * volumes.
+   *
+   * This is needed if the project joins a network of another project that also migrates back. That network is
+   * created anew with a new id, while the existing containers still refer to the old id.
    */
   recreates?: boolean;
   destinations: Destination[];

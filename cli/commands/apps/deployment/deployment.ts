@@ -40,15 +40,18 @@ export interface DeployOptions extends ClientOptions, ProjectOptions, ConsentOpt
   /** Other Docker projects to migrate together with this one (`--with`). */
   with?: string[];
   /**
-   * Not a flag. For a project named by `--with`, the services that Docker is running; their profiles count as
-   * active.
+   * For a project that `--with` adds to a migration: the services that Docker is running. Their Compose
+   * profiles count as active. No flag sets this field.
    */
   activeServices?: string[];
   /**
    * The user's explicit choice between bind mounts (`--in-place`) and copies of the files (`--no-in-place`).
    */
   inPlace?: boolean;
-  /** Not a flag. The volumes that later projects in the same migration also mount. */
+  /**
+   * The volumes of this project that other projects, which the same command migrates from Docker later, also
+   * mount. No flag sets this field.
+   */
   sharedVolumes?: readonly string[];
   /** Value of `--trust-tokens`; see `Application.trusts_tokens`. */
   trustTokens?: boolean;

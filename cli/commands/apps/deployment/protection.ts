@@ -5,7 +5,7 @@ import type { BackupFields } from "../../../parse/backup.ts";
 
 /** The default mirroring and backup settings for services that set none in `x-hypercore`. */
 export interface Protection {
-  /** Number of copies of each volume: 2 or 3, or zero without `--copies`. */
+  /** Number of copies of each volume: 2 or 3, or zero if `--copies` was not given. */
   copies: number;
   /** Whether the volumes are backed up. */
   hasBackup: boolean;

@@ -10,7 +10,7 @@ export interface Paragraph {
   needsConsent: boolean;
   /** Sentences that apply to several items or projects. Each is printed only once, after all paragraphs. */
   general?: readonly string[];
-  /** Whether the consent applies only to this deployment. */
+  /** Whether the user's consent to this section applies only to this deployment, and is not remembered. */
   isOnce?: boolean;
   /**
    * An alternative to `--yes`, suggested in the error if there is no terminal. For example, "-p NAME selects

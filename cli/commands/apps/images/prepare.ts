@@ -190,8 +190,9 @@ export async function buildImage(
 
 /**
  * Returns a command prefix that lets a builder bind-mount managed directories, as buildah does with build
- * contexts. Managed directories are unbindable where Docker is installed. A mount namespace with private
- * mounts lifts that restriction for the one command.
+ * contexts. On machines with Docker, managed directories have the mount propagation "unbindable", which
+ * forbids that. The prefix runs the builder in a new mount namespace with private mounts, which lifts the
+ * restriction.
  */
 function bindableView(): string[] {
   const isNeeded = Deno.build.os === "linux" && Deno.uid() === 0 &&

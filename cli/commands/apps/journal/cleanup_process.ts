@@ -40,7 +40,7 @@ export interface Recovering {
 export async function runCleanupProcess(path: string, recovering: Recovering): Promise<number> {
   const { io } = recovering;
   for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-    await settle(path, recovering).catch(() => {}); // the error has been written to the journal's log
+    await settle(path, recovering).catch(() => {}); // Ignore the error, which has been written to the journal's log, and try again.
     if (readJournal(path) === undefined) return exitCode.ok;
     await io.sleep(RETRY_MS, new AbortController().signal);
   }
@@ -68,8 +68,8 @@ export async function awaitJournal(
     );
   };
   await settle(path, recovering).catch(fail);
-  // If clients can already reach a migrated application, wait for its rollout to finish. The outcome decides
-  // what the next command must do.
+  // If clients can already reach an application that was migrated from Docker, the migration cannot simply be
+  // undone. Wait for its rollout to finish, because the outcome decides what the next command must do.
   while (readJournal(path)?.changes.takeOvers.length) {
     await io.sleep(RETRY_MS, new AbortController().signal);
     await settle(path, recovering).catch(fail);

@@ -33,7 +33,7 @@ export async function undoChanges(
     if (!stopped.isSettled) {
       await awaitStop({ ...stopped, services }, undoing);
       stopped.isSettled = true;
-      await journal.save().catch(() => {}); // at worst, a later attempt stops the services again
+      await journal.save().catch(() => {}); // Ignore a failure to save. At worst, a later attempt to undo the deployment stops the services once more.
     }
     await startServices({ ...stopped, services }, undoing);
   }
@@ -41,9 +41,9 @@ export async function undoChanges(
 }
 
 /**
- * Waits for a pending stop of the services, by sending a second stop request, which completes after the
- * first. A stop continues after its client dies, and an early start would skip the replicas that are still
- * running.
+ * Waits until an earlier request to stop the services has finished, by sending a second one, which completes
+ * after the first. The agent continues a stop after its client has died. Starting the services too early
+ * would skip the replicas that are still running, and these would then be stopped.
  */
 async function awaitStop({ application, services }: StoppedServices, { api }: Undoing): Promise<void> {
   try {

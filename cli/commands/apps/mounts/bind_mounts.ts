@@ -29,7 +29,10 @@ export interface Allowance {
   readonly source: string;
 }
 
-/** Returns the rows that are mounted in place on this machine, as bind mounts or managed directories. */
+/**
+ * Returns the mounted paths that services use directly on this machine, as bind mounts or managed
+ * directories, rather than as copies.
+ */
 export function rowsAtHome(rows: readonly PathRow[], { isAtHome }: Pick<Mounting, "isAtHome">): PathRow[] {
   return rows.filter(({ kind, facts }) =>
     isAtHome && facts !== undefined && ["real", "covered"].includes(kind)
@@ -88,12 +91,14 @@ export function missingFileNotes(rows: readonly PathRow[], missing: readonly str
 }
 
 /**
- * Sets the services' bind mount sources to paths without symbolic links. The agent must not create these
- * paths, because a missing directory may be a disk that is not mounted yet.
+ * Sets the services' bind mount sources to paths without symbolic links. Forbids the agent to create these
+ * paths, because a missing directory may be on a disk that is not mounted yet.
  *
- * A bind mount pins its service to the home node, unless other nodes can get a copy, or the path is read-only
- * and outside the project. Returns the rows, with `hasCopy` cleared where the copy does not fit into the
- * revision.
+ * A bind mount pins its service to the home node. There are two exceptions: a path of which other nodes get a
+ * copy, and a read-only path outside the project.
+ *
+ * Returns the rows, with `hasCopy` cleared for each path whose copy is too large to be stored with the
+ * deployment.
  */
 export async function useBindMounts(rows: readonly PathRow[], mounting: Mounting): Promise<PathRow[]> {
   const { project: { application }, known } = mounting;
@@ -105,7 +110,7 @@ export async function useBindMounts(rows: readonly PathRow[], mounting: Mounting
     for (const { mount } of bindsIn(row, application)) {
       mount.source = row.facts!.realPath;
       mount.createSource = false;
-      if (mount.pinned === false) continue; // see x-hypercore.shared_folders
+      if (mount.pinned === false) continue; // The Compose file declares in `x-hypercore.shared_folders` that all nodes have this directory, so do not pin the service.
       if (hasCopy || isPinned) Object.assign(mount, { home: known.node, pinned: isPinned });
     }
   }
@@ -125,7 +130,8 @@ export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   const found = new Map<string, Allowance>();
   // Sort writable mounts last, so that they override a read-only entry for the same path.
   for (const { mount } of binds.toSorted((a, b) => Number(b.mount.readOnly) - Number(a.mount.readOnly))) {
-    // A directory that is open to all workloads keeps the setuid filter that the node configured.
+    // Allow setuid programs only in a path that belongs to this application. If the node lets all workloads
+    // write to the directory, keep the node's own setuid setting.
     const allowsSetuid = mount.home !== "" && !root.isOpenToAll({ path: mount.source, access: "rw" });
     const entry = await root.missingEntry({ ...mount, allowsSetuid });
     if (entry === undefined) continue;
@@ -209,7 +215,10 @@ export async function createPaths(paths: readonly string[], mounting: Mounting):
   }
 }
 
-/** Returns the mounts of a row that are still bind mounts. */
+/**
+ * Returns the mounts of one host path that are still bind mounts, because they were not replaced by volumes
+ * or copies.
+ */
 export function bindsIn({ mounts }: PathRow, { services }: Application): Bind[] {
   return bindsOf(services).filter(({ service, mount }) =>
     mounts.some((each) => each.service === service.name && each.target === mount.target)
@@ -217,8 +226,9 @@ export function bindsIn({ mounts }: PathRow, { services }: Application): Bind[] 
 }
 
 /**
- * Adds a copy of the row's files, which its services get when they run on another node than the home node.
- * Returns false if the copy would exceed the application's size limits.
+ * Adds a copy of a host path's files to the application. The services that mount the path get this copy when
+ * they run on a node other than the home node. Returns false if the copy would exceed the application's size
+ * limits.
  */
 async function addCopy(row: PathRow, application: Application): Promise<boolean> {
   const content = await smallContent(row.facts!.realPath);

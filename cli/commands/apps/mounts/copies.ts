@@ -63,8 +63,9 @@ interface Planning {
 }
 
 /**
- * Plans copies for the rows of the kinds `sent` and `filled`, and reads their files. Throws {@linkcode
- * UsageError} if a path cannot be copied.
+ * Plans the copies that replace bind mounts, and reads their files. Handles the rows of the kinds `sent` (a
+ * read-only copy) and `filled` (a volume that is seeded once). Throws {@linkcode UsageError} if a path cannot
+ * be copied.
  */
 export async function planCopies(
   rows: readonly PathRow[],
@@ -74,8 +75,8 @@ export async function planCopies(
   const contents = new Contents(application.name, application.contents);
   const planning = { project, rows, contents, images: new Map() };
   const mounts: CopiedMount[] = [];
-  // Writable files go first, because only read-only ones can fall back to images once the contents reach
-  // their size limit.
+  // Plan the writable files first, while there is still space in the revision's size limit. Read-only files
+  // that no longer fit can be sent as images instead, but writable files cannot.
   for (const row of ["filled", "sent"].flatMap((kind) => rows.filter((each) => each.kind === kind))) {
     for (const mount of row.mounts) {
       const { service, target } = mount;

@@ -103,8 +103,8 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     }
     if (!isOfProject) return undefined;
     if (isReadOnly(mount)) return "sent";
-    // Each replica of a global service gets a volume, but only if the path does not exist. Otherwise a stale
-    // directory would be left behind.
+    // Give each replica of a global service a volume instead of the bind mount, but only if the path does not
+    // exist on this machine. An existing directory would stay behind with outdated files.
     const isAbsent = (each: PathMount) =>
       each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
     return related(mount).every(isAbsent) ? "filled" : undefined;
@@ -139,9 +139,9 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
 }
 
 /**
- * Chooses the kind of copy for a deployment that does not mount in place. If a service writes anywhere in the
- * outermost mounted path that contains this one, that path becomes one seeded volume (`filled`). Otherwise
- * the files are `sent`.
+ * Chooses the kind of copy that replaces a bind mount. Looks at the outermost mounted path that contains this
+ * one. If a service writes anywhere in that path, it becomes one volume that is seeded once (`filled`).
+ * Otherwise the files are sent as read-only content (`sent`).
  */
 function copyElsewhere(
   mount: PathMount,

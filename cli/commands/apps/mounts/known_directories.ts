@@ -65,7 +65,8 @@ export async function requireLivePaths(
     volume
   );
   const bare = managed.find(({ volume }) => !mounted.includes(volume));
-  // No error unless this is the home node: directories outside the project may be mounted on another node.
+  // An unmounted managed directory is an error only on the application's home node. A directory outside the
+  // project may be mounted on another node.
   if (bare === undefined || (known.home && known.folders?.home?.nodeId !== known.nodeId)) return;
   throw refuse(
     `the files of ${bare.path} are in the volume ${bare.volume}, which is not mounted there; ` +

@@ -74,8 +74,9 @@ export async function managedDirectoryFacts(
     const blocker = await machineBlocker(directory, request);
     if (blocker !== undefined) obstacles.set(directory, blocker);
   }
-  // A service that mounts another application's path cannot leave this node, and would pin every service that
-  // shares its volume here too.
+  // Do not convert the project directory if a service mounts a path of another application. That service
+  // cannot leave this node, so every service that shared the project's volume with it would be stuck here
+  // too.
   const shared = [
     ...paths.filter((path) =>
       known.shared.some((each) => each.node === known.node && overlaps(each.path, path))

@@ -53,8 +53,8 @@ export async function planManagedDirectories(
   const { project: { application }, action, io } = deployment;
   const users = (paths.length === 0 ? [] : await usedPaths(deployment)).filter((each) =>
     each.application === application.name && !belongsToNode(each.path) &&
-    // A missing source counts too: a service keeps its mount of a renamed directory, which may now be one of
-    // these paths.
+    // Also stop a service whose mount source no longer exists. The directory may have been renamed to one of
+    // the paths to convert, and the running service still has it mounted.
     (commonDirectory([each.path], paths) || (each.service !== undefined && !existsSync(each.path)))
   );
   const job = users.find(({ service }) => service === undefined);

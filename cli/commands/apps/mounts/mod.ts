@@ -44,10 +44,7 @@ import { type Grant, grantAccess, planGrants } from "../consent/grants.ts";
 export interface MountPlan {
   readonly rows: readonly PathRow[];
   readonly copies: CopyPlan;
-  /**
-   * Large read-only paths of the deployed services, which are sent as images. `unfilled` lists the writable
-   * paths whose volumes must still be seeded.
-   */
+  /** Large read-only paths of the deployed services, which are sent as images. */
   readonly images: readonly SentImage[];
   readonly unseeded: readonly SeededPath[];
   readonly wanted: Protection;

@@ -8,15 +8,18 @@ import type { Mounting } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /**
- * Returns the project's external accesses, given the decided mounts. In an in-place deployment, a mounted
- * path counts if it leads out of the project, or if a symbolic link leads it out of a path that a service can
- * write. For root, also resolves the symbolic links in other host paths and devices on this node.
+ * Returns what the project accesses outside its directory, now that its mounts are decided.
+ *
+ * If the project's paths are bind-mounted, a mounted path counts as such an access in two cases: it leads out
+ * of the project, or a symbolic link leads it out of a path that a service can write. For root, this also
+ * resolves the symbolic links in other host paths and devices on this node.
  */
 export async function accessesWith(rows: readonly PathRow[], mounting: Mounting): Promise<ExternalAccess[]> {
   const root = rootAccess(mounting);
   const local = rows.filter(({ facts }) => mounting.isAtHome && facts !== undefined);
   const reaches = local.flatMap((row) => accessOf(row, { rows: local, mounting }) ?? []);
-  // Skip the grants of an earlier plan for the same project, because each plan determines them again.
+  // Skip the grants, such as host network access, that an earlier plan for this project has added. Each plan
+  // determines its grants again.
   for (const reach of mounting.project.reaches.filter(({ kind }) => kind !== "grant")) {
     const path = nodePathOf(reach);
     if (local.some((row) => row.path === path)) continue;

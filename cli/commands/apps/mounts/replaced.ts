@@ -62,7 +62,8 @@ export async function planReplacedMounts(
   const stale = replicas.flatMap(staleMountsOf).filter(({ service, mount: { source, target } }) =>
     planned.some(({ mount, ...each }) =>
       each.service === service && mount.target === target &&
-      // Nodes other than the home node report the path inside the volume's storage.
+      // On a node other than the home node, a managed directory is not mounted at its host path. That node
+      // reports the path inside the volume's storage instead.
       (hostPathOf(mount, { volumes }) === source || source.endsWith(`/${mount.source}/data/${mount.subpath}`))
     )
   );

@@ -69,9 +69,9 @@ export function originOf({ volume, label }: SeededPath): VolumeOrigin {
 }
 
 /**
- * Creates and seeds the volumes. Each goes to the node that already has another volume of the same group, or
- * else to the planned node. Adds the digests of the files to the application's `sources.copies`. Throws
- * {@linkcode CommandError}.
+ * Creates volumes, and copies the project's files into them. Each volume is created on the node that already
+ * has a volume which is used together with it, or else on the planned node. Adds the digests of the files to
+ * the application's `sources.copies`. Throws {@linkcode CommandError}.
  */
 export async function seedPaths(
   paths: readonly SeededPath[],

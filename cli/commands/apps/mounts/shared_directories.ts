@@ -30,8 +30,8 @@ export function useSharedDirectories(
     const template = bind.service.template!;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
-    // Consider only this mount, because the service's other bind mounts stop pinning it once they become
-    // managed directories.
+    // Check whether the service is tied to a node by this mount alone. Its other bind mounts do not count,
+    // because they stop pinning the service once they become managed directories.
     const named = namedNode({ ...template, mounts: [bind.mount] });
     if (named === undefined) template.constraints.push(`node.name=${folder.node}`);
     return { ...bind, folder };
@@ -59,8 +59,8 @@ function isMeant(
   const named = namedNode(service.template!);
   if (named !== undefined) return named === directory.node;
   const used = known.homes.filter(({ paths }) => paths.includes(path)).map(({ node }) => node);
-  // A service whose mount was entirely inside the managed directory follows that directory to a new home
-  // node.
+  // If the service's mount was entirely inside the other application's managed directory, the service follows
+  // that directory when it moves to a new home node.
   const follows = path.length >= directory.path.length &&
     directory.mounts.some(({ mount }) => mount!.source === path);
   return used.length === 0 || used.includes(directory.node) || follows;

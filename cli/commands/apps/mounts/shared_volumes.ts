@@ -84,7 +84,8 @@ export function useSharedVolumes(sharer: Sharer & Pick<Deployment, "options">): 
       ));
     }
     const bind = { type: "bind", source: join(shared.path, subpath), target, readOnly };
-    // A migration from Docker validates all applications before the shared path exists.
+    // Allow the source to be missing in a migration from Docker, which validates all applications before it
+    // mounts the shared volume at this path.
     const createSource = sharer.options.fromDocker;
     mounts[mounts.indexOf(mount)] = create(MountSchema, { ...bind, createSource });
   }

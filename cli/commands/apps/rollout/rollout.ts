@@ -82,7 +82,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome, notes: notes.all }), null, 2)}\n`);
   }
   if (outcome !== undefined && outcome.problem !== "") {
-    await notes.summarize(); // so that the error comes last
+    await notes.summarize(); // Print the summary of the notes now, so that the error comes last.
     return await reportFailure(rollout, outcome, io);
   }
   if (outcome === undefined && !rollout.isDryRun) {
@@ -223,7 +223,7 @@ function planText({ changes }: Pick<Plan, "changes">, options: { hasColors: bool
 
 function changeLines({ service, action, fields: all }: ServiceChange, [first, second]: number[]): string[] {
   const head = `${printable(service).padEnd(first)}  ${printable(action).padEnd(second)}`;
-  // `own_ports` repeats the host ports of `ports`.
+  // Leave out the field `own_ports`, which only repeats the host ports that `ports` shows.
   const fields = all.filter(({ field }) =>
     field !== "own_ports" || !all.some((each) => each.field === "ports")
   );

@@ -12,8 +12,8 @@ import { checkAll } from "./prepare.ts";
 import { ALL_LABELS_HEADER } from "../../../../agent/spec/labels.ts";
 
 /**
- * Returns the call of `AppService.Deploy` for an attempt. The request is sent when {@linkcode follow} starts
- * to read the response.
+ * Returns the call of `AppService.Deploy` for a planned deployment. The request is sent when {@linkcode
+ * follow} starts to read the response.
  */
 export function deploy({ project, request, json, options, isDryRun, action, notes, api }: Attempt): Rollout {
   return {
@@ -41,8 +41,8 @@ export async function follow(rollout: Rollout, attempt: Attempt): Promise<number
 }
 
 /**
- * Replaces steps 4 to 6 for `--dry-run`: the agent checks the request, and reports what it would change.
- * Returns the exit code.
+ * Performs `up --dry-run` after planning: instead of deploying, has the agent check the request and report
+ * what it would change. Returns the exit code.
  */
 export async function dryRun(planned: Planned): Promise<number> {
   const attempt = attemptOf(planned);

@@ -115,10 +115,12 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
       io.err(formatLines([`warning: ${reasonOf(error)}; the rollback is retried in the background`]))
     );
     if (outcome === "serving") return await this.#keepChanges();
-    // If the agent has not responded, the migration may have succeeded, and the copied data may be in use.
+    // Keep the copied data if the agent has not responded. The migration from Docker may then have succeeded,
+    // so that the data is in use.
     if (outcome === undefined && journal.changes.takeOvers.length > 0) return;
     for (const each of this.attempts.toReversed()) {
-      // This command never locked the volumes, so the stored consents may belong to another command.
+      // Skip this application if the command never began to seed its volumes. Root's stored consent to mount
+      // the volumes may then belong to another command, and must not be withdrawn.
       if (each.request.application!.sources!.copyId === "") continue;
       await withdrawUnusedConsents(each).catch(warn(io));
       await cancelCopy(each.request.application!, each).catch(warn(io));

@@ -24,7 +24,7 @@ type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
 interface CopyHooks {
   /** Runs once the volumes are locked, before anything else is changed. */
   afterLocking(): Promise<void>;
-  /** Runs before the first pass of the copy, while the data is still in use. */
+  /** Runs before the data is first copied into the volumes, while it is still in use. */
   beforeCopying(interrupt: Interrupt): Promise<void>;
   /** Must stop whatever writes to the data outside the cluster. The downtime starts here. */
   beforeFinalPass(interrupt: Interrupt): Promise<void>;
@@ -42,8 +42,8 @@ export async function prepareImagesAndData(
   const checked = await checkAll(attempts);
   for (const each of attempts) await createPaths(each.mounts.missing, each);
   await seedVolumes(checked, { copyLocks, hooks });
-  // The paths and grants stay allowed from here on, because replicas that use them may keep running after a failed
-  // rollout.
+  // From here on, keep the allowlist entries and grants even if the deployment fails, because replicas that
+  // use them may keep running after a failed rollout.
   allowed.move();
   for (const each of attempts) await recordProjectDirectory(each);
   for (const each of attempts) await rememberUserHome(each);
