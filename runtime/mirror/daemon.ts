@@ -48,9 +48,10 @@ ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
  */
 const ERROR_EVENTS = "nbd_co_send_*_error";
 /**
- * Settings of glibc's allocator, with thresholds in bytes. QEMU allocates an aligned buffer per request, for
- * which glibc would get new pages from the kernel each time. glibc's caches of small chunks are disabled,
- * because they keep freed buffers from merging and thus from being reused.
+ * Settings that make glibc's allocator reuse the storage daemon's buffers, with thresholds in bytes. QEMU
+ * allocates an aligned buffer per request, for which glibc would otherwise get new pages from the kernel each
+ * time. glibc's caches of small chunks are disabled, because they keep freed buffers from merging and thus
+ * from being reused.
  */
 const KEEP_BUFFERS = {
   MALLOC_MMAP_THRESHOLD_: String(16 << 20),
@@ -60,9 +61,9 @@ const KEEP_BUFFERS = {
 /** Options of setpriv(1) that drop all privileges. */
 const NO_PRIVILEGES = ["--clear-groups", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all"];
 /**
- * Final options of an unprivileged daemon. They signal readiness through a monitor without input, which
- * writes its greeting to the file `ready`. A pid file would not work, because QEMU refuses one unless it can
- * enter all directories above it.
+ * Last command-line options of an unprivileged daemon, which make it signal that it has started. They create
+ * a QEMU monitor without input, which writes its greeting to the file `ready`. A pid file would not work,
+ * because QEMU refuses to write one unless it can enter all directories above it.
  */
 const GREET_WHEN_READY = ["--chardev", "file,id=ready,path=ready", "--monitor", "chardev=ready"];
 
@@ -90,12 +91,13 @@ interface StartOptions {
 }
 
 /**
- * A process of the data path that outlives the agent. All state is in the daemon's working directory, so any
- * later agent can find it.
+ * A QEMU storage daemon or helper process that serves a volume and outlives the agent. All state is in the
+ * daemon's working directory, so any later agent can find it.
  *
- * A daemon with `stopsOnError` never answers an NBD request with an error. QEMU has no option for that, but
- * it logs the error to a pipe first, and input on that pipe makes the kernel stop the process. If a later
- * QEMU renames the trace event, the workload gets an I/O error, but never a false acknowledgement.
+ * A daemon that is started with `stopsOnError` stops instead of answering an NBD request with an error. QEMU
+ * has no option for that. Instead, QEMU's trace event for the error is written to a pipe, and the kernel
+ * stops the process as soon as that pipe has input. If a later QEMU renames the trace event, the workload
+ * gets an I/O error, but never a false acknowledgement.
  */
 export class Daemon {
   readonly dir: string;
@@ -182,8 +184,8 @@ export class Daemon {
       fd = openSync(`${this.dir}/errors`, constants.O_RDWR | constants.O_NONBLOCK);
       const buffer = new Uint8Array(512);
       const line = buffer.subarray(0, readSync(fd, buffer));
-      // Write the line back into the pipe for the next call. Storing it in a file could fail, because the
-      // disk may be full.
+      // Write the daemon's error message back into the pipe that it was read from, so that the next call
+      // finds it again. Storing it in a file could fail, because the disk may be full.
       writeSync(fd, line);
       return /\((E[A-Z]+)\)/.exec(new TextDecoder().decode(line))?.[1] ?? "EIO";
     } catch (error) {
@@ -287,7 +289,8 @@ export class Daemon {
       ...user === undefined ? [] : ["setpriv", `--reuid=${user}`, `--regid=${user}`, ...NO_PRIVILEGES],
       ...command,
     ];
-    // Pass the pipe as the daemon's standard input, so that it stays open for as long as the daemon runs.
+    // Open the FIFO that receives the daemon's error events. It is passed as the daemon's standard input, so
+    // that it stays open for as long as the daemon runs.
     const errors = openSync(`${this.dir}/errors`, constants.O_RDONLY | constants.O_NONBLOCK);
     let child: ChildProcess | undefined;
     try {

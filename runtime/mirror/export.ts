@@ -26,10 +26,14 @@ import { SpaceGuard } from "./space_guard.ts";
 import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
 
 /**
- * A mirror's NBD export. Each back end of the primary gets a new daemon and key. This fences off delayed
- * writes of an earlier back end, and keeps a primary from reconnecting to a mirror that has lost unflushed
- * writes. The daemon is exposed to the network, so it runs as a separate user, and inherits its socket and
- * its image from the agent.
+ * The NBD server (export) through which a mirror receives the primary's writes.
+ *
+ * Each time the primary connects anew, it gets a new daemon and a new TLS key. This fences off delayed writes
+ * from an earlier connection, and keeps a primary from silently reconnecting to a mirror that has lost
+ * unflushed writes.
+ *
+ * The daemon is exposed to the network, so it runs as a separate user, and inherits its socket and its disk
+ * image from the agent.
  */
 export class MirrorExport implements Mirror {
   recent: RecentWrites | undefined;
@@ -39,10 +43,13 @@ export class MirrorExport implements Mirror {
   readonly #guard: SpaceGuard;
   readonly #bitmaps: ExportBitmaps;
   readonly #isHeld: () => boolean;
-  /** File with the stamp that the copy had when its export was last closed, or had failed. */
+  /**
+   * Path of a file that records the copy's version stamp from the time when its NBD export was last closed or
+   * had failed. It shows whether the primary has written a new stamp since.
+   */
   readonly #firstStamp: string;
   readonly #turn = new Mutex();
-  /** Whether the daemon is being replaced, so that its exit is not a failure. */
+  /** Whether the NBD export's daemon is being replaced, so that its exit is not a failure. */
   #isOpening = false;
 
   /** `isHeld` reports whether this node has the copy mounted, or is about to. */
@@ -66,8 +73,8 @@ export class MirrorExport implements Mirror {
         throw refusal("invalid", "the key or address is invalid");
       }
       if (this.#isHeld()) throw refusal("precondition", "it is mounted");
-      // Open the image before the daemon exits, so that the sync also reports a write error that only the
-      // daemon has seen.
+      // Open the disk image before the NBD daemon exits. fsync reports only errors that occur after the open,
+      // and the later fsync must also report a write error that only the daemon has seen.
       using file = await Deno.open(this.#image.path);
       if (isContinued) await this.#requireOpen();
       await this.#recordFirstStamp();
@@ -75,8 +82,8 @@ export class MirrorExport implements Mirror {
       try {
         const recent = await this.#end({ wantsRecent: !isContinued });
         const isOneTrip = await this.#image.setFastPath(wantsOneTrip);
-        // Sync the image here, because the new QEMU process ignores a flush until it has written something
-        // itself.
+        // Sync the disk image here, to make the previous daemon's writes durable. The new QEMU process would
+        // not do it, because it ignores a flush until it has written something itself.
         await file.sync();
         if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes, { hasTrailer });
         if (isReadOnly) this.recent = recent;
@@ -134,7 +141,7 @@ export class MirrorExport implements Mirror {
     });
   }
 
-  /** Stops the export without syncing the image. */
+  /** Stops the mirror's NBD export without syncing the disk image. */
   abort(): Promise<void> {
     return this.#turn.runExclusive(async () => {
       await this.#end({ wantsRecent: false });
@@ -159,8 +166,8 @@ export class MirrorExport implements Mirror {
   }
 
   /**
-   * Stops the export's daemon, and clears {@linkcode recent}. Returns the recent writes if `wantsRecent` is
-   * set and they are known.
+   * Stops the daemon of the mirror's NBD export, and clears {@linkcode recent}. If `wantsRecent` is set,
+   * returns the blocks that the primary wrote last, provided that they are known.
    */
   async #end({ wantsRecent }: { wantsRecent: boolean }): Promise<RecentWrites | undefined> {
     const recent = wantsRecent ? this.recent ?? await this.#bitmaps.finish(this.#image) : undefined;
@@ -179,13 +186,14 @@ export class MirrorExport implements Mirror {
     if (socket === undefined) {
       throw refusal("exhausted", `the ports ${MIRROR_PORTS.first} to ${MIRROR_PORTS.last} are in use`);
     }
-    // Derive the daemon's user id from the port. No container has this id, no other export has the port, and
-    // systemd leaves the range unused.
+    // Give the daemon a user id of its own, derived from its port. No other NBD export has the same port, and
+    // the id is above those of containers, in a range that systemd leaves unused.
     const user = LAST_HOST_ID + socket.port;
     const [socketFd, imageFd] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
     await using image = await open(this.#image.path);
     try {
-      // QEMU reopens the inherited descriptor by its path, so it needs permission on the file until it has started.
+      // Give the daemon's group access to the disk image until the daemon has started. QEMU reopens the
+      // inherited descriptor through /proc/self/fd, which checks the file's permissions.
       await Deno.chown(this.#image.path, null, user);
       await Deno.chmod(this.#image.path, 0o660);
       const options: DaemonOption[] = [

@@ -27,9 +27,9 @@ export interface ExportSocket extends Disposable {
 }
 
 /**
- * Creates the listening sockets of exports. A socket filter drops all packets except the primary's, so that
- * nobody else reaches QEMU's parser, or occupies the export's only connection. Unlike a firewall rule, the
- * filter lasts exactly as long as the socket.
+ * Creates the listening sockets of the NBD servers through which mirrors receive writes. A socket filter
+ * drops all packets except the primary's, so that nobody else reaches QEMU's parser, or occupies the server's
+ * only connection. Unlike a firewall rule, the filter lasts exactly as long as the socket.
  */
 export class ExportSockets {
   /** Listens on a random free port from `ports`. Returns undefined if none is free. Throws `failed`. */

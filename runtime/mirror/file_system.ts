@@ -46,24 +46,25 @@ const SECTOR_BYTES = 512;
  */
 export const FILES = "data";
 /**
- * Mount option that marks a file system as beyond repair. It distinguishes this case from a file system that
- * the kernel has made read-only.
+ * Mount option that serves as a marker: we set it when we mount a file system read-only because it is beyond
+ * repair. It distinguishes this case from a file system that the kernel has made read-only.
  */
 const DAMAGED = "errors=continue";
 /**
- * Mount options for each data mode. With ext4's default `dioread_nolock`, a rename can become durable before
- * the content of the file.
+ * ext4's mount options for each journaling mode of a volume. ext4's default `dioread_nolock` is avoided,
+ * because it lets a rename become durable before the content of the file.
  *
- * `journal_async_commit` would save the additional round trips of `data=journal`, but is not safe with
- * `metadata_csum`. If a crash leaves the last transaction with its commit block and without one of its other
- * blocks, the kernel refuses to mount the file system.
+ * `data=journal` adds network round trips to each commit. `journal_async_commit` would save them, but is not
+ * safe with `metadata_csum`: if a crash leaves the last transaction with its commit block and without one of
+ * its other blocks, the kernel refuses to mount the file system.
  */
 const DATA_OPTIONS: Record<DataMode, string[]> = { ordered: ["dioread_lock"], journaled: ["data=journal"] };
 /** Block size of the file system in bytes, and the maximum number of blocks that ext4 reserves for itself. */
 const [EXT4_BLOCK_BYTES, RESERVED_BLOCKS] = [4_096, 4_096];
 /**
- * Mount option to use while the file system grows. With `noinit_itable`, the kernel would zero all new inode
- * tables at once. The large number slows down the lazy zeroing.
+ * Mount option to use while the file system grows, so that its new inode tables are hardly written. With
+ * `noinit_itable`, the kernel would zero them all during the resize. With this option it zeroes them in the
+ * background instead, and the large number makes that extremely slow.
  */
 const LAZY_TABLES = "init_itable=100000";
 /**
@@ -74,8 +75,9 @@ const OFFLINE = ["EXT2FS_NO_MTAB_OK=1", "RESIZE2FS_FORCE_LAZY_ITABLE_INIT=1"];
 const CAP_SYS_RESOURCE = 24n;
 
 /**
- * The ext4 file system on the front end's FUSE file. The content is untrusted, because another node may have
- * written any byte of it. No method blocks the agent's main thread on the volume.
+ * The ext4 file system of a mirrored volume. It is mounted through a loop device from a FUSE file that a QEMU
+ * daemon provides. The content is untrusted, because another node may have written any byte of it. No method
+ * blocks the agent's main thread on the volume.
  */
 export class FileSystem {
   readonly #calls: SystemCalls;
@@ -144,7 +146,8 @@ export class FileSystem {
       });
     };
     let found = await untilAborted(readSuperblock(this.#device), signal);
-    // Mount and read the superblock again, because the journal can contain a newer version of it.
+    // If the superblock shows no errors, mount the file system and read the superblock again. Mounting
+    // replays the journal, which can contain a newer superblock that does show errors.
     if (!found.hasErrors) found = await mount();
     const isSmall = found.filledBytes < capacityBytes;
     if (
@@ -190,8 +193,8 @@ export class FileSystem {
   }
 
   /**
-   * Grows the mounted file system to `capacityBytes`. Returns false if the agent lacks CAP_SYS_RESOURCE, so
-   * that the growth must wait for the next mount.
+   * Grows the mounted file system to `capacityBytes`. Returns false if the agent lacks CAP_SYS_RESOURCE,
+   * which an online resize needs. The file system then grows at its next mount.
    */
   async grow(capacityBytes: number, signal: AbortSignal): Promise<boolean> {
     const loop = this.#loopDevice;
@@ -300,8 +303,8 @@ export class FileSystem {
   }
 
   /**
-   * Switches the loop device between the long and the short request queue. Only for mounts whose commits take
-   * a single round trip.
+   * Switches the loop device between a long request queue, for throughput, and a short one, for low commit
+   * latency. Only for mounts whose commits take a single network round trip.
    */
   async resizeQueue(isLong: boolean, signal: AbortSignal): Promise<void> {
     if (this.isMounted) await resizeQueue(this.#loopName()!, isLong, signal);
@@ -335,11 +338,12 @@ export class FileSystem {
     await killSandboxesOn(device);
     // Keep the loop device open, so that it stays attached to this file and no other volume can get it
     // meanwhile.
-    await using opened = await open(`/dev/${loop}`).catch(() => undefined); // the device is being deleted
+    await using opened = await open(`/dev/${loop}`).catch(() => undefined); // the open fails if the loop device is being deleted
     if (await this.#isReleased(loop, { waitMs: 0, signal })) return;
     if (opened === undefined) throw new Error("the file system is still in use");
-    // Mount the file system again to shut it down. This mount stays until the front end has exited, because
-    // the last unmount would still write to the device.
+    // Some program still uses the unmounted file system. Mount it again, because shutting it down requires an
+    // open directory on it. The new mount is left in place until the daemon behind the loop device has
+    // exited, because the last unmount would write to the device again.
     await Deno.mkdir(this.#root, { recursive: true });
     await run(["mount", "-t", "ext4", "-o", "nosuid,nodev,noinit_itable", "--", `/dev/${loop}`, this.#root], {
       signal,
@@ -351,8 +355,8 @@ export class FileSystem {
   }
 
   /**
-   * Removes all mounts, including the FUSE file of the device, and makes open files fail. The front end must
-   * have exited, so that nothing blocks.
+   * Removes all mounts, including the FUSE file behind the loop device, and makes open files fail. The QEMU
+   * daemon that serves that FUSE file must have exited, or these steps could block.
    */
   async remove(): Promise<void> {
     await this.#uncover();
@@ -396,7 +400,7 @@ export class FileSystem {
 
   /** Shuts the file system down, so that all further I/O fails; see `SystemCalls.shutDown`. */
   async #shutDown(options: { isFlushed: boolean }): Promise<boolean> {
-    await using root = await open(this.#root).catch(() => undefined); // the device has failed
+    await using root = await open(this.#root).catch(() => undefined); // the open fails if the underlying block device has failed
     // Verify that the volume is mounted here. Otherwise, this would shut down the host's own file system.
     const isOwn = root !== undefined &&
       readMountTable().some(({ id, path }) => path === this.#root && id === mountId(root.fd));
@@ -404,9 +408,9 @@ export class FileSystem {
   }
 
   /**
-   * Detaches the live mounts of managed directories on this file system, so that access to their paths fails.
-   * Local users can rename these paths, so a mount can be missed. The shutdown of the file system then
-   * disables it.
+   * Lazily unmounts this file system from all managed directories, so that access to their paths fails. A
+   * mount can be missed if a local user renames its path meanwhile. Access through such a mount fails later,
+   * when the file system is shut down.
    */
   async #uncover(signal?: AbortSignal): Promise<void> {
     const table = readMountTable();
@@ -431,8 +435,8 @@ export class FileSystem {
   }
 
   /**
-   * Turns off ext4's stream allocator. It places each large file after the previous one, which would fill the
-   * sparse images with deleted data.
+   * Turns off ext4's stream allocator. It places each large file after the previous one instead of reusing
+   * freed blocks, so the sparse disk images would fill up with the data of deleted files.
    */
   async #reuseFreedBlocks(): Promise<void> {
     const setting = `/sys/fs/ext4/${this.#loopName()}/mb_stream_req`;

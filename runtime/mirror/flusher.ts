@@ -3,15 +3,17 @@ import type { CopyContext } from "./context.ts";
 import { Daemon } from "./daemon.ts";
 
 /**
- * Default of {@linkcode CopyContext.flushMs}. A closed file is promised to be durable within five seconds, so
- * this leaves three seconds for two flushes.
+ * Default interval between the background flushes of a mounted volume, in milliseconds. A closed file is
+ * promised to be durable within five seconds. After this interval, three seconds remain for a flush that is
+ * already running and for the flush that covers the file.
  */
 const FLUSH_MS = 2_000;
 
 /**
- * The flusher's Bash script. The arguments are the directory with the volume's files, the front end's pid,
- * and the interval in seconds. Descriptor 3 becomes readable when a flush is due. Until then the script uses
- * only builtins, so an idle volume gets no request.
+ * Bash script of the process that flushes a mounted volume after files were closed. The arguments are the
+ * directory with the volume's files, the pid of the QEMU daemon that provides the block device, and the
+ * interval in seconds. Descriptor 3 delivers fanotify events, and becomes readable when a flush is due. Until
+ * then the script uses only builtins, so an idle volume gets no request.
  *
  * - The first flush is for files that were closed before the script started. A failed flush is retried.
  * - The events are discarded before the flush, so a file that is closed during a flush triggers the next one.
@@ -33,8 +35,8 @@ done`;
 
 /**
  * A process that flushes a mounted volume soon after a file was closed, renamed or deleted. A database that
- * only writes to its open files causes no flush. The process needs no agent, and exits with the front end.
- * See docs/explanations/mirrors.md.
+ * only writes to its open files causes no flush. The process needs no agent, and exits with the QEMU daemon
+ * that provides the volume's block device. See docs/explanations/mirrors.md.
  */
 export class Flusher {
   readonly #daemon: Daemon;
@@ -70,8 +72,8 @@ export class Flusher {
   }
 
   /**
-   * Kills the flusher. Does not wait for a flush in progress, which ends when its writes complete or the
-   * front end exits.
+   * Kills the flusher process. Does not wait for a flush in progress, which ends when its writes complete or
+   * the volume's block device goes away.
    */
   remove(): Promise<void> {
     return this.#daemon.remove();

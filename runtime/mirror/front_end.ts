@@ -24,18 +24,21 @@ const [NODE, FILTER, OVERLAY] = [VOLUME_NODE, "filter", "overlay"];
 /** The errno that tells FUSE that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
 const ENOSYS = 38;
 /**
- * Requests that the front end rejects if commits take two round trips. The loop device zeroes blocks by
- * punching holes, which QEMU 7.2 would acknowledge and then drop. After a rejection, the kernel writes zeros
- * instead.
+ * Kinds of requests that the QEMU daemon behind a volume's loop device rejects in the slower replication
+ * mode, in which a commit takes two network round trips. The loop device zeroes blocks by punching holes,
+ * which QEMU 7.2 would acknowledge and then drop. After a rejection, the kernel writes zeros instead.
  */
 const SLOW_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
 /**
- * Requests that the front end rejects if commits take one round trip. After one rejected flush, the kernel
- * acknowledges all further flushes by itself. Holes arrive as `write-zeroes`, and only {@linkcode
- * FrontEnd.refuseDiscards} requests a hole in the first sector.
+ * Kinds of requests that the QEMU daemon behind a volume's loop device rejects in the faster replication
+ * mode, in which a commit takes one network round trip.
  *
- * Setting `write through` on the loop device would also stop the flushes. But that setting outlives the
- * mount, and the device's next user would lose its flushes.
+ * Flushes are rejected because every write is already durable in this mode. After one rejected flush, the
+ * kernel acknowledges all further flushes by itself. Setting `write through` on the loop device would also
+ * stop the flushes, but that setting outlives the mount, and the device's next user would lose its flushes.
+ *
+ * A request to punch a hole arrives as `write-zeroes`, and is rejected only for the first sector. {@linkcode
+ * FrontEnd.refuseDiscards} sends such a request to make the kernel stop discarding.
  */
 const FAST_PATH_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, {
   iotype: "write-zeroes",
@@ -51,7 +54,8 @@ const TIMEOUT_MS = 60_000;
 /** Interval between the probes of {@linkcode FrontEnd.supervise}, in milliseconds. */
 const PROBE_MS = 10_000;
 /**
- * Default of {@linkcode CopyContext.frontHangMs}. It is long because a false alarm restarts the workloads.
+ * Default time after which an unresponsive front end (the QEMU daemon behind a volume's loop device) is
+ * killed, in milliseconds. It is long because a false alarm restarts the workloads.
  */
 const HANG_MS = 60_000;
 
@@ -59,16 +63,19 @@ const HANG_MS = 60_000;
 export type ReadBitmap = () => Promise<BlockRange[]>;
 
 /**
- * The daemon that exposes the volume as a FUSE file, and resends unanswered requests when the back end is
- * replaced. The daemon lives as long as the mount, so it also keeps the dirty bitmaps. A block becomes dirty
- * when its write completes. While a request is blocked, the daemon accepts no connection or command.
+ * The QEMU daemon that exposes a volume as a FUSE file for a loop device. It forwards requests to the back
+ * end, a second daemon that replicates them, and resends unanswered requests when the back end is replaced.
+ *
+ * The front end lives as long as the mount, so it also keeps the dirty bitmaps of blocks that mirrors may
+ * lack. A block becomes dirty when its write completes. While a request is blocked, the daemon accepts no
+ * connection or command.
  */
 export class FrontEnd {
   readonly daemon: Daemon;
   /**
    * Path of the FUSE file that backs the loop device. Nothing else may write to this file or change its
-   * attributes: QEMU 7.2 has one buffer per file, and such requests are long enough to overwrite the data of
-   * a pending write. Use {@linkcode side} instead.
+   * attributes; use {@linkcode side} instead. QEMU 7.2 has only one request buffer per FUSE file, so such a
+   * request could overwrite the data of a pending write.
    */
   readonly device: string;
   readonly #context: CopyContext;
@@ -83,9 +90,10 @@ export class FrontEnd {
   }
 
   /**
-   * Starts the daemon. A back end must already be running. Commits take one round trip, unless a reason
-   * against that is given. `isParallel` says whether QEMU may get several writes at a time. Returns whether
-   * the loop device may use direct I/O.
+   * Starts the front-end daemon. The back end, which replicates the writes, must already be running. If
+   * `obstacle` is absent, the daemon is set up so that a commit takes one network round trip; otherwise two.
+   * `isParallel` says whether QEMU may get several writes at a time. Returns whether the loop device may use
+   * direct I/O.
    */
   async start(
     { obstacle, isParallel }: { obstacle?: Blocker; isParallel: boolean },
@@ -110,8 +118,9 @@ export class FrontEnd {
         driver: "blkdebug",
         "node-name": FILTER,
         discard: "unmap",
-        // Without `no-flush`, the filter passes each flush on twice. But `no-flush` would also drop FUA, on
-        // which single-round-trip commits rely.
+        // Without `no-flush`, this filter would pass each flush on twice. The option cannot be used if
+        // commits take a single round trip, because it also drops the FUA (force unit access) flag, which
+        // makes each write durable in that mode.
         cache: { "no-flush": !isFastPath },
         image: SLOTS[0].name,
         "inject-error": refusals.map((rule) => ({ ...rule, event: "none", errno: ENOSYS })),
@@ -130,7 +139,10 @@ export class FrontEnd {
     return isSafe;
   }
 
-  /** Kills the daemon, and removes its second FUSE file. */
+  /**
+   * Kills the front-end daemon, and removes the extra FUSE file ({@linkcode side}) that it provides for I/O
+   * that bypasses the loop device.
+   */
   async remove(): Promise<void> {
     await this.daemon.remove();
     await removeFuseFile(sideFile(this.#context.dir));
@@ -142,15 +154,19 @@ export class FrontEnd {
     return text === undefined ? undefined : JSON.parse(text);
   }
 
-  /** Returns whether the daemon was started for commits that take one round trip. */
+  /**
+   * Returns whether the daemon was started in the faster replication mode, in which a commit takes one
+   * network round trip to the mirrors instead of two.
+   */
   async isOneTrip(): Promise<boolean> {
     const mode = await this.mode();
     return mode !== undefined && mode.obstacle === undefined;
   }
 
   /**
-   * Path of the second FUSE file, which is for all I/O that does not come from the loop device. Writes to
-   * this file must be buffered, so that they are serialized.
+   * Path of a second FUSE file with the volume's blocks. It is used for all I/O that does not come from the
+   * loop device, such as heartbeats. Writes to this file must go through the page cache, so that the kernel
+   * serializes them.
    */
   get side(): string {
     return sideFile(this.#context.dir);
@@ -174,8 +190,9 @@ export class FrontEnd {
     const { dir, log } = this.#context;
     let pauseMs = PROBE_MS;
     try {
-      // Count an answered heartbeat as a successful probe, because it passes through the daemon. This saves
-      // starting a process. An agent's first probe is never skipped.
+      // If a heartbeat write was answered recently, skip the probe. Heartbeats pass through the daemon, so
+      // they prove that it works, and a probe would have to start a process. The first probe after an agent's
+      // start is never skipped.
       const ageMs = isFirst ? Infinity : await heartbeatAgeMs(dir);
       if (ageMs < PROBE_MS) {
         pauseMs -= ageMs;
@@ -193,7 +210,9 @@ export class FrontEnd {
     }
   }
 
-  /** Resolves when all writes that have started are on the disks of all copies that the back end serves. */
+  /**
+   * Resolves when all writes that have started are on the local disk and on the disks of all in-sync mirrors.
+   */
   async flush(signal: AbortSignal): Promise<void> {
     // Drain first, because a flush does not wait for direct writes in flight.
     await this.drain(signal);
@@ -201,8 +220,8 @@ export class FrontEnd {
   }
 
   /**
-   * Resolves when the back end has answered all writes that have started. This sends an empty transaction,
-   * because QEMU drains all requests before any transaction.
+   * Resolves when all of the volume's writes that have started are answered. This sends QEMU an empty
+   * transaction, because QEMU drains all requests before any transaction.
    */
   async drain(signal: AbortSignal): Promise<void> {
     await this.session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
@@ -221,8 +240,8 @@ export class FrontEnd {
   }
 
   /**
-   * Throws `unavailable` unless the device has this size. While the volume grows, the device is smaller than
-   * the image.
+   * Throws `unavailable` unless the volume's block device has this size. While the volume is being grown, the
+   * device is still smaller than the disk image.
    */
   async requireSize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     const request = {
@@ -244,9 +263,13 @@ export class FrontEnd {
     return this.session(async (monitor) => (await describeNode(monitor, NODE)).image["virtual-size"], signal);
   }
 
-  /** Resizes the front end to match a new, larger back end. */
+  /**
+   * Resizes the volume's block device after the disk images were enlarged and a new replicating daemon (back
+   * end) has started with the larger size.
+   */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
-    // Read a sector first, because the daemon reconnects to the new back end only when it has a request.
+    // Read a sector first. The daemon reconnects to the new back end (the daemon that replicates the volume),
+    // and learns its size, only when it has a request to forward.
     await run(["dd", `if=${this.side}`, "of=/dev/null", "count=1"], { signal });
     await this.session(
       (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
@@ -314,14 +337,18 @@ export class FrontEnd {
     return this.withBitmaps([name], ([read]) => read(), signal);
   }
 
-  /** Returns the name of the bitmap with all blocks in which a peer may differ from this copy; undefined if there is none. */
+  /**
+   * Returns the name of the dirty bitmap with all blocks in which a mirror may differ from this copy. Returns
+   * undefined if there is no such bitmap.
+   */
   bitmapOf(peerId: string): Promise<string | undefined> {
     return readIfExists(this.#bitmapRecord(peerId));
   }
 
   /**
-   * Starts a new dirty bitmap for a peer. The new bitmap replaces the previous one if `settle` reports that
-   * the peer's disk has all earlier writes.
+   * Starts a new dirty bitmap of the blocks that a mirror may lack, and then calls `settle`. If `settle`
+   * returns true, the mirror's disk has all earlier writes, and the new bitmap replaces the previous one.
+   * Otherwise the previous bitmap stays in force.
    */
   async advanceBitmap(
     peerId: string,
@@ -341,8 +368,8 @@ export class FrontEnd {
   }
 
   /**
-   * Returns whether the daemon responds to statfs(2) in time. The kernel never caches that call, and the
-   * daemon answers it even while a request waits for the back end.
+   * Returns whether the daemon responds to statfs(2) on its FUSE file in time. The kernel never caches that
+   * call, and the daemon answers it even while a write is waiting for a mirror.
    */
   async #answers(signal: AbortSignal): Promise<boolean> {
     const timeoutMs = this.#context.frontHangMs ?? HANG_MS;

@@ -4,14 +4,16 @@ import { HEARTBEAT_MS } from "./contract.ts";
 import { bootId, Daemon } from "./daemon.ts";
 
 /**
- * The heartbeat's Bash script. The arguments are the front end's FUSE file, the path of the heartbeat record,
- * and the interval in seconds. The script uses only builtins, so it starts no process.
+ * Bash script that sends a volume's heartbeats. The arguments are a FUSE file with the volume's blocks, the
+ * path of the file that records the latest answered heartbeat, and the interval in seconds. The script uses
+ * only builtins, so it starts no process.
  *
  * - Each heartbeat writes a zero to the first byte, which ext4 leaves empty for a boot loader. The write
- *   returns when all served copies have answered, and is durable once the file is closed.
- * - The script does not advance the stamp. That would need a lock, which a stalled agent could be holding.
- * - Descriptor 3 ties the script to this front end. After an unmount the path is an empty file, which would
- *   accept any write.
+ *   returns when all in-sync copies have answered, and is durable once the file is closed.
+ * - The script does not advance the copies' version stamp. That would need a lock, which a stalled agent
+ *   could be holding.
+ * - Descriptor 3 keeps the FUSE file open, which ties the script to this mount. After an unmount the path is
+ *   an empty file, which would accept any write.
  * - The record is overwritten in place, which needs no free space.
  * - Nothing writes to the pipe `errors`, so reading it with a timeout is a sleep.
  */
@@ -25,9 +27,9 @@ while read -r now _ </proc/uptime && printf '\\0' 1<>/proc/self/fd/3; do
 done`;
 
 /**
- * A process that periodically writes to all served copies of a mounted volume, and records when it sent the
- * latest write that they all answered. The process needs no agent, and exits with the front end. See
- * docs/explanations/mirrors.md.
+ * A process that periodically writes to all in-sync copies of a mounted volume, and records when it sent the
+ * latest write that they all answered. The process needs no agent, and exits with the QEMU daemon that
+ * provides the volume's block device. See docs/explanations/mirrors.md.
  */
 export class Heartbeat {
   readonly #daemon: Daemon;
@@ -50,7 +52,10 @@ export class Heartbeat {
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-heartbeat", ...args]);
   }
 
-  /** Kills the heartbeat process. Kill the front end first, because a blocked write cannot be interrupted. */
+  /**
+   * Kills the heartbeat process. Call this after killing the QEMU daemon that provides the volume's block
+   * device, because a heartbeat that is blocked in a write to that daemon cannot be killed.
+   */
   remove(): Promise<void> {
     return this.#daemon.remove();
   }

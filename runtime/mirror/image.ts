@@ -30,8 +30,9 @@ export const INODE_BYTES = 256;
 const FORMAT = `-q -F -t ext4 -b 4096 -I ${INODE_BYTES} -i ${BYTES_PER_INODE} -m 0 -O ${EXT4_FEATURES} ` +
   "-E lazy_itable_init=1,lazy_journal_init=1";
 /**
- * Additional mke2fs arguments for images of at least {@linkcode LARGE_BYTES}. By default, the journal would
- * take up to 1 GiB, and every 2 GiB would have a metadata block that must be copied.
+ * Additional mke2fs arguments for images of at least {@linkcode LARGE_BYTES}, which keep a new sparse image
+ * small. By default, the journal would take up to 1 GiB, and there would be a metadata block every 2 GiB,
+ * which each new mirror would have to receive.
  */
 const LARGE_FORMAT = "-J size=64 -G 256";
 const LARGE_BYTES = 16 * 2 ** 30;
@@ -46,8 +47,8 @@ const SLICE_MS = 2;
 /** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
 const BLOCK_COUNT_OFFSET = 1_028;
 /**
- * Magic number by which statfs(2) identifies FUSE. A FUSE daemon can accept `chattr +S` while the kernel
- * keeps caching writes.
+ * Magic number by which statfs(2) identifies FUSE. Disk images on FUSE cannot be made synchronous: the FUSE
+ * daemon may accept `chattr +S` while the kernel keeps caching writes.
  */
 const FUSE_SUPER_MAGIC = 0x6573_5546;
 
@@ -68,9 +69,9 @@ export class Hashing {
 }
 
 /**
- * The sparse image file of a volume copy. The agent and the daemons see each other's writes through the page
- * cache. The daemons must not use O_DIRECT, because the agent's small writes could then write stale pages
- * back.
+ * The sparse image file of a volume copy. The agent and the QEMU daemons both write to it, and see each
+ * other's writes through the page cache. The daemons must not use O_DIRECT: the cache would then hold stale
+ * pages, and a small write by the agent would write the rest of such a page back.
  */
 export class Image {
   /** Whether daemons that start from now on store written zeros as holes. */
@@ -83,8 +84,8 @@ export class Image {
   }
 
   /**
-   * QEMU's `blockdev` options for the file, as the node `disk`. Locking is off, because a new back end starts
-   * before the previous one exits.
+   * QEMU's `blockdev` options for the image file, as the node `disk`. File locking is off, because the daemon
+   * that writes to the image is replaced by starting the new one before the old one exits.
    */
   get blockdev(): object {
     const file = {
@@ -98,9 +99,9 @@ export class Image {
   }
 
   /**
-   * Makes writes to the file synchronous, so that commits can take one round trip, or reverts that. Returns
-   * true if each write is now durable when it returns, and holes can be punched. No daemon may be using the
-   * file.
+   * Makes writes to the image file synchronous, or reverts that. With synchronous writes, a commit needs no
+   * separate flush, and takes one network round trip instead of two. Returns true if each write is now
+   * durable when it returns, and holes can be punched. No daemon may be using the file.
    */
   async setFastPath(isWanted: boolean): Promise<boolean> {
     await using file = await open(this.path, "r+");
@@ -134,7 +135,10 @@ export class Image {
     return (await Deno.stat(this.path)).size;
   }
 
-  /** Returns the size, and whether that includes a trailer. */
+  /**
+   * Returns the size of the image file, and whether it ends with a trailer: the area after the file system
+   * that holds the data's version stamp.
+   */
   async layout(): Promise<{ sizeBytes: number; hasTrailer: boolean }> {
     const { sizeBytes, stamp } = await this.#readEnd();
     return { sizeBytes, hasTrailer: stamp !== undefined };
@@ -147,20 +151,26 @@ export class Image {
   }
 
   /**
-   * Returns the number of blocks that are compared and copied. This excludes the block with the stamp, which
-   * is written last.
+   * Returns the number of blocks that a resync compares and copies. This excludes the image's last block,
+   * which holds the data's version stamp and is written separately at the end.
    */
   async dataBlocks(): Promise<number> {
     const { sizeBytes, hasTrailer } = await this.layout();
     return sizeBytes / BLOCK_BYTES - Number(hasTrailer);
   }
 
-  /** Returns the stamp; undefined if the image has no trailer. */
+  /**
+   * Returns the stamp that records the version of the image's data. Returns undefined if the image has no
+   * trailer after its file system to hold a stamp.
+   */
   async stamp(): Promise<Stamp | undefined> {
     return (await this.#readEnd()).stamp;
   }
 
-  /** Appends a trailer to an unmounted image that has none, unless a damaged superblock claims more space than the image has. */
+  /**
+   * Appends a trailer, the area for the data's version stamp, to an unmounted image that has none. Does
+   * nothing if a damaged superblock claims more space than the image has.
+   */
   async addTrailer(mount: MountIdentity): Promise<void> {
     const { sizeBytes, hasTrailer } = await this.layout();
     await using file = await open(this.path);
@@ -170,8 +180,8 @@ export class Image {
   }
 
   /**
-   * Durably writes a stamp so that the image ends with it at `sizeBytes`. The write itself enlarges the file,
-   * so no crash can leave the image without a stamp.
+   * Durably writes the data's version stamp into the last sector of an image of `sizeBytes`. If the image is
+   * smaller, the write itself enlarges it, so no crash can leave the image without a stamp at its end.
    */
   async setStamp(stamp: Stamp, sizeBytes: number): Promise<void> {
     checkSize(sizeBytes);
@@ -188,8 +198,8 @@ export class Image {
   }
 
   /**
-   * Sets the size of the image, and syncs the file. With `hasTrailer`, an existing stamp moves to the new
-   * end. Throws `invalid`.
+   * Sets the size of the image, and syncs the file. With `hasTrailer`, the data's version stamp, which is in
+   * the last sector, is moved to the new end. Throws `invalid`.
    */
   async resize(sizeBytes: number, { hasTrailer = false } = {}): Promise<void> {
     checkSize(sizeBytes);
@@ -214,8 +224,8 @@ export class Image {
     const blocks: number[] = [];
     let yieldAtMs = performance.now() + SLICE_MS;
     for (const range of ranges) {
-      // SEEK_HOLE would need fewer calls, but its duration is unbounded: it locks the file until it has
-      // passed all extents before the next hole.
+      // Test each block separately. SEEK_HOLE would need fewer calls, but its duration is unbounded: it locks
+      // the file until it has passed all extents before the next hole.
       for (let block = range.first; block < endOf(range); block++) {
         block = this.#nextData(file, block);
         if (block < endOf(range) && blocks.push(block) === MAX_LISTED_BLOCKS) return blocks;
@@ -272,7 +282,8 @@ export class Image {
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
     await using file = await open(this.path);
     const { size: sizeBytes } = await file.stat();
-    // In an image without a trailer the file system reaches the end. The last sector is then workload data, even if it looks like a stamp.
+    // If the file system reaches into the last part of the image, the image has no trailer for a version
+    // stamp. The last sector is then workload data, even if it looks like a stamp.
     if (await superblockSize(file) > sizeBytes - TRAILER_BYTES) return { sizeBytes };
     const sector = Buffer.alloc(STAMP_BYTES);
     await file.read(sector, 0, STAMP_BYTES, sizeBytes - STAMP_BYTES);

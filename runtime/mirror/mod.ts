@@ -30,7 +30,10 @@ import { missingForCopies } from "./requirements.ts";
 import { checkInterfaces } from "./resync/unstable_interfaces.ts";
 import { SystemCalls } from "./system_calls.ts";
 
-/** Default of {@linkcode CopyContext.stepMs}. */
+/**
+ * Default timeout for those calls to a mirror's node during which the workload's writes are blocked, in
+ * milliseconds.
+ */
 export const STEP_MS = 4_000;
 
 export type BlockStoreOptions =

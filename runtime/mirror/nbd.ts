@@ -16,8 +16,8 @@ const [FIXED_NEWSTYLE_NO_ZEROES, REPLY_ACK, REQUEST_MAGIC, SIMPLE_REPLY_MAGIC] =
 ];
 const SECTOR_BYTES = 512;
 /**
- * Length of the range in one block status request, in bytes. The range has fewer blocks than the maximum
- * number of extents in QEMU's reply.
+ * Length of the range in one NBD block status request, in bytes. Even if each block in the range is a
+ * separate extent, the extents fit into one reply of QEMU.
  */
 const STATUS_BYTES = 2 ** 32 - BLOCK_BYTES;
 const RECEIVE_BYTES = 16 << 10;

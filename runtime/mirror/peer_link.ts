@@ -7,18 +7,18 @@ import { type ExportRequest, type Peer, PeerError, type RecentWrites } from "./c
 /** Timeout of a call to a peer that does not block the workload's writes, in milliseconds. */
 export const CALL_TIMEOUT_MS = 60_000;
 
-/** A peer's open export. */
+/** The address and key of the NBD export that a mirror has opened for the primary's writes. */
 export interface PeerLink {
   peer: Peer;
   key: string;
   host: string;
   port: number;
   /**
-   * Whether the export makes each write durable before acknowledging it, so that a commit takes one round
-   * trip.
+   * Whether the mirror's NBD export makes each write durable before acknowledging it. A commit then needs no
+   * separate flush, and takes one network round trip.
    */
   isOneTrip: boolean;
-  /** The blocks that the peer's previous export wrote most recently; see `OpenExport.recent`. */
+  /** The blocks that the mirror received last before this NBD export was opened; see `OpenExport.recent`. */
   recent?: RecentWrites;
 }
 
@@ -47,7 +47,7 @@ export async function callPeer<T>(
   }
 }
 
-/** Asks a peer to replace its export with one that uses a new key. */
+/** Asks a mirror to replace its NBD export with one that uses a new TLS key. */
 export function openLink(
   peer: Peer,
   request: Omit<ExportRequest, "key">,

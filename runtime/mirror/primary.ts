@@ -43,16 +43,23 @@ import { Stamper } from "./stamper.ts";
 import { readSuperblock } from "./superblock.ts";
 import { switchBackEnd } from "./switch.ts";
 
-/** Default of {@linkcode CopyContext.checkpointMs}. */
+/**
+ * Default interval between the checkpoints of a mounted volume, in milliseconds; see {@linkcode
+ * CopyContext.checkpointMs}.
+ */
 const CHECKPOINT_MS = 30_000;
-/** Default of {@linkcode CopyContext.idleMs}. This is much longer than it takes to drop a failed mirror. */
+/**
+ * Default time without a completed request after which the flush of a volume fails, in milliseconds. This is
+ * much longer than it takes to drop a failed mirror, so a failed mirror does not make a flush fail.
+ */
 const IDLE_MS = 30_000;
 /** How often a missing heartbeat or flusher process is restarted, in milliseconds. */
 const REVIVE_MS = 5_000;
 
 /**
- * The layers that serve a volume on its primary: file system, front end and back end. This class serializes
- * their changes. The state of the layers is in the kernel and in files.
+ * The layers that serve a volume on its primary: the ext4 file system, the front end (a QEMU daemon that
+ * provides the block device), and the back end (a QEMU daemon that replicates the writes). This class
+ * serializes their changes. The state of the layers is in the kernel and in files.
  */
 export class PrimaryStack implements Primary, Disposable {
   readonly #context: CopyContext;
@@ -78,8 +85,9 @@ export class PrimaryStack implements Primary, Disposable {
   /** When the last checkpoint finished, by `performance.now()`. Infinity while a checkpoint is running. */
   #checkpointAtMs = performance.now();
   /**
-   * The counts of changes and I/O requests before the last successful checkpoint. If they are still the same,
-   * the volume has been idle.
+   * The volume's counts of configuration changes and I/O requests, taken before the last successful
+   * checkpoint (the periodic write of a version stamp to all copies). If they are still the same, the volume
+   * has been idle since.
    */
   #checkpointed: string | undefined;
   /** Cached values that only a mount or a growth of the volume can change. */
@@ -88,8 +96,8 @@ export class PrimaryStack implements Primary, Disposable {
   /** When to check next that the heartbeat and flusher processes are running. Infinity during that check. */
   #reviveAtMs = 0;
   /**
-   * The write rate, and whether this mount's loop device has the long queue. `isLong` is unknown until this
-   * agent has set the queue.
+   * The volume's write rate, and whether its loop device currently has the long request queue, which is used
+   * at high rates. `isLong` is undefined until this agent has set the queue's length.
    */
   #queue: { rate: WriteRate; isLong?: boolean } = { rate: new WriteRate() };
 
@@ -304,8 +312,8 @@ export class PrimaryStack implements Primary, Disposable {
     using watch = this.#backs.watch();
     using scope = new AbortScope([signal, watch.signal]);
     await this.#front.resize(await this.#image.sizeBytes(), scope.signal);
-    // Advancing the stamp waits for any pending stamp write to the old trailer, whose space the file system
-    // is about to use.
+    // Write a new version stamp at the end of the enlarged images. This also waits for any pending write of a
+    // stamp at their old end, which must not land after the file system has grown into that space.
     await this.#stamper.advance(scope.signal);
     return await this.#fileSystem.grow(sizeBytes, scope.signal).finally(() =>
       this.#fileSystemState.invalidate()
@@ -332,8 +340,8 @@ export class PrimaryStack implements Primary, Disposable {
 
   copyFiles(...[direction, dir, options]: Parameters<Primary["copyFiles"]>): FileCopy {
     let copy: LiveCopy | undefined;
-    // Abort a copy out of the volume when the volume is unmounted, because the copy would miss changes made
-    // through a new mount.
+    // If files are being copied out of the volume, abort that when the volume is unmounted. Continuing later
+    // would miss changes made through a new mount.
     const source = direction === "out" ? this.#calls.signal : undefined;
     const pass = (name: "prepare" | "finish") => async (signal: AbortSignal) => {
       this.#requireMount("copy the files of");
@@ -361,7 +369,8 @@ export class PrimaryStack implements Primary, Disposable {
   async unmount(): Promise<boolean> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
     await this.#resyncs.fail("the volume is being unmounted");
-    // Abort the flush if a peer stalls. No peer can be dropped during an unmount, so waiting would not help.
+    // Abort the flush if a mirror stalls. No mirror can be dropped during an unmount, so waiting would not
+    // help.
     using watch = this.#backs.watch();
     await this.flush(watch.signal).catch((cause) => {
       if (!watch.signal.aborted) throw cause;
@@ -413,8 +422,8 @@ export class PrimaryStack implements Primary, Disposable {
   }
 
   /**
-   * Chooses the data path, and starts the exports, the back end and the front end. Returns the loop device
-   * mode that is safe with this setup.
+   * Chooses how writes are replicated, and starts the daemons for it: the mirrors' NBD exports, and this
+   * node's back end and front end. Returns the loop device mode that is safe with this setup.
    */
   async #startDaemons(peers: readonly Peer[], signal: AbortSignal): Promise<LoopMode> {
     const request = { ...await this.#image.layout(), isContinued: false };
@@ -429,8 +438,8 @@ export class PrimaryStack implements Primary, Disposable {
     const isParallel = unsafe === undefined;
     const first = await prepare(isParallel);
     const obstacle = unsafe ?? first.obstacle;
-    // If a peer forces commits with two round trips, reopen all images without synchronous writes, which
-    // would only slow these commits down.
+    // If one mirror does not support synchronous writes, every commit needs a separate flush anyway. In that
+    // case, reopen all copies without synchronous writes, which would only slow the commits down.
     const { links } = obstacle?.peerId === undefined ? first : await prepare(false);
     await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
     await this.#backs.replace(links, limits);
@@ -438,7 +447,10 @@ export class PrimaryStack implements Primary, Disposable {
     return isParallel ? "parallel" : allowsDirectIo ? "serial" : "buffered";
   }
 
-  /** Writes the next stamp to a peer that has just joined, which clears its mark as incomplete. */
+  /**
+   * Writes the next version stamp to a mirror that has just finished its resync and now receives all writes.
+   * This replaces the stamp that marked the mirror's data as incomplete.
+   */
   async #completeJoin({ peer, isOneTrip }: PeerLink, calls: AbortSignal): Promise<void> {
     using watch = this.#backs.watch();
     using scope = new AbortScope([calls, watch.signal]);
@@ -482,18 +494,20 @@ export class PrimaryStack implements Primary, Disposable {
     if (isHealthy) void this.#resyncs.sweep(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     if (state.kind !== "serving" || isHealthy) return state;
-    // On a saturated disk, a probe is queued behind the data. If writes still complete, all peers have
-    // answered them, so the volume is only slow.
+    // On a saturated disk, the health probe times out because it is queued behind the data. If enough writes
+    // have completed meanwhile, all mirrors have answered them, so the volume is only slow.
     const isOnlySlow = this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
     if (!isOnlySlow && !isResyncing && !this.#resyncs.isActive) return state;
-    // Blame no in-sync mirror while a resyncing mirror may be the cause. Cancel the resync instead.
+    // The writes hang while a resync is running, so the mirror that is being resynced may be the cause.
+    // Cancel the resync instead of reporting an in-sync mirror as stalled.
     if (!isOnlySlow) await this.#resyncs.fail("the writes of the volume have stalled");
     return { kind: "serving", peers: state.peers, stalled: [] };
   }
 
   /**
-   * Lengthens the loop device's queue while the copies keep up with the writes, and shortens it otherwise.
-   * Applies only if commits take one round trip; see docs/explanations/mirrors.md. Never throws.
+   * Lengthens the loop device's request queue while the copies keep up with the writes, and shortens it
+   * otherwise, so that commits do not wait behind bulk writes. Applies only if commits take one network round
+   * trip; see docs/explanations/mirrors.md. Never throws.
    */
   async #fitQueue(): Promise<void> {
     const { signal } = this.#calls;
@@ -540,8 +554,9 @@ export class PrimaryStack implements Primary, Disposable {
   }
 
   /**
-   * Makes a checkpoint by writing the next stamp. Starts the peers' new dirty bitmaps before the flush, so
-   * that they are valid even if a peer loses power. Never throws.
+   * Makes a checkpoint: flushes the volume and writes the next version stamp to all copies. Each mirror also
+   * gets a new dirty bitmap of the blocks that it may lack. The bitmaps start before the flush, so they cover
+   * every write that a mirror could lose in a power failure. Never throws.
    */
   async #checkpoint({ name, peers }: BackEnd): Promise<void> {
     this.#checkpointAtMs = Infinity;
@@ -567,7 +582,10 @@ export class PrimaryStack implements Primary, Disposable {
     this.#checkpointAtMs = performance.now();
   }
 
-  /** Frees the space of deleted files in the images, if all served copies support that. Never throws. */
+  /**
+   * Frees the space of deleted files in the disk images, if this copy and all in-sync mirrors support that.
+   * Never throws.
+   */
   async #trim({ slowPeers }: BackEnd): Promise<void> {
     const { signal } = this.#calls;
     // Do not trim while a snapshot exists, because the snapshot would have to save all discarded blocks.
@@ -591,8 +609,8 @@ export class PrimaryStack implements Primary, Disposable {
   }
 
   /**
-   * Waits until the front end has no snapshots. Throws as soon as writes are blocked, because the front end
-   * then does not respond.
+   * Waits until the volume has no snapshots. Throws as soon as the volume's writes are blocked, because the
+   * daemon that holds the snapshots then does not respond.
    */
   async #removeSnapshots(signal: AbortSignal): Promise<void> {
     using watch = this.#backs.watch();
@@ -602,8 +620,8 @@ export class PrimaryStack implements Primary, Disposable {
   }
 
   /**
-   * Removes the mount and all daemons. Kills the front end first, which fails all blocked requests that the
-   * unmount would otherwise wait for.
+   * Removes the mount and all daemons. First kills the daemon behind the loop device, which fails all blocked
+   * requests that the unmount would otherwise wait for.
    */
   async #remove(): Promise<void> {
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.unmount);
@@ -621,7 +639,10 @@ export class PrimaryStack implements Primary, Disposable {
     ]);
   }
 
-  /** Returns the name of the current back end if it serves the peer, and otherwise undefined. */
+  /**
+   * Returns the name of the daemon that currently replicates the volume's writes, if it sends them to this
+   * mirror. Otherwise returns undefined.
+   */
   async #serving(peer: Peer): Promise<string | undefined> {
     const back = await this.#backs.current();
     return this.#fileSystem.isMounted && back?.peers.includes(peer.id) ? back.name : undefined;

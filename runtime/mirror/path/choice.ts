@@ -6,25 +6,26 @@
  */
 import type { DataPath } from "../contract.ts";
 
-/** The reason why a volume's commits cannot take a single round trip. */
+/** The reason why a volume's commits need two network round trips to the mirrors instead of one. */
 export type Blocker = Omit<DataPath, "kind">;
 
-/** How a front end was set up. */
+/** How a volume's front end, the QEMU daemon behind its loop device, was set up. */
 export interface FrontMode {
   /**
-   * The reason why commits take two round trips. If absent, they take one: the front end asks for each write
-   * to be durable (FUA), and forwards no flushes.
+   * The reason why commits take two network round trips, one for the write and one for the flush. If absent,
+   * they take one: each write is sent with the flag FUA (force unit access), which makes it durable, and no
+   * flushes are sent.
    */
   obstacle?: Blocker;
-  /** Whether the front end forwards discards to the copies. */
+  /** Whether discard requests are forwarded to the volume's copies. */
   canTrim: boolean;
 }
 
-/** The properties of a mount that determine its data path. */
+/** The properties of a mounted volume that determine how many network round trips its commits take. */
 interface MountFacts {
   mode: FrontMode;
   hasDirectIo: boolean;
-  /** Ids of the served peers that need a separate flush after a write. */
+  /** Ids of the in-sync mirrors that need a separate flush request after a write. */
   slowPeers: readonly string[];
 }
 
@@ -71,7 +72,7 @@ export function versionBlocker(output: string): Blocker | undefined {
   };
 }
 
-/** Returns the data path of a mount, with an explanation for users. */
+/** Returns the method by which a mounted volume's writes reach its mirrors, with an explanation for users. */
 export function describePath({ mode, hasDirectIo, slowPeers }: MountFacts): DataPath {
   if (!hasDirectIo) {
     if (mode.obstacle?.reason === NO_FUSE_CONTROL.reason) return { kind: "buffered", ...mode.obstacle };

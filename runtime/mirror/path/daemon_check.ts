@@ -19,9 +19,10 @@ const TIMEOUT_MS = 30_000;
 
 /**
  * Returns the reason why this node's QEMU must get one write at a time, or undefined if both its version and
- * a test allow parallel writes. Runs once for each installed version. The copy must have no front end,
- * because the test daemon uses the front end's directory, so that it is cleaned up in the same way after a
- * crash.
+ * a test allow parallel writes. Runs once for each installed version.
+ *
+ * The volume copy in `context` must not be mounted. The test daemon borrows the directory of the copy's
+ * front-end daemon, so that the usual clean-up also removes it after a crash.
  */
 export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Blocker | undefined> {
   const { results, turn } = context.checkedDaemons;

@@ -7,7 +7,10 @@ import { run } from "../context.ts";
 /** Mount point of the file system fusectl. */
 const CONNECTIONS = "/sys/fs/fuse/connections";
 
-/** Returns the path of the front end's second FUSE file in a copy's directory. */
+/**
+ * Returns the path of the second FUSE file with a volume's blocks, which is used for I/O that bypasses the
+ * loop device. `dir` is the volume copy's directory.
+ */
 export function sideFile(dir: string): string {
   return `${dir}/side`;
 }

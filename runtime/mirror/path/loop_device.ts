@@ -19,16 +19,18 @@ import type { SystemCalls } from "../system_calls.ts";
 export type LoopMode = "buffered" | "serial" | "parallel";
 
 /**
- * sysfs settings for request queues of 4 MiB. In the serial mode, each request takes a round trip, so the
- * queue has as few requests as the kernel allows.
+ * sysfs settings that limit a loop device's request queue to 4 MiB. If the device sends one request at a time
+ * (serial mode), each request takes a network round trip, so the queue has as few requests as the kernel
+ * allows.
  */
 const SERIAL_QUEUE = { nr_requests: 4, max_sectors_kb: 1_024 };
 const PARALLEL_QUEUE = { nr_requests: 16, max_sectors_kb: 256 };
-/** Size of a request in the long queue of 16 MiB, in KiB. */
+/** Size of a request in KiB when a loop device uses its long queue, which holds 16 MiB. */
 const LONG_REQUEST_KB = 1_024;
 /**
- * Range of the numbers of our loop devices. Other programs get the lowest free number. Numbers above this
- * range are invalid with the loop module's `max_part=63`.
+ * Range of the device numbers N of our loop devices, /dev/loopN. The range is high to avoid other programs,
+ * which take the lowest free number. Numbers above it would be invalid if the loop module is loaded with
+ * `max_part=63`.
  */
 const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
 /** Number of randomly chosen loop devices that a mount tries. */
@@ -54,12 +56,13 @@ trap 'losetup --detach "$loop"' EXIT
 mount -t ext4 -o "$options" -- "$loop" "$at"`;
 
 /**
- * Mounts the ext4 file system in `file` on a loop device. Uses a shared device if new devices do not appear
- * in /dev, and buffered I/O if the kernel refuses direct I/O. With `hasStableNumber`, the same path always
- * gets the same device, if that device is free. `options` are additional mount options. Throws `failed`.
+ * Mounts the ext4 file system in `file` on a dedicated loop device. If new devices do not appear in /dev,
+ * uses one of the machine's ordinary loop devices instead. Falls back to buffered I/O if the kernel refuses
+ * direct I/O. With `hasStableNumber`, the same path always gets the same device, if that device is free.
+ * `options` are additional mount options. Throws `failed`.
  *
- * The call cannot be canceled, because that would leave the device attached. It returns when the front end
- * exits.
+ * The call cannot be canceled, because that would leave the device attached. If it hangs, killing the QEMU
+ * daemon that serves `file` ends it.
  */
 export function mountOnLoop(
   file: string,
@@ -80,8 +83,9 @@ export function mountOnLoop(
 }
 
 /**
- * Shortens the request queue of a loop device such as `loop8192`. Waits for pending requests. Throws if the
- * device is shared, or if sysfs rejects a setting.
+ * Shortens the request queue of a loop device such as `loop8192`. Waits for pending requests. Throws if sysfs
+ * rejects a setting, or if the device is not one of our dedicated ones, because the setting would outlast the
+ * mount.
  */
 export async function shortenQueue(name: string, mode: LoopMode): Promise<void> {
   if (!isOwn(name)) throw new Error("new loop devices do not appear in /dev");
@@ -102,8 +106,9 @@ export async function shortenQueue(name: string, mode: LoopMode): Promise<void> 
 }
 
 /**
- * Switches a parallel loop device between the long and the short queue. Runs in a child process, because the
- * change waits for pending requests. Throws `failed`.
+ * Switches a loop device that sends requests in parallel between a long request queue, for throughput, and a
+ * short one, for low commit latency. Runs in a child process, because the change waits for pending requests.
+ * Throws `failed`.
  */
 export async function resizeQueue(name: string, isLong: boolean, signal: AbortSignal): Promise<void> {
   if (!isOwn(name)) return;

@@ -3,17 +3,20 @@ import { reasonOf } from "../../lib/errors.ts";
 import type { CopyContext } from "../context.ts";
 
 /**
- * If at least this many bytes are written during a probe, the link or disk counts as saturated and not as
- * failed. Smaller amounts also get through a link that loses packets.
+ * If a volume's health probe times out but at least this many bytes were written meanwhile, the link or disk
+ * counts as saturated and not as failed. A lower threshold would not do, because small amounts also get
+ * through a link that loses packets.
  */
 export const SATURATED_BYTES = 256 << 10;
 const TIMEOUT_MS = 10_000;
 
 /**
- * Detects whether a probe is slow only because it is queued behind data. Completed writes do not show this in
- * time, because QEMU answers parallel writes together, which takes seconds on a slow link. So this class
- * counts the TCP bytes that the mirrors acknowledge in the second half of the probe. That cannot hide a
- * hanging mirror, because only a few MiB are sent without the mirror's answer.
+ * Detects whether the health probe of a mirror is slow only because it is queued behind the volume's data.
+ *
+ * It counts the TCP bytes that the mirrors acknowledge in the second half of the probe's timeout. Counting
+ * completed writes would be too late, because QEMU answers parallel writes together, which takes seconds on a
+ * slow link. A hanging mirror is still detected: only a few MiB are sent without its answer, so the count
+ * soon stops.
  */
 export class SaturationWatch implements Disposable {
   readonly #context: Pick<CopyContext, "inNetwork" | "log">;
@@ -22,8 +25,8 @@ export class SaturationWatch implements Disposable {
   #halfway: Promise<number> | undefined;
 
   /**
-   * Create the watch at the start of a probe that takes at most `probeMs`. `addresses` are the mirrors'
-   * exports, as `[host]:port`.
+   * Create this object at the start of a health probe of the mirrors that takes at most `probeMs`.
+   * `addresses` are the mirrors' NBD servers, as `[host]:port`.
    */
   constructor(
     context: Pick<CopyContext, "inNetwork" | "log">,
@@ -35,8 +38,8 @@ export class SaturationWatch implements Disposable {
   }
 
   /**
-   * Returns whether the mirrors have acknowledged enough data since the middle of the probe to show
-   * saturation. Never throws.
+   * Returns whether the link is merely saturated: the mirrors have acknowledged enough TCP data during the
+   * second half of the health probe's timeout. Never throws.
    */
   async isSaturated(): Promise<boolean> {
     const before = await this.#halfway;

@@ -24,8 +24,9 @@ interface Parts {
 }
 
 /**
- * Frees the space of deleted files in a volume's images. Skips the existing holes of the image, because every
- * trimmed block becomes dirty in the bitmaps.
+ * Frees the space of deleted files in a volume's disk images, by trimming the file system. Skips the ranges
+ * that are already holes, because every trimmed block is marked as changed in the dirty bitmaps, and would be
+ * included in a mirror's next resync.
  */
 export class Trimmer {
   readonly #parts: Parts;
@@ -76,7 +77,8 @@ export class Trimmer {
     const hasData = (offset: number, bytes: number) => calls.nextData(file.fd, offset) < offset + bytes;
     for (let start, end = 0; (start = calls.nextData(file.fd, end)) < Infinity; await nextTurn()) {
       end = start + MIN_EXTENT_BYTES;
-      // Skip isolated data, such as the scattered metadata of empty block groups.
+      // Skip a part of the image that has only isolated data, such as the scattered metadata of empty ext4
+      // block groups. Trimming it would free nothing.
       if (!hasData(end - MIN_EXTENT_BYTES / 2, MIN_EXTENT_BYTES / 2)) continue;
       for (; hasData(end, STEP_BYTES); await nextTurn()) end += STEP_BYTES;
       yield { start, end };

@@ -1,6 +1,6 @@
 /**
- * Write rate that counts as high. At this rate, the long queue of 16 MiB drains in a third of a second, as
- * the short queue does at 100 Mbit/s.
+ * Write rate above which a volume's loop device gets the long request queue of 16 MiB. At this rate, that
+ * queue drains in a third of a second, which is as long as the short queue takes at 100 Mbit/s.
  */
 const HIGH_BYTES_PER_SECOND = 48 << 20;
 /**
@@ -12,8 +12,8 @@ const MIN_INTERVAL_MS = 400;
 export const RATE_MEMORY_MS = 10_000;
 
 /**
- * Detects whether a volume has recently been written so fast that a long queue would hardly delay its
- * commits.
+ * Detects whether a volume has recently completed writes so fast that a longer request queue of its loop
+ * device would hardly delay its commits.
  */
 export class WriteRate {
   #last: { nowMs: number; writtenBytes: number } | undefined;

@@ -7,7 +7,10 @@ import { type Daemon, type DaemonOption, NEW_SOCKET } from "../daemon.ts";
 import { NbdClient } from "../nbd.ts";
 import { Monitor } from "../qmp.ts";
 
-/** Monitor options for an export's daemon. The agent must then rename the socket to `qmp`. */
+/**
+ * Options that give the daemon of a mirror's NBD export a QMP monitor. The daemon creates the socket under a
+ * temporary name, which the agent must then rename to `qmp`.
+ */
 export const EXPORT_MONITOR: readonly DaemonOption[] = [
   ["chardev", `socket,id=qmp,path=${NEW_SOCKET},server=on,wait=off`],
   ["monitor", "chardev=qmp"],
@@ -18,13 +21,17 @@ const MAX_RANGES = 1 << 18;
 const node = "disk";
 
 /**
- * The dirty bitmaps of an export. They are in the daemon's memory, so they need no agent, and are lost when
- * the daemon exits. Calls must not overlap.
+ * The dirty bitmaps in which a mirror's NBD daemon records the blocks that the primary has recently written.
+ * They are in the daemon's memory, so they need no agent, and are lost when the daemon exits. Calls must not
+ * overlap.
  */
 export class ExportBitmaps {
   readonly #context: CopyContext;
   readonly #daemon: Daemon;
-  /** File that stores the request with which the current bitmap was settled. */
+  /**
+   * File that stores the primary's latest confirmation that the current dirty bitmap covers all writes that
+   * other copies may lack.
+   */
   readonly #record: string;
 
   constructor(context: CopyContext, daemon: Daemon) {
@@ -33,7 +40,7 @@ export class ExportBitmaps {
     this.#record = `${daemon.dir}/settled.json`;
   }
 
-  /** Starts or settles a dirty bitmap; see `Mirror.track`. */
+  /** Starts a new dirty bitmap or, with `isSettled`, drops the bitmaps before it; see `Mirror.track`. */
   async track({ backEnd, bitmap, isSettled }: TrackRequest): Promise<void> {
     const request = { backEnd: checkedId(backEnd), bitmap: checkedId(bitmap) };
     using scope = this.#deadline();
@@ -99,8 +106,8 @@ export class ExportBitmaps {
   }
 
   /**
-   * Returns a timeout of half of `stepMs`. A call that replaces the export may be waiting for this one, and
-   * must finish within `stepMs`.
+   * Returns a deadline for a bitmap operation: half of `stepMs`, the timeout of the primary's calls. A call
+   * that reopens the NBD export may be queued behind this operation, and must still finish within `stepMs`.
    */
   #deadline(): AbortScope {
     return new AbortScope([], { timeoutMs: this.#context.stepMs / 2, ignoresStalls: true });

@@ -1,8 +1,8 @@
 /**
  * Limits the comparison of mirrors after a failover. When a primary dies, two mirrors can differ only in the
- * writes that were in flight. So each export records its recent writes (export_bitmaps.ts), the primary tells
- * the exports which writes all copies have, and the new primary compares only the rest. See
- * docs/explanations/mirrors.md.
+ * writes that were in flight. So each mirror records the blocks that it has recently received
+ * (export_bitmaps.ts), and the primary regularly tells the mirrors which writes all copies have. A new
+ * primary compares only the remaining blocks. See docs/explanations/mirrors.md.
  *
  * @module
  */
@@ -19,19 +19,24 @@ import { type CallLimits, callPeer, type PeerLink } from "../peer_link.ts";
 import { countBlocks, unite } from "../resync/block_ranges.ts";
 
 /**
- * Amount of writes after which the exports get new dirty bitmaps, in bytes. If the writes are scattered, up
- * to 16 times as much is compared after a failover.
+ * Amount of writes after which the mirrors start new dirty bitmaps, in bytes. If the writes are small and
+ * scattered, up to 16 times as much is compared after a failover, because the bitmaps track whole blocks of
+ * 64 KiB.
  */
 const RENEWAL_BYTES = 8 << 20;
 
-/** The back end that is serving the in-sync mirrors. */
+/**
+ * The daemon on the primary (the back end) that currently replicates a volume's writes to the in-sync
+ * mirrors.
+ */
 interface Served extends CallLimits {
   /** Unique name of the back end; see {@linkcode RecentWrites.backEnd}. */
   backEnd: string;
   /** Number of bytes that were written to the volume since it was mounted. */
   writtenBytes: number;
   /**
-   * Waits until all writes that have started are complete. Returns whether the back end is still the same.
+   * Waits until all writes that have started are complete. Returns false if the replicating daemon was
+   * replaced meanwhile, which happens when the set of mirrors changes.
    */
   drain(): Promise<boolean>;
 }
@@ -58,8 +63,9 @@ export class WriteTracking {
         ),
       );
     await tell(false);
-    // Any write that is missing from a new bitmap started before the bitmap did, so all copies have that
-    // write after the drain.
+    // Wait for the writes in flight. Any write that the mirrors' new dirty bitmaps do not cover began before
+    // the bitmaps were started. After this wait, all copies have those writes, so the mirrors can drop their
+    // old bitmaps.
     if (!await drain()) return;
     await tell(true);
     this.#last = { key, writtenBytes };
@@ -67,9 +73,11 @@ export class WriteTracking {
 }
 
 /**
- * Runs a pass that makes a peer identical to the unmounted local copy. `own` has the recent writes that the
- * local export recorded. If the recent writes of both copies are known, the pass covers only these blocks.
- * Otherwise it covers all data, and throws {@linkcode PeerError} after `fullPassMs`.
+ * Runs `pass`, which makes a mirror identical to the unmounted local copy, over as few blocks as possible.
+ * `own` has the blocks that the local copy received last while it was a mirror itself.
+ *
+ * If the last received blocks of both copies are known, only these blocks are compared. Otherwise all data is
+ * compared, and {@linkcode PeerError} is thrown if that takes longer than `fullPassMs`.
  */
 export async function withRecentWrites<T extends PassOptions>(
   pass: (link: PeerLink, options: NoInfer<T> & { ranges?: BlockRange[] }) => Promise<void>,

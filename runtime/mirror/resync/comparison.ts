@@ -56,8 +56,8 @@ interface Outcome {
 }
 
 /**
- * Compares the local blocks with a peer's, except for the block with the stamp, and yields the result in
- * batches. Throws {@linkcode PeerError}.
+ * Compares the local copy's blocks with another node's, and yields the result in batches. Skips the last
+ * block, which holds the copy's version stamp. Throws {@linkcode PeerError}.
  */
 export function compareParts(peer: Peer, options: Options): AsyncGenerator<Part & Outcome> {
   const { image, signal, skipsHoles } = options;
@@ -119,8 +119,8 @@ async function* listParts(peer: Peer, { ranges, ...options }: Options): AsyncGen
   const short: BlockRange[] = [];
   if (ranges === undefined) return yield* partsWithData(peer, { first: 0, count }, options);
   for (const range of subtract(ranges, [{ first: count, count: Infinity }])) {
-    // Ask the peer for its holes only if the range is long enough to justify a call. A trim leaves such long
-    // ranges.
+    // This range is a hole in the local copy. Ask the other node for its own holes only if the range is long
+    // enough to justify a call, as after a trim. Short ranges are compared by checksum.
     if (range.count < MAX_CHECKSUM_BLOCKS) short.push(range);
     else {
       yield* wholeParts(image, short.splice(0));
@@ -150,8 +150,8 @@ async function* partsWithData(
       image.listData([rest]),
       listPeerData(peer, rest, signal),
     ]);
-    // A list of maximum length is truncated, and says nothing about later blocks. Continue after its last
-    // block.
+    // The lists of blocks with data are truncated at a maximum length, and a truncated list says nothing
+    // about later blocks. Continue after the last block of such a list.
     first = Math.min(
       ...[own, theirs].map((list) => list.length < MAX_LISTED_BLOCKS ? end : list.at(-1)! + 1),
     );

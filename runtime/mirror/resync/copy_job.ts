@@ -51,15 +51,19 @@ export class CopyJob {
   readonly #signal: AbortSignal;
   readonly #target: string;
   /**
-   * Name of an empty helper disk for marking the blocks of a slice. QMP cannot set the bits of a bitmap
-   * directly, but it can copy the bits that discards on this disk have set.
+   * Name of an empty helper disk, used to build the dirty bitmap that tells QEMU's backup job which blocks to
+   * copy. QMP cannot set the bits of a bitmap directly. So the wanted blocks are discarded on this disk, and
+   * the bits that this sets are copied.
    */
   readonly #marks: string;
-  /** Name of the child node that {@linkcode attach} adds to a quorum. */
+  /**
+   * Name of the QEMU block node through which the mirror that is being resynced receives the volume's new
+   * writes. {@linkcode attach} adds it as a child of the quorum node that replicates the writes.
+   */
   readonly #branch: string;
   /**
-   * Name of the node through which zero writes bypass the job, and of that node's dirty bitmap. Set by
-   * {@linkcode attach}.
+   * Name of the QEMU block node that sends requests to write zeros straight to the mirror, bypassing the
+   * backup job. A dirty bitmap of the same name records these blocks. Set by {@linkcode attach}.
    */
   #bypass: string | undefined;
   /** Events of the latest job. Events that occurred between two monitor sessions are missing. */
@@ -101,9 +105,12 @@ export class CopyJob {
   }
 
   /**
-   * Makes the quorum `parent` forward its requests to the job's source, which must report all writes and
-   * flushes as failed. Requests to write zeros go to `target` directly, because the job's filter would turn
-   * the holes of a trim into allocated space.
+   * Makes the mirror that is being resynced receive the volume's new writes, by adding the copy job's source
+   * node as a child of the quorum node `parent`. That source node must report all writes and flushes as
+   * failed, so that the mirror never counts towards the quorum.
+   *
+   * Requests to write zeros go to `target` directly, because the job's filter would turn the holes of a trim
+   * into allocated space.
    */
   attach(parent: string, target: object): Promise<void> {
     const node = this.#branch;
@@ -118,8 +125,9 @@ export class CopyJob {
         name: bypass,
         granularity: BLOCK_BYTES,
       });
-      // Write once, and verify that writes and flushes fail. Until a node has had a write, QEMU acknowledges
-      // its flushes without forwarding them.
+      // Verify that the new block node reports writes and flushes as failed, so that the outdated mirror
+      // cannot count towards the quorum. Test the write first: until a node has had a write, QEMU
+      // acknowledges its flushes without forwarding them.
       await addExport(monitor, node);
       using client = await NbdClient.open(this.#daemon, { name: node, signal: this.#signal });
       for (const request of [() => client.probeWrite(), () => client.flush()]) {
@@ -142,8 +150,8 @@ export class CopyJob {
       const startedMs = performance.now();
       if (!await this.#run({ ranges, ...limits })) return undefined;
       busyMs += runningMs(this.#events) ?? performance.now() - startedMs;
-      // Copy the blocks again that were zeroed meanwhile. The zeros bypassed the job, which may have
-      // overwritten them with old data.
+      // Repeat the copy for those blocks of the slice that the workload has zeroed meanwhile. Zero writes go
+      // to the mirror directly, so the backup job may have overwritten them with the old data.
       ranges = subtract(ranges, subtract(ranges, await this.#takeZeroed()));
     }
     return busyMs;
@@ -202,7 +210,8 @@ export class CopyJob {
   }
 
   /**
-   * Returns the blocks whose zero writes have bypassed the job, and clears that list. No job may be running.
+   * Returns the blocks that the workload has zeroed on the mirror directly, bypassing the backup job, and
+   * clears that list. No job may be running.
    */
   async #takeZeroed(): Promise<BlockRange[]> {
     const name = this.#bypass;

@@ -34,8 +34,9 @@ export async function findDifferences(
     // Estimate the remaining bytes by assuming that the rest differs as much as the part compared so far.
     const leftBytes = totalBytes * differingBytes / Math.max(1, seenBytes);
     const progress = { doneBytes: seenBytes - differingBytes, totalBytes, leftBytes };
-    // Report progress only if blocks were read, because the callback may wait for this resync's turn on the
-    // disk and link. A new copy reads nothing, so it can get ready while another copy is being sent.
+    // Report progress only if blocks were read, because the callback may make this resync wait until other
+    // resyncs have had their turn. Comparing with a new, empty mirror reads nothing, so it can finish while
+    // another volume is being sent.
     if (readCount > 0) await options.onProgress?.(progress);
     await pace(0);
   }
@@ -43,8 +44,9 @@ export async function findDifferences(
 }
 
 /**
- * Splits the wanted blocks into those with data and those that are holes in the local image. Omits the
- * stamp's block, and holes that the peer has too. Throws `PeerError`.
+ * Splits the blocks that a resync must send into those with data and those that are holes in the local image.
+ * Omits the holes that the mirror has too, and the last block, which holds the version stamp. Throws
+ * `PeerError`.
  */
 export async function extentsOf(
   wanted: readonly BlockRange[],

@@ -14,12 +14,12 @@ import { incompleteStamp, type Stamp } from "../stamp.ts";
 import { findDifferences } from "./differences.ts";
 import { type OpenChannel, pacer, transfer } from "./transfer.ts";
 
-/** Options of a pass, including the primary's image. */
+/** Options of a resync or comparison, including the primary's disk image. */
 type Options = PassOptions & { image: BlockImage };
 
 /**
- * Options of a pass that overwrites a copy. With `isOutdated`, that copy is marked as incomplete before its
- * first block is overwritten.
+ * Options of a resync, which overwrites one of the two copies. With `isOutdated`, that copy is marked as
+ * incomplete before its first block is overwritten.
  */
 type CopyOptions = Options & { openChannel: OpenChannel; isOutdated?: boolean };
 
@@ -36,7 +36,8 @@ export async function fetchDifferences(
   const { image, isOutdated } = options;
   const inspect = () => callPeer(peer, (signal) => peer.inspect(signal), options);
   const { sizeBytes } = await inspect();
-  // Open the export with a new key, so that no former primary can modify the peer's copy any more.
+  // Have the other node open its NBD export with a new TLS key, so that no former primary can modify that
+  // node's copy any more.
   const link = await openLink(
     peer,
     { sizeBytes, hasTrailer: true, isContinued: false, isReadOnly: true },
@@ -54,8 +55,8 @@ export async function fetchDifferences(
 }
 
 /**
- * Finds the differing blocks and copies them in `direction`. `stamp` is the source's stamp, which the target
- * gets at the end.
+ * Finds the blocks in which two copies of a volume differ, and copies them in `direction`. `stamp` is the
+ * source's version stamp, which the target gets at the end.
  */
 async function copyDifferences(
   link: PeerLink,
@@ -65,8 +66,9 @@ async function copyDifferences(
   const { extents, comparedBytes } = options.onlyIfEqual
     ? await requireEqual(link.peer, options)
     : await findDifferences(link.peer, { ...options, isReceiving });
-  // Opening the channel fails if the peer has restarted since the comparison, perhaps from a machine
-  // snapshot. The checksums would not show that.
+  // Connect to the mirror only now, with the key from before the comparison. This fails if the mirror's node
+  // has restarted since. Its disk could then have been restored from a snapshot, which would invalidate the
+  // comparison unnoticed.
   await using channel = await options.openChannel(link, options);
   if (options.isOutdated && stamp !== undefined && extents.data.length + extents.holes.length > 0) {
     await channel.setStamp(incompleteStamp(crypto.randomUUID()));
@@ -94,8 +96,8 @@ async function requireEqual(peer: Peer, options: Options): ReturnType<typeof fin
 }
 
 /**
- * Returns the blocks in which a served peer differs from the local copy. Blocks that are written during their
- * comparison are not reported.
+ * Returns the blocks in which an in-sync mirror differs from the local copy. Blocks that the workload writes
+ * during their comparison are not reported.
  */
 export async function compare(peer: Peer, front: FrontEnd, options: Options): Promise<number[]> {
   const { signal } = options;

@@ -15,16 +15,20 @@ import { encodeStamp, type Stamp } from "../stamp.ts";
 import { CopyJob, failing } from "./copy_job.ts";
 import type { OpenChannel } from "./transfer.ts";
 
-/** Name of the block node and export through which a relay reaches the peer. */
+/**
+ * Name of the QEMU block node, and of its local NBD export, through which a relay daemon forwards a resync's
+ * writes to the mirror.
+ */
 export const RELAY_EXPORT = "peer";
 /**
- * Interval between the probes of the peer, and between the keep-alive lines for the cleanup process, in
- * milliseconds.
+ * Interval between the probes of a mirror that is being resynced, in milliseconds. At the same interval, the
+ * agent sends keep-alive lines to the process that would kill the relay daemon if the agent died.
  */
 const PROBE_MS = 250;
 /**
- * Script of the cleanup process. It kills the relay $1 as soon as the agent has exited, or has written no
- * line to descriptor 3 for $2 seconds.
+ * Script that kills a resync's relay daemon, whose pid is $1, as soon as the agent has exited or has written
+ * no line to descriptor 3 for $2 seconds. Without an agent, nothing else would release writes that wait for
+ * the relay.
  */
 const CLEANUP_SCRIPT = /* bash */ `
 echo $$ >ready
@@ -35,17 +39,19 @@ interface Options {
   link: PeerLink;
   direction: "send" | "receive";
   /**
-   * How long a request may wait for the peer, in milliseconds. If the agent stalls, the relay is killed after
-   * twice this time.
+   * How long a write may wait for the mirror that is being resynced, in milliseconds. After that, the agent
+   * kills the relay daemon, which releases the write. If the agent stalls, a helper process kills the relay
+   * after twice this time.
    */
   patienceMs: number;
   signal: AbortSignal;
 }
 
 /**
- * A daemon that holds the connection to a peer's export during a transfer. QEMU's NBD client has no timeout,
- * but killing this daemon fails all requests to it at once and permanently. The relay never answers with an
- * error, so as long as it is alive, the peer has missed no write.
+ * A QEMU daemon that forwards writes to a mirror's NBD export during a resync. It exists so that a slow
+ * mirror can be cut off: QEMU's NBD client has no timeout, but killing this daemon fails all requests to it
+ * at once and permanently. The relay never answers with an error, so as long as it is alive, the mirror has
+ * missed no write.
  */
 export class Relay {
   readonly daemon: Daemon;
@@ -77,8 +83,8 @@ export class Relay {
     const writable = direction === "send";
     const server = { type: "inet", host, port: String(port) };
     const client = { ...RECONNECTING_CLIENT, server, export: "disk", "tls-creds": "tls" };
-    // Make reads fail when sending. After an error of the local disk, the quorum would read from the outdated
-    // copy, and that must end the transfer.
+    // When sending to the mirror, make all reads from it fail. After a read error of the local disk, QEMU's
+    // quorum driver would otherwise fall back to the mirror's outdated data.
     const node = failing(client, [{ iotype: writable ? "read" : "block-status" }]);
     const credentials = await this.daemon.credentials("tls", { key, endpoint: "client" });
     using scope = new AbortScope([this.signal], { timeoutMs: 2 * this.#context.stepMs, ignoresStalls: true });
@@ -102,7 +108,10 @@ export class Relay {
     return this.#ask((client) => client.flush());
   }
 
-  /** Like {@linkcode flush}, and then writes a stamp to the end of a copy of `sizeBytes`. */
+  /**
+   * Makes the mirror's data durable, like {@linkcode flush}. Then writes a version stamp to the end of the
+   * mirror's disk image, whose size is `sizeBytes`.
+   */
   async setStamp(stamp: Stamp, sizeBytes: number): Promise<void> {
     await this.flush();
     await this.#checkExport(this.signal);
@@ -111,14 +120,17 @@ export class Relay {
     await this.flush();
   }
 
-  /** Throws {@linkcode PeerError} unless the export that this relay is connected to still responds. */
+  /**
+   * Throws {@linkcode PeerError} unless the mirror's NBD export that this relay is connected to still
+   * responds.
+   */
   requireAnswer(): Promise<void> {
     return this.#probe();
   }
 
   /**
-   * Stops probing the peer, so that requests may wait from now on. Call this when the peer is about to
-   * replace its export.
+   * Stops probing the mirror, so that slow requests no longer make this relay end. Call this when the mirror
+   * is about to replace its NBD export, during which it does not respond.
    */
   stopProbing(): void {
     this.#probing.abort();
@@ -168,8 +180,8 @@ export class Relay {
   }
 
   /**
-   * Probes the peer with a request that waits in the same queue as the workload's writes. Meanwhile, polls
-   * the peer's agent, which may already know that the export has failed.
+   * Probes the mirror with a request that waits in the same queue as the workload's writes. Meanwhile, polls
+   * the agent on the mirror's node, which may already know that its NBD export has failed.
    */
   async #probe(): Promise<void> {
     const { link: { peer }, direction, patienceMs } = this.#options;
@@ -195,8 +207,8 @@ export class Relay {
   }
 
   /**
-   * Throws {@linkcode PeerError} if the peer's agent reports a failure of the export. If that agent is
-   * unreachable, the transfer continues.
+   * Throws {@linkcode PeerError} if the agent on the mirror's node reports that its NBD export has failed. If
+   * that agent is unreachable, the resync continues.
    */
   async #checkExport(signal: AbortSignal): Promise<void> {
     const { peer } = this.#options.link;
@@ -216,8 +228,9 @@ export class Relay {
 }
 
 /**
- * Returns a function that opens transfer channels for an unmounted image. The copy jobs of these channels run
- * in the relay daemon itself.
+ * Returns a function that opens a {@linkcode Channel} for copying blocks between an unmounted disk image and
+ * another node. An unmounted volume has no daemons of its own, so the copy jobs run in the relay daemon that
+ * connects to the other node.
  */
 export function unmountedChannels(context: CopyContext, image: Image): OpenChannel {
   return async (link, { direction, signal }) => {
@@ -234,7 +247,9 @@ export function unmountedChannels(context: CopyContext, image: Image): OpenChann
       : [RELAY_EXPORT, image.blockdev];
     const job = new CopyJob("copy", { daemon: relay.daemon, turn: new Semaphore(1), signal: relay.signal });
     await job.create({
-      // Wrap the source in a quorum, which reports all blocks as data if its child cannot report holes.
+      // Hide the source's holes from the backup job, which would write allocated zeros for them. For that,
+      // wrap the source in a quorum node, which reports all blocks as data if its child fails the query for
+      // holes.
       source: {
         driver: "quorum",
         children: [from],

@@ -43,7 +43,10 @@ interface Parts {
   front: FrontEnd;
   backs: BackEnds;
   stamper: Stamper;
-  /** Runs `work` while the back end is not being replaced. */
+  /**
+   * Runs `work` while the daemon that replicates the volume's writes is not being replaced, so that the set
+   * of in-sync mirrors stays the same.
+   */
   whileSteady<T>(work: () => Promise<T>): Promise<T>;
 }
 
@@ -54,23 +57,29 @@ interface Learner {
 }
 
 /**
- * Error that interrupts a resync because the back end is being replaced. The resync continues with the next
- * back end.
+ * Error that interrupts a resync because the daemon that replicates the volume's writes (the back end) is
+ * being replaced. The resync continues with the next back end.
  */
 class BackEndReplaced extends RuntimeError {}
 
 /**
- * Manages the peers of a mounted volume that are being resynced, or have finished their resync and are not
- * served yet.
+ * Manages the mirrors of a mounted volume that are being resynced, or that have finished their resync but do
+ * not count as in sync yet.
  */
 export class Resyncs {
   readonly #context: CopyContext;
   readonly #parts: Parts;
-  /** The resyncing peers by id. An entry is removed when the peer's relay ends. */
+  /**
+   * The mirrors that are being resynced, by id. An entry is removed when the relay daemon that forwards
+   * writes to the mirror exits.
+   */
   readonly #learners = new Map<string, Learner>();
   readonly #monitor = new Semaphore(1);
   readonly #sweeping = new Semaphore(1);
-  /** Whether a relay may have exited since the last sweep, including a relay of an earlier agent. */
+  /**
+   * Whether {@linkcode sweep} has something to clean up, because a resync's relay daemon may have exited
+   * since its last call. This includes relays of an earlier agent.
+   */
   #needsSweep = true;
 
   constructor(context: CopyContext, parts: Parts) {
@@ -79,15 +88,15 @@ export class Resyncs {
   }
 
   /**
-   * Whether a resync is active, so that writes are also sent to, and may wait for, a peer that is not served.
+   * Whether a resync is active. Writes are then also sent to, and may wait for, a mirror that is not in sync.
    */
   get isActive(): boolean {
     return this.#learners.size > 0;
   }
 
   /**
-   * Returns the relay of a peer that has finished its resync and still receives each write. Otherwise returns
-   * undefined.
+   * Returns the relay daemon that forwards writes to a mirror, if that mirror has finished its resync and
+   * still receives each write. Otherwise returns undefined.
    */
   completed(peerId: string): Relay | undefined {
     const learner = this.#learners.get(peerId);
@@ -110,8 +119,8 @@ export class Resyncs {
   }
 
   /**
-   * Removes all resyncing peers except `kept` from the data path, before the back end is replaced. Their
-   * resyncs continue afterwards.
+   * Stops sending writes to all mirrors that are being resynced, except `kept`. Call this before the daemon
+   * that replicates the volume's writes is replaced. The resyncs continue afterwards.
    */
   async suspend(kept: readonly Peer[] = []): Promise<void> {
     const reason = new BackEndReplaced(
@@ -122,12 +131,15 @@ export class Resyncs {
     await allDone(others.map(([, { relay }]) => relay.end(reason)));
   }
 
-  /** Removes all resyncing peers from the data path, and fails their resyncs. */
+  /** Stops sending writes to all mirrors that are being resynced, and fails their resyncs. */
   async fail(reason: string): Promise<void> {
     await allDone([...this.#learners].map(([id, { relay }]) => relay.end(new PeerError(id, reason))));
   }
 
-  /** Removes the relays that have exited, and their branches in the running back end. Never throws. */
+  /**
+   * Cleans up after resyncs whose relay daemons have exited: removes the relays, and the block nodes through
+   * which the running replication daemon sent writes to them. Never throws.
+   */
   async sweep(signal: AbortSignal): Promise<void> {
     if (!this.#needsSweep) return;
     this.#needsSweep = false;
@@ -145,7 +157,10 @@ export class Resyncs {
     });
   }
 
-  /** Removes the relays that have exited. No back end may still have a branch to one of them. */
+  /**
+   * Removes the relay daemons of resyncs that have exited. No replication daemon may still be sending writes
+   * to one of them.
+   */
   async removeRelays(): Promise<void> {
     for (const daemon of await this.#endedRelays()) await daemon.remove();
   }
@@ -164,8 +179,9 @@ export class Resyncs {
         return unite(found.extents.data, found.extents.holes);
       },
     });
-    // Wait until writes flow again. A stall is first blamed on active resyncs, so repeated attempts would
-    // keep a failed mirror from being dropped.
+    // Do not start the resync while the volume's writes are blocked. If writes hang during a resync, the
+    // resync is canceled and no in-sync mirror is blamed. Restarting it at once would therefore keep a failed
+    // in-sync mirror from ever being dropped.
     await front.drain(signal);
     const learner = await whileSteady(async () => {
       if (await image.sizeBytes() !== layout.sizeBytes) {
@@ -200,7 +216,10 @@ export class Resyncs {
     return learner;
   }
 
-  /** Adds a peer to the data path, and copies the blocks that are `pending` or dirty in the peer's bitmap. */
+  /**
+   * Starts sending the volume's new writes to an outdated mirror, and then copies the blocks that it lacks:
+   * those in `pending`, and those in the mirror's dirty bitmap.
+   */
   async #copy(
     peer: Peer,
     options: PassOptions & { relay: Relay; pending: BlockRange[]; comparedBytes: number },
@@ -255,8 +274,9 @@ export class Resyncs {
 }
 
 /**
- * Returns the block nodes for a resync's copy job. The source is the quorum branch to the relay. The target
- * is a second connection to the relay, because a quorum cannot share a child.
+ * Returns the QEMU block nodes for a resync's copy job. The source node reads from the local image, and
+ * forwards the volume's new writes to the relay daemon that connects to the mirror. The target node is a
+ * second connection to that relay, because a child of a quorum node cannot be shared.
  */
 function branchTo(
   { daemon }: Relay,
@@ -268,8 +288,9 @@ function branchTo(
     { driver: "file", filename: path, locking: "off", discard: "ignore" },
     ["write", "write-zeroes", "discard", "flush", "block-status"].map((iotype) => ({ iotype })),
   );
-  // Block flushes, so that no commit waits for the peer's disk. Block stamp writes, so that the peer's copy
-  // never looks complete. Zero writes take another route; see `CopyJob.attach`.
+  // Keep three kinds of requests from reaching the outdated mirror on this path. Flushes are blocked, so that
+  // no commit waits for the mirror's disk. Writes of the version stamp are blocked, so that the mirror never
+  // looks complete. Zero writes are blocked because they take another route; see `CopyJob.attach`.
   const stamps = hasTrailer ? [{ iotype: "write", sector: sizeBytes / STAMP_BYTES - 1 }] : [];
   const children = [local, failing(target, [{ iotype: "flush" }, { iotype: "write-zeroes" }, ...stamps])];
   return {

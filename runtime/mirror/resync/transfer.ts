@@ -13,16 +13,18 @@ import { countBlocks, takeBlocks } from "./block_ranges.ts";
 /** Initial and maximum size of the window, which is the number of blocks in flight. */
 const [FIRST_WINDOW, MAX_WINDOW] = [4, 192];
 /**
- * Size of a regular slice, and of a slice that only tests whether the link can carry more, as multiples of
- * the window.
+ * Amount of data that a resync copies in one step (a slice), as a multiple of the number of blocks in flight.
+ * The first value is for regular slices, the second for short slices that test whether the link can carry
+ * more.
  */
 const [SLICE_WINDOWS, PROBE_WINDOWS] = [12, 3];
 /**
- * If the window is too small by the factor `FAR_TOO_SMALL`, the window itself has limited the measured rate.
- * The link is then assumed to be faster by the factor `PROBING_GAIN`.
+ * Constants for adapting the number of blocks in flight (the window) to the link. If the measured rate calls
+ * for a window that is `FAR_TOO_SMALL` times the current one, the window itself has limited that rate. The
+ * link is then assumed to be `PROBING_GAIN` times as fast as measured.
  */
 const [FAR_TOO_SMALL, PROBING_GAIN] = [1.5, 2.5];
-/** Largest factor by which the window grows from one slice to the next. */
+/** Largest factor by which the number of blocks in flight grows from one step of a resync to the next. */
 const MAX_GROWTH = 8;
 /**
  * How long blocks may queue on the link in addition to a round trip, in milliseconds. The workload's writes
@@ -30,8 +32,8 @@ const MAX_GROWTH = 8;
  */
 const QUEUE_MS = 50;
 /**
- * A slice is canceled, and repeated with a small window, if it takes `OVERRUN` times as long as planned, and
- * at least `MIN_OVERRUN_MS` milliseconds.
+ * A step of a resync is canceled, and repeated with few blocks in flight, if it takes `OVERRUN` times as long
+ * as planned, and at least `MIN_OVERRUN_MS` milliseconds.
  */
 const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
 /**
@@ -46,7 +48,7 @@ const MAX_UNFLUSHED_BYTES = 64 << 20;
 const FLUSH_MS = 10_000;
 /** Minimum amount that is copied between two flushes, even to the slowest disk, in bytes. */
 const MIN_UNFLUSHED_BYTES = 4 << 20;
-/** How often a paused pass checks whether it may continue, in milliseconds. */
+/** How often a paused resync or comparison checks whether it may continue, in milliseconds. */
 const PAUSE_MS = 100;
 
 /**
@@ -60,9 +62,12 @@ export interface Channel {
    * canceled after `limitMs`.
    */
   copy(slice: Slice): Promise<number | undefined>;
-  /** Makes all that was copied durable, and proves that the peer still has the same export. */
+  /**
+   * Makes all copied blocks durable. Also verifies that the other node's NBD export has not been restarted
+   * meanwhile, which could have lost writes.
+   */
   flush(): Promise<void>;
-  /** Flushes, and then durably writes a stamp to the receiving copy. */
+  /** Flushes the copied blocks, and then durably writes a version stamp to the receiving copy. */
   setStamp(stamp: Stamp): Promise<void>;
 }
 
@@ -95,7 +100,10 @@ interface Options extends PassOptions {
   afterFlush?(left: Extents): Promise<void>;
 }
 
-/** Copies the extents through a channel. The caller must then flush the channel, or set a stamp. */
+/**
+ * Copies the blocks in `extents` between two volume copies. To make them durable, the caller must then call
+ * the channel's `flush` or `setStamp`.
+ */
 export async function transfer(channel: Channel, extents: Extents, options: Options): Promise<void> {
   const pace = pacer(options);
   let leftBytes = BLOCK_BYTES * countBlocks(extents.data);
@@ -169,7 +177,10 @@ async function* copySlices(
   }
 }
 
-/** Returns a rate limiter: a function that sleeps as long as needed after `bytes` were transferred, and while the pass is paused. */
+/**
+ * Returns a rate limiter for a resync or comparison: a function that sleeps as long as needed after `bytes`
+ * were transferred, and for as long as `isPaused` returns true.
+ */
 export function pacer({ bytesPerSecond, isPaused, signal }: PassOptions): (bytes: number) => Promise<void> {
   let lastMs = performance.now();
   return async (bytes) => {
