@@ -27,7 +27,10 @@ export interface LogQuery {
 /** What the API needs in order to answer one client. */
 export interface DockerApiOptions {
   watch: ContainerWatch;
-  /** Whether the client's application has the grant for the socket. Open streams end when it is withdrawn. */
+  /**
+   * Whether the client's application still has root's permission to use the Docker socket. Open streams end
+   * when that permission is withdrawn.
+   */
   isGranted(): boolean;
   /** Called for each rejected request that would have changed something. */
   onWrite(): void;
@@ -115,7 +118,8 @@ function stats(c: Context, options: DockerApiOptions & { container: Container })
     isWanted: options.isGranted,
     async *read(signal) {
       const find = () => options.watch.current().get(options.container.id);
-      // A single response needs two measurements for the CPU load, unless the client asks for "one-shot".
+      // Skip the first sample for a single response, because computing the CPU load needs two. A client that
+      // asks for "one-shot" gets the first sample at once.
       let isSkipped = !isStream && !isSet(c, "one-shot");
       for await (const each of statsStream({ find, measure: (id) => options.measure(id, signal), signal })) {
         if (!isSkipped) yield jsonLine(each);
@@ -165,7 +169,10 @@ function stream(c: Context, { type = "application/json", isWanted, read }: {
   return c.newResponse(body, 200, { "Content-Type": type, "Transfer-Encoding": "chunked" });
 }
 
-/** Finds a container by name, id or unique id prefix, or by host name, with which a client finds itself. */
+/**
+ * Finds a container by name, id, unique id prefix or host name. A client uses its own host name to look up
+ * its own container.
+ */
 function findContainer(containers: readonly Container[], text: string): Container {
   const candidates = [
     containers.filter(({ id }) => id === text),

@@ -17,7 +17,7 @@ interface Description {
   /** 64 hexadecimal digits. The first 12 are the default host name of a replica, as in Docker. */
   id: string;
   name: string;
-  /** Name with which the logs are read: `APP/SERVICE.N`, or the id of a standalone workload. */
+  /** Name with which the container's logs are read: `APP/SERVICE.N`, or the id of a standalone workload. */
   logName: string;
   /** See `NetworkMember.owner`. */
   owner: string;
@@ -29,17 +29,20 @@ interface Description {
   networks: Readonly<Record<string, string>>;
   /** Only the fields of the spawn request that the socket may show. */
   request: Pick<VmSpawnRequest, "imageRef" | "imageDigest" | "tty" | "networkMode" | "publish">;
-  /** TCP ports in the container to which our own proxy routes. */
+  /** TCP ports in the container to which Hypercore's own proxy routes requests. */
   httpPorts: readonly number[];
   hostname: string;
 }
 
-/** What the socket lists as a container: one replica number of a service, or a standalone workload. */
+/**
+ * What the Docker socket lists as a container: one replica slot of a service, whichever workload currently
+ * fills it, or a standalone workload.
+ */
 export interface Container extends Description {
   state: "created" | "running" | "restarting" | "exited";
-  /** "starting", "healthy" or "unhealthy"; empty without a health check. */
+  /** "starting", "healthy" or "unhealthy". Empty if the container has no health check. */
   health: string;
-  /** The workload that currently has this replica number; absent while there is none. */
+  /** The workload that currently fills this replica slot. Absent while there is none. */
   workload?: Pick<
     WorkloadState,
     "id" | "createdAtMs" | "startedAtMs" | "changedAtMs" | "exitCode" | "restarts"
@@ -88,7 +91,8 @@ export class Containers {
       const { owner, slot, workloadId } = description;
       const siblings = byOwner.get(owner) ?? [];
       const instance = currentInstance(siblings, description);
-      // After a restart, this agent knows the services on a node whose agent is down only from the directory.
+      // Right after a restart, this agent has no state from a node whose agent is down, and knows that node's
+      // services only from the service directory. Count them as temporarily unavailable.
       const availability = siblings.length === 0 && awaited.has(owner)
         ? "switching"
         : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);
@@ -187,7 +191,10 @@ function ownerOf({ id, sourceRequest }: WorkloadState): string {
   return name === "" ? id : `${name}/${name}`;
 }
 
-/** Chooses among the instances with one replica number. During an update there are two. */
+/**
+ * Chooses the instance that represents a replica slot. During an update there are two candidates, the old and
+ * the new one.
+ */
 function currentInstance(
   siblings: readonly ListedInstance[],
   { slot, workloadId }: Description,
@@ -197,8 +204,9 @@ function currentInstance(
 }
 
 /**
- * Returns Docker's state for a replica number. The state is "running" while the container is being replaced,
- * because the virtual address then leads to another replica, or connections wait there.
+ * Returns Docker's state for a replica slot. The state stays "running" while the slot's container is being
+ * replaced, because its virtual address then leads to another replica, or holds connections until the new
+ * container is up.
  */
 function stateOf(
   instance: ListedInstance | undefined,

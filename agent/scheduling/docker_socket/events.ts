@@ -2,9 +2,15 @@ import { isDeepStrictEqual } from "node:util";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Container } from "./containers.ts";
 
-/** How often a client's list of containers is renewed while the client uses it, in milliseconds. */
+/**
+ * How often the list of containers that a Docker API client sees is recomputed while the client uses it, in
+ * milliseconds.
+ */
 export const POLL_MS = 250;
-/** Longest expected time between a client's list and its subscription to events, in milliseconds. */
+/**
+ * Longest expected time between a Docker API client listing the containers and subscribing to events, in
+ * milliseconds.
+ */
 const RECENT_MS = 10_000;
 /** Number of past events that are kept for a client. A stream that falls further behind is closed. */
 export const MAX_EVENTS = 4096;
@@ -78,7 +84,8 @@ function actionsOf(before: Container | undefined, after: Container | undefined):
     if (wasRunning) actions.push("die", "stop");
     return after === undefined ? [...actions, "destroy"] : actions;
   }
-  // Docker cannot change the labels or address of a running container, so proxies reread them only at "start".
+  // Emit "start" also if a running container's labels or address have changed. That cannot happen in Docker,
+  // so proxies such as Traefik reread them only at a "start" event.
   if (!wasRunning || !isDeepStrictEqual(routingOf(before), routingOf(after))) actions.push("start");
   else if (after.workload?.startedAtMs && after.workload.startedAtMs !== before.workload?.startedAtMs) {
     actions.push("restart");

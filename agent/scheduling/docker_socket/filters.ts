@@ -66,7 +66,10 @@ function parseObject(text: string): object {
   }
 }
 
-/** Compiles a regular expression that takes linear time. Counted repetitions would make it too large. */
+/**
+ * Compiles the regular expression of a `name` filter into a matcher that takes linear time. Counted
+ * repetitions such as `a{1000}` are not allowed, because they would make the matcher too large.
+ */
 function namePattern(pattern: string): (name: string) => boolean {
   if (pattern.length > MAX_PATTERN_LENGTH || pattern.includes("{")) {
     throw invalid(`a name pattern has at most ${MAX_PATTERN_LENGTH} characters, and no "{"`);

@@ -36,8 +36,8 @@ export interface DockerSocketOptions extends ContainersOptions {
 }
 
 /**
- * Opens the feature. Requests wait until the node has the states of the other nodes, because a proxy would
- * drop the routes that are missing from an incomplete list.
+ * Opens the emulated Docker socket. Requests wait until this node has the states of the other nodes, because
+ * a proxy such as Traefik would drop the routes to containers that are missing from an incomplete list.
  */
 export function openDockerSocket(options: DockerSocketOptions): Feature {
   const containers = new Containers(options);
@@ -58,7 +58,8 @@ function clientOptions(
 ): DockerApiOptions {
   const { containers, manager, apps, engine, stats } = options;
   const request = () => manager.find(id)?.record.request;
-  // The client has a name, so that it gets only a share of each node's log streams.
+  // Give the client a name of its own. Log streams are limited per client name, so it then cannot use up all
+  // log streams of a node.
   const principal = { name: `docker-socket-${id}`, role: "operate" } as const;
   const values = createContextValues().set(CLIENT, { principal, host: "" });
   const contextOf = (signal: AbortSignal) =>

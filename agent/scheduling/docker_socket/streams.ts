@@ -1,4 +1,7 @@
-/** The streams of logs and statistics. Both follow a replica number through restarts, updates and moves. */
+/**
+ * The streams of logs and statistics of the emulated Docker API. Both follow a replica slot through restarts,
+ * updates and moves.
+ */
 
 import { Buffer } from "node:buffer";
 import { sleep } from "../../../runtime/lib/async.ts";

@@ -90,8 +90,9 @@ export type Sample = WorkloadStats & { atMs: number };
 
 /** Returns one object of `GET /containers/ID/stats`. Clients compute the CPU load from the two samples. */
 export function statsOf({ id, name }: Container, { now, before }: { now: Sample; before?: Sample }) {
-  // Clients multiply the container's share of the system's time by the number of CPUs. With one CPU, and the
-  // clock as the system's time, a fully used core is 100 %, as in Docker.
+  // Docker clients compute the CPU load as the container's CPU time divided by the system's, times the number
+  // of CPUs. Reporting one CPU, and the wall clock as the system's time, makes a fully used core 100 %, as in
+  // Docker.
   const cpu = (sample?: Sample) => ({
     cpu_usage: { total_usage: Number(sample?.cpuUs ?? 0) * 1000 },
     system_cpu_usage: Number(sample?.clockUs ?? 0) * 1000,

@@ -10,7 +10,10 @@ export interface ExplicitMovesOptions {
   volumeRecords: Pick<VolumeRecords, "homes" | "holders">;
 }
 
-/** Returns `hypercore move`: a move after which a workload does not return to its home by itself, until it has been there again. */
+/**
+ * Returns the implementation of `hypercore move`. A workload that an operator moves off its home node does
+ * not fail back automatically, until it has been on the home node again.
+ */
 export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesOptions): Mover["move"] {
   const { homes } = context.volumeRecords;
   return async function* (idOrName, options) {
@@ -22,7 +25,8 @@ export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesO
       : `it stays away from its home node ${home.node} until it is moved back` +
         (group.volumes.length === 0 ? " or replaced" : "");
     let isAway = homes.isMovedAway(found);
-    // First, or the home would count the departure as its failure.
+    // Record the operator's move before it starts. Otherwise the home node would see the workload leave, and
+    // count that as its own failure.
     if (![home.node, home.nodeId].includes(options.to)) await homes.setMovedAway(found, true);
     try {
       for await (const step of mover.move(idOrName, options)) {
@@ -35,7 +39,10 @@ export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesO
   };
 }
 
-/** Does not rely on the home's record of its groups, which lags behind a deployment. */
+/**
+ * Returns the group of replicas and volumes with which a workload fails back to its home node. Computes the
+ * group instead of reading the home node's record, which lags behind a deployment.
+ */
 function groupOf(idOrName: string, { view, apps, volumeRecords }: ExplicitMovesOptions) {
   const { homes } = volumeRecords;
   const request = view.find(idOrName).workload.sourceRequest;

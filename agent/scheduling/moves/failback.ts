@@ -19,18 +19,29 @@ import { changeOf, type HomeServiceOptions } from "./home_service.ts";
 import { MOVES_AT_ONCE } from "./mover.ts";
 import type { PlannedShutdowns } from "./planned_shutdowns.ts";
 
-/** Interval at which the home looks for its groups, milliseconds. */
+/** How often a home node checks whether replicas and volumes are due to fail back to it, in milliseconds. */
 const POLL_MS = 1_000;
-/** Maximum length of the reason for a failed move in the home's record. */
+/**
+ * Maximum length of the reason for a failed failback that the home node stores in its record, in characters.
+ */
 const MAX_REASON_LENGTH = 512;
-/** Time after the agent's start before the first failback, in which the other nodes learn that it accepts workloads again; milliseconds. */
+/**
+ * Delay between the agent's start and the first failback after a planned shutdown, in milliseconds. During
+ * it, the other nodes learn that this node accepts workloads again.
+ */
 const SETTLE_MS = 10_000;
-/** Time after the agent's start in which the records may still show a group at home that has failed over, milliseconds. */
+/**
+ * How long after the agent's start its records may be out of date, in milliseconds. During this time, they
+ * may still show volumes on this home node that have failed over.
+ */
 const STALE_MS = 60_000;
 
 export interface FailbackOptions
   extends IdleTakeoverOptions, Pick<HomeServiceOptions, "locks" | "mover" | "note"> {
-  /** The wait after a first failure, milliseconds. */
+  /**
+   * How long this node must be healthy again after its first failure before services fail back to it, in
+   * milliseconds.
+   */
   afterMs: number;
   core: Pick<ClusterCore, "reads" | "replicas" | "unreachable">;
   local: Pick<LocalNode, "isCordoned">;
@@ -41,36 +52,46 @@ export interface FailbackOptions
   log: Log;
 }
 
-/** The parts of a group that are on other nodes. */
+/** The volumes and replicas of a group that are not on the group's home node. */
 interface Away {
   volumes: readonly Register[];
   replicas: readonly ListedInstance[];
 }
 
-/** The return of a group for which nothing but time is awaited. */
+/**
+ * A scheduled failback of a group of replicas and volumes. All conditions are met, and only the delay
+ * remains.
+ */
 interface Return {
-  /** By the monotonic clock, and since the epoch; milliseconds. */
+  /**
+   * When the failback is due, in monotonic milliseconds. `atMs` is the same time in milliseconds since the
+   * epoch.
+   */
   dueMs: number;
   atMs: number;
-  /** What the holder has last been busy with. */
+  /**
+   * What the last attempt at the failback had to wait for, such as a running rollout or backup. Empty if
+   * nothing.
+   */
   awaited: string;
   move?: Promise<void>;
-  /** The group after that move, if it has failed. */
+  /** The group's updated record, if the move back to the home node has failed. */
   failed?: HomeGroup;
 }
 
 /**
- * Brings back the replicas and volumes whose home this node is: the driver of `core/failback.ts`. The home decides, because it knows best for how long
- * it has been well; a new agent begins the wait anew. Volumes are sent by their holder, in home_service.ts.
+ * Moves replicas and volumes back to this node if it is their home node, following the rules in
+ * `core/failback.ts`. The home node decides when, because it knows best how long it has been healthy. A
+ * restart of the agent restarts that wait. The volumes' current primary sends them, in home_service.ts.
  */
 export class Failback implements AsyncDisposable {
   readonly #options: FailbackOptions;
   readonly #closing = new AbortController();
-  /** By {@linkcode keyOf}. */
+  /** The scheduled failbacks, by the result of {@linkcode keyOf} for their group. */
   readonly #returns = new Map<string, Return>();
   /** Keys of the groups that fail back without a wait, because the last shutdown of this machine was planned. */
   #planned = new Set<string>();
-  /** By the monotonic clock, milliseconds. */
+  /** When this agent started to handle failbacks, in monotonic milliseconds. */
   #startedMs = 0;
   #running: Promise<unknown> | undefined;
 
@@ -91,8 +112,11 @@ export class Failback implements AsyncDisposable {
   }
 
   /**
-   * Lets the groups that this shutdown sends away fail back at once after the next boot, and those that a drain has moved. A group that is
-   * away after a failure keeps its wait. Call it before the hand-over, which cordons the node. Never throws.
+   * Records that this machine is shutting down on purpose, so that its groups of replicas and volumes fail
+   * back at once after the next boot. This applies to the groups that are still here, and to those that a
+   * drain has moved away. A group that is away because of a failure keeps its delay.
+   *
+   * Call this before moving the workloads away, which cordons the node. Never throws.
    */
   noteShutdown(): Promise<void> {
     const { nodeId, local, shutdowns, volumeRecords: { homes } } = this.#options;
@@ -141,7 +165,8 @@ export class Failback implements AsyncDisposable {
           volumes: before.volumes.flatMap((name) => elsewhere.get(name) ?? []),
           replicas: before.slotIds.flatMap((id) => replicas.get(id) ?? []),
         });
-        // For example after the failure of the node to which an operator had moved it.
+        // If the group is on its home node again, clear the record that an operator has moved it away. It can
+        // get back without an operator, for example if the node to which it was moved has failed.
         if (before.isAway && !group.isAway) await homes.setMovedAway({ home, group }, false);
         groups.push(group);
         keys.add(keyOf(group, home));
@@ -151,7 +176,10 @@ export class Failback implements AsyncDisposable {
     for (const [key, { move }] of this.#returns) if (!keys.has(key) && !move) this.#returns.delete(key);
   }
 
-  /** Returns the present state of a group, and begins its move if that is due. */
+  /**
+   * Returns the updated failback state of a group of replicas and volumes, and starts moving it to this node
+   * if that is due.
+   */
   #review({ home, group: before }: GroupOfHome, away: Away): HomeGroup {
     const key = keyOf(before, home);
     const { failed, move } = this.#returns.get(key) ?? {};
@@ -205,7 +233,10 @@ export class Failback implements AsyncDisposable {
     };
   }
 
-  /** Moves a replica without volumes here. Returns what that has to wait for; empty once it has moved. */
+  /**
+   * Moves a replica without volumes back to this node. Returns "" once it has moved, or else a description of
+   * what the move must wait for.
+   */
   async #fetchReplica({ home, group }: GroupOfHome, { workload }: ListedInstance): Promise<string> {
     const { mover, note } = this.#options;
     const awaited = await changeOf(home.application, this.#options);
@@ -215,7 +246,10 @@ export class Failback implements AsyncDisposable {
     return "";
   }
 
-  /** Has the holder move a volume's group here. Returns `SendHomeResponse.awaited`. */
+  /**
+   * Asks a volume's primary to move it to this node, together with its workloads and their other volumes.
+   * Returns "" once it has moved, or else a description of what the move must wait for.
+   */
   async #fetchVolumes({ name: volume, holder }: Register): Promise<string> {
     const { network, recordSync } = this.#options;
     const { signal } = this.#closing;
@@ -228,12 +262,18 @@ export class Failback implements AsyncDisposable {
   }
 }
 
-/** A new request of root ends the wait. */
+/**
+ * Returns the key under which a group's failback is tracked. It includes the time at which root chose the
+ * home node, so that a new choice discards the running delay.
+ */
 function keyOf({ name }: HomeGroup, { application, askedAtMs }: Home): string {
   return `${application} ${name} ${askedAtMs}`;
 }
 
-/** A move starts the replica anew, which the restart policy "no" rules out. */
+/**
+ * Returns whether a replica may be moved back to its home node. It must be running or asleep. A move restarts
+ * it, so its restart policy must not be "no".
+ */
 function canReturn({ isLive, workload: { status, sourceRequest } }: ListedInstance): boolean {
   return isLive && ["running", "sleeping"].includes(status) && sourceRequest!.restart !== "no";
 }

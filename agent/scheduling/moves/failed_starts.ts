@@ -22,17 +22,31 @@ import { type PlacementCandidate, placementCandidates } from "../placement/offer
 import type { Placer } from "../placement/placer.ts";
 import type { Mover } from "./mover.ts";
 
-/** Interval of the search for workloads that cannot start, milliseconds. */
+/** How often to look for workloads that keep failing to start on this node, in milliseconds. */
 const POLL_MS = 2_000;
-/** Number of consecutive failures after which another node tries. */
+/**
+ * Number of consecutive failed starts of a workload after which its mirrored volumes are handed over to
+ * another node.
+ */
 const MAX_FAILURES = 3;
-/** Longest wait for the next attempt of a restart or takeover, milliseconds. Its backoff may be long, or nobody may repeat it. */
+/**
+ * How long to wait for a failed restart or takeover to be retried on this node, in milliseconds. After that,
+ * the volumes are handed over anyway, because the retry may have a long backoff, or never come.
+ */
 const REPEAT_MS = 5_000;
-/** Delay after a search for a fit copy, and timeout of a move; milliseconds. */
+/**
+ * `RETRY_MS` is the delay between attempts to hand a volume over to an eligible mirror. `MOVE_MS` is the
+ * timeout of that move. Both are in milliseconds.
+ */
 const [RETRY_MS, MOVE_MS] = [10_000, 600_000];
-/** Time for which a node is left out after a move to it has failed. */
+/**
+ * Exponential backoff during which a node is not chosen again after a move of the volumes to it has failed.
+ */
 const AFTER_FAILED_MOVE = { firstMs: 2 * RETRY_MS, maxMs: 600_000 };
-/** Time for which a group must run before its failed starts are forgotten, and the interval of that check; milliseconds. */
+/**
+ * How long the workloads of a volume must keep running before the register forgets which nodes failed to
+ * start them, in milliseconds. Also the interval of that check.
+ */
 const RECOVERED_MS = 20_000;
 
 export interface FailedStartsOptions {
@@ -47,7 +61,7 @@ export interface FailedStartsOptions {
   sendUnused(names: string[], options: { to: string; signal: AbortSignal }): Promise<void>;
   placer: Pick<Placer, "putBack">;
   apps: {
-    /** Reports whether a replica should run, and no rollout decides about it. */
+    /** Returns whether a replica is supposed to be running. False while a rollout is in progress. */
     shouldServe(application: string, id: string): boolean;
     rollout(application: string): { value: { serving: string } } | undefined;
   };
@@ -57,15 +71,22 @@ export interface FailedStartsOptions {
 }
 
 /**
- * Passes mirrored volumes on if this node holds them and keeps failing to start their workload. That is an ordinary move to a fit node
- * with copies in sync. The register lists the nodes that have failed, so each copy gets one try.
+ * Hands mirrored volumes over to another node if this node is their primary and keeps failing to start their
+ * workload. This is an ordinary move to an eligible node with in-sync copies. The register lists the nodes on
+ * which the start has failed, so that each node gets one try.
  */
 export class FailedStarts implements AsyncDisposable {
   readonly #options: FailedStartsOptions;
   readonly #closing = new AbortController();
-  /** Attempts that are in progress or recent, by the id of the group's first volume. `untilMs` is monotonic. */
+  /**
+   * The running and recent attempts to hand volumes over, by the id of the first of the volumes. No new
+   * attempt starts before `untilMs`, in monotonic milliseconds.
+   */
   readonly #attempts = new Map<string, { done: Promise<void>; untilMs: number }>();
-  /** By the ids of the group's first volume and of the target. `untilMs` is monotonic. */
+  /**
+   * The failed moves to each node, keyed by the ids of the first moved volume and of that node. The node is
+   * not tried again before `untilMs`, in monotonic milliseconds.
+   */
   readonly #failedMoves = new Map<string, { count: number; untilMs: number }>();
   #running: Promise<unknown> | undefined;
 
@@ -108,14 +129,21 @@ export class FailedStarts implements AsyncDisposable {
     return !core.isStopped(id) && (replica === undefined || apps.shouldServe(replica.application, id));
   }
 
-  /** A node can refuse an offer for a workload that it has, for example while it has a condition. */
+  /**
+   * Returns whether the workload is running on this node despite its recorded start failure. That happens if
+   * the node refused to make an offer for a workload that it already runs, for example while it reports a
+   * fault.
+   */
   #runsHere({ workloadId }: VmSpawnRequest, volumes: readonly Register[]): boolean {
     return this.#usersOf(volumes.map(({ name }) => name)).some((each) =>
       each.id === workloadId && isUp(each)
     );
   }
 
-  /** Returns the volumes of a workload and its group in the order of their names; none unless all are mirrored and held here. */
+  /**
+   * Returns the volumes of a workload and those that fail over with them, sorted by name. Returns an empty
+   * list unless all are mirrored and this node is their primary.
+   */
   #heldVolumes(request: VmSpawnRequest): Register[] {
     const { groups, nodeId } = this.#options;
     const volumes = groups.ofWorkload(requestedVolumes(request), request.replica);
@@ -131,7 +159,8 @@ export class FailedStarts implements AsyncDisposable {
       : users.some(({ id }) => id === request.workloadId);
     if (count < MAX_FAILURES && !(isUrgent && performance.now() - atMs >= REPEAT_MS)) return false;
     if (users.length === 0) return true;
-    // A node with a condition gives up its instances, and the others take the volumes without its help.
+    // Do nothing while this node reports a fault (a condition). It then evicts its workloads, and the other
+    // nodes take the volumes over without its help.
     return conditionsOf(self).length === 0 &&
       !users.some(({ phase }) => phase === "starting" || phase === "stopped");
   }
@@ -157,7 +186,9 @@ export class FailedStarts implements AsyncDisposable {
     const [first] = volumes;
     const { workloadId } = request;
     const earlier = first.mirroring!.failedStart;
-    // The replicas of a group can be of different revisions, and must not reset each other's list.
+    // The list of nodes that have failed is reset when this key changes. Use the application's serving
+    // revision rather than the replica's own, because replicas that share the volumes can be of different
+    // revisions, and would reset each other's list.
     const revision = (request.replica && apps.rollout(request.replica.application)?.value.serving) ??
       workloadId;
     const nodeIds = [...new Set([...earlier?.revision === revision ? earlier.nodeIds : [], nodeId])];
@@ -177,13 +208,15 @@ export class FailedStarts implements AsyncDisposable {
         count: count + 1,
         untilMs: performance.now() + backoffMs(count, AFTER_FAILED_MOVE),
       });
-      // In the same epoch, the other node has not had the volumes, and so has not tried.
+      // Add the target to the nodes that have failed only if the epoch has changed. Otherwise the target
+      // never became the primary, and so has not tried to start the workload.
       if (registers.records.get(first.id)?.epoch !== first.epoch) {
         await this.#store(first, { revision, nodeIds: [...nodeIds, target.id] });
       }
       throw error;
     }
-    // It had no instance here that could move. Without a takeover, its application starts it.
+    // A workload whose takeover failed has no instance on this node, so it has not moved with the volumes.
+    // Start it on the target. In other cases, its application's controller starts it.
     if (takeover === undefined || !this.#isWanted(request)) return;
     await placer.putBack({ ...request, workloadId: "" }, {
       ...takeover,
@@ -193,7 +226,10 @@ export class FailedStarts implements AsyncDisposable {
     });
   }
 
-  /** Returns a node that has all volumes in sync, and could run the whole group. */
+  /**
+   * Returns a node that has in-sync copies of all these volumes, and could run all their workloads. Returns
+   * undefined if there is none.
+   */
   async #eligibleMirror(
     volumes: readonly Register[],
     { request, without }: { request: VmSpawnRequest; without: readonly string[] },

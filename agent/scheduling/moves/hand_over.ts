@@ -11,13 +11,19 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Mover } from "./mover.ts";
 
 /**
- * Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. The remaining workloads stop with the
- * machine.
+ * Maximum time by which moving the workloads to other nodes delays the shutdown of a machine, in
+ * milliseconds. The remaining workloads stop with the machine.
  */
 export const MAX_HAND_OVER_MS = 60_000;
-/** Interval at which a hand-over checks whether other nodes still accept workloads, milliseconds. */
+/**
+ * How often a machine that is shutting down checks whether other nodes still accept its workloads, in
+ * milliseconds.
+ */
 const POLL_MS = 100;
-/** Maximum wait for canceled moves, milliseconds. The other nodes remove the new instances also if this one does not wait. */
+/**
+ * How long a shutdown waits for canceled moves to end, in milliseconds. The other nodes remove the new
+ * instances even if this node does not wait.
+ */
 const CANCEL_MS = 1_000;
 
 export interface HandOverOptions {
@@ -28,15 +34,18 @@ export interface HandOverOptions {
   apps: Adopters;
   local: Pick<LocalNode, "close">;
   mover: Pick<Mover, "moveAll">;
-  /** Time limit of the hand-over; {@linkcode MAX_HAND_OVER_MS} by default. */
+  /** Time limit for moving the workloads away, in milliseconds. Defaults to {@linkcode MAX_HAND_OVER_MS}. */
   maxMs?: number;
   log: Log;
 }
 
 /**
- * Moves the workloads that can run elsewhere to other nodes, because this machine shuts down. From now on this node accepts no
- * workloads. Ends at the time limit, or as soon as no other node accepts workloads, as in a shutdown of all machines. Never throws:
- * workloads that have not moved stop with the machine. Mirrored ones fail over once it has unmounted their volumes and left.
+ * Moves the workloads that can run elsewhere to other nodes, because this machine is shutting down. From now
+ * on, this node accepts no workloads.
+ *
+ * Returns at the time limit, or as soon as no other node accepts workloads, as in a shutdown of all machines.
+ * Never throws. Workloads that have not moved stop with the machine. Those with mirrored volumes fail over
+ * once this node has unmounted the volumes and left the cluster.
  */
 export async function handOver(options: HandOverOptions): Promise<void> {
   const { local, log, maxMs = MAX_HAND_OVER_MS } = options;
@@ -45,7 +54,8 @@ export async function handOver(options: HandOverOptions): Promise<void> {
   const endMs = performance.now() + maxMs;
   const isLate = () => performance.now() >= endMs;
   const cancel = new AbortController();
-  // A new instance that is not healthy in time is kept, because it will be the only one.
+  // At the time limit, keep a new instance even if it is not healthy yet, because the old one is about to
+  // stop with this machine.
   const moved = moveAll(options, { signal: cancel.signal, keepsNewInstance: isLate });
   while (!await endsWithin(moved, POLL_MS)) {
     if (!isLate() && openNodes(options).length > 0) continue;
@@ -57,7 +67,10 @@ export async function handOver(options: HandOverOptions): Promise<void> {
   }
 }
 
-/** Moves the workloads. Tries those that are left again if a node has stopped accepting workloads meanwhile. Never throws. */
+/**
+ * Moves this node's workloads to other nodes. If one of those nodes stops accepting workloads meanwhile,
+ * tries the remaining workloads again. Never throws.
+ */
 async function moveAll(
   options: HandOverOptions,
   moving: { signal: AbortSignal; keepsNewInstance: () => boolean },
@@ -78,7 +91,10 @@ async function moveAll(
   }
 }
 
-/** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
+/**
+ * Returns the ids of this node's workloads that would be started elsewhere if this node failed. Workloads
+ * that share volumes have the same failover settings, so they are included together.
+ */
 function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
   const respawns = membership.self.tags[TAG.respawn] !== undefined;
   return manager.list().filter(({ id, spec, record: { request, isStoppedInPlace } }) => {
@@ -88,7 +104,7 @@ function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
       status: isStoppedInPlace ? "stopped" : "running",
       respawns,
     });
-    // A job that moves would run twice.
+    // Leave out jobs, because a move restarts the workload, and a job must not run twice.
     return failover.failsOver && failover.onlyOn === undefined && request.job === undefined;
   }).map(({ id }) => id);
 }

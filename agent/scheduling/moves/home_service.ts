@@ -11,7 +11,7 @@ import { type IdleTakeoverOptions, takeOverUnused } from "./idle_takeovers.ts";
 import type { Mover } from "./mover.ts";
 import { type SendOptions, sendUnused } from "./unused_volumes.ts";
 
-/** Kinds of operations on a volume that a move may interrupt. */
+/** Kinds of background operations on a volume (resync and comparison) that a failback does not wait for. */
 const BACKGROUND_WORK = ["catch-up", "comparison"];
 
 export interface HomeServiceOptions
@@ -30,7 +30,7 @@ export interface HomeServiceOptions
   note(text: string): void;
 }
 
-/** Returns the service with which a home fetches its volumes from this node; see failback.ts. */
+/** Returns the RPC service with which a home node asks this node to send it volumes; see failback.ts. */
 export function homeService(options: HomeServiceOptions): ServiceImpl<typeof HomeService> {
   const { nodeId, manager, mover, volumeRecords, note } = options;
   return {
@@ -44,7 +44,8 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
       const awaited = await changeOf(home.application, options) ?? workOn(names, options);
       if (awaited !== undefined) return { awaited };
       note(`volume "${volume}" moves to node "${home.node}", the home node of "${home.application}"`);
-      // A group with a stopped replica does not move. That stays stopped, and gets a new container at its start.
+      // Remove the containers of stopped replicas, because they would keep the volumes from moving. Such a
+      // replica stays stopped, and gets a new container when it is started.
       for (const { id } of usersOf(names, options).filter(isStoppedReplica)) await manager.stop(id);
       const [user] = usersOf(names, options);
       if (user === undefined) await sendUnused(names, { ...options, to, signal });
@@ -62,12 +63,16 @@ export function homeService(options: HomeServiceOptions): ServiceImpl<typeof Hom
   };
 }
 
-/** Returns the end of an application's change as something to wait for; undefined without one. */
+/**
+ * If a deploy, restore or rollout of the application is in progress, returns a text that says what a failback
+ * must wait for, such as "its rollout has finished". Otherwise returns undefined.
+ */
 export async function changeOf(
   application: string,
   { apps, locks }: Pick<HomeServiceOptions, "apps" | "locks">,
 ): Promise<string | undefined> {
-  // Not kept, because a long move would then refuse all deploys.
+  // Take the application's locks only to test whether they are free. Holding them during a long move would
+  // block all deploys.
   for (const key of [`app/${application}`, `app-copy/${application}`]) {
     const lock = await locks.take(key, "its failback to its home node");
     if (lock.kind === "held") return "its deploy or restore has finished";
@@ -81,7 +86,10 @@ export async function changeOf(
   return isChanging ? "its rollout has finished" : undefined;
 }
 
-/** Like {@linkcode changeOf}, for this node's work with some volumes. */
+/**
+ * If this node is busy with these volumes or their workloads, returns a text that says what a failback must
+ * wait for. Otherwise returns undefined.
+ */
 function workOn(names: readonly string[], options: HomeServiceOptions): string | undefined {
   const { volumes: { operations, copies }, apps } = options;
   const users = usersOf(names, options);
@@ -91,7 +99,8 @@ function workOn(names: readonly string[], options: HomeServiceOptions): string |
   if (work !== undefined) return `its ${work.kind} has finished`;
   if (names.some((name) => copies.reserved.has(name))) return "its restore or conversion has finished";
   if (users.some(({ spec }) => spec.job)) return "its job has finished";
-  // Until then, its application would start a removed replica again.
+  // Wait until the rollout record lists each stopped replica as stopped. The move removes its container, and
+  // before that, the application's controller would start it again.
   const isNoted = ({ id, spec }: Workload) =>
     apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id);
   const isSettled = users.filter(isStoppedReplica).every(isNoted) &&

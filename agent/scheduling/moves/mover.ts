@@ -101,7 +101,8 @@ export class Mover {
       const node = await this.#cluster.place(request, placing);
       changed = node.id;
       if (!node.tookOver) return yield* this.#replace(workload, node, options);
-      // The old instance was stopped before the new one started, and will not restart.
+      // The new node has taken the workload over, so the old instance has already stopped and will not
+      // restart. Report that step.
       yield { id, step: "stopping", node: nodeName };
       yield { id, step: "started", node: node.name };
       const isStopped = await this.#cluster.evict(workload, {
@@ -174,8 +175,8 @@ export class Mover {
       // Stop the new instance only if the old one still exists. Otherwise the new instance is all that is
       // left of the workload.
       if (!isKept && this.#cluster.generation(workload) !== undefined) {
-        // Stop every generation of the new instance, because each restart has increased it. If the instance
-        // kept running, it would replace the old one.
+        // Stop the new instance whatever its generation number, which increases with each of its restarts. If
+        // it kept running, its higher generation would make it replace the old instance.
         const all = {
           generation: Number.MAX_SAFE_INTEGER,
           remainingNodeId: workload.nodeId,
@@ -291,8 +292,8 @@ export class Mover {
         if (result.done || result.value.step === "started") placing.delete(move);
         if (result.done) {
           running.delete(move);
-          // Look again at the end, because workloads that were starting when the node was cordoned appear
-          // late.
+          // Look for further workloads on the node once all known ones have moved. Workloads that were
+          // starting when the node was cordoned appear late.
           if (running.size === 0 && waiting.length === 0) look();
           continue;
         }
@@ -357,8 +358,8 @@ interface GroupMoveOptions extends PlaceMoved {
  * stop with it, and it takes all volumes along in one step. The other members then start where their data is.
  * If this node fails in between, their application's controller starts them there.
  *
- * A member of a stateful set also moves this way. It may acknowledge writes to its peers before it is
- * healthy, so its data must move back with it if the move fails.
+ * A member of a stateful set, such as an etcd node, also moves this way. It may acknowledge writes to its
+ * peers before it is healthy, so its data must move back with it if the move fails.
  */
 class GroupMove {
   /** Id of the node to which the volumes have most recently moved. Undefined if they have not moved. */

@@ -18,9 +18,11 @@ import type { LocalNode } from "../placement/local_node.ts";
 import type { Placer } from "../placement/placer.ts";
 import { nextRecoveryStep, type RecoveryStep, type StrandedState, TAKE_BACK_MS } from "./core/stranded.ts";
 
-/** Interval of the search for stranded workloads, milliseconds. */
+/**
+ * How often to look for workloads that an interrupted move has separated from their volumes, in milliseconds.
+ */
 const POLL_MS = 1_000;
-/** Timeout of a start on another node, milliseconds. */
+/** Timeout for starting such a workload on another node after an interrupted move, in milliseconds. */
 const START_MS = 600_000;
 
 export interface StrandedWorkloadsOptions {
@@ -35,13 +37,22 @@ export interface StrandedWorkloadsOptions {
   log: Log;
 }
 
-/** Reunites this node's workloads with their mirrored volumes after interrupted moves: the driver of `core/stranded.ts`. */
+/**
+ * Recovers this node's stranded workloads: those that were stopped for a move that was interrupted after
+ * their mirrored volumes had gone to the other node. It performs the steps that `core/stranded.ts` chooses.
+ */
 export class StrandedWorkloads implements AsyncDisposable {
   readonly #options: StrandedWorkloadsOptions;
   readonly #closing = new AbortController();
-  /** By group: the monotonic time since which it is stranded in milliseconds, the step in progress, and the latest failure. */
+  /**
+   * The recovery state of each group of workloads whose move was interrupted: since when it has been stranded
+   * (in monotonic milliseconds), the step in progress, and the latest error.
+   */
   readonly #cases = new Map<string, { sinceMs: number; step?: Promise<void>; reason?: string }>();
-  /** The targets that have failed during the moves of workloads, with the monotonic time of that in milliseconds. */
+  /**
+   * For each workload whose move's target node has failed: that node's id, and the time of the failure in
+   * monotonic milliseconds.
+   */
   readonly #failures = new WeakMap<Workload, { nodeId: string; atMs: number }>();
   #running: Promise<void> | undefined;
 
@@ -86,8 +97,11 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   /**
-   * Ends the holds for targets that have become unreachable, or whose agent has restarted and so forgotten the move. That is safe at any
-   * time for mirrored volumes, because their registers admit one writer. With plain ones, only the lease keeps two instances apart.
+   * Ends the hold that keeps a workload stopped for a move, if the move's target has become unreachable, or
+   * its agent has restarted and so forgotten the move.
+   *
+   * This is done only for mirrored volumes, whose registers admit just one writer at any time. With plain
+   * volumes, only the hold's lease keeps two instances from running at once, so it must expire normally.
    */
   #endAbandonedHolds(): void {
     const { core, manager, takeovers, log } = this.#options;
@@ -112,14 +126,17 @@ export class StrandedWorkloads implements AsyncDisposable {
       !core.isStopped(id) && takeovers.heldElsewhere(record.request).length > 0;
   }
 
-  /** The oldest workload of a group goes first, because the others may depend on it. */
+  /**
+   * Takes the next recovery steps for a group of workloads whose move was interrupted. The oldest workload
+   * goes first, because the others may depend on it.
+   */
   async #rescueGroup(members: readonly Workload[], known: { sinceMs: number }): Promise<void> {
     for (const workload of members) {
       if (!this.#isStranded(workload) || await this.#rescue(workload, known) !== "remove") return;
     }
   }
 
-  /** Takes the next step for a workload, and returns it. */
+  /** Takes the next recovery step for a workload whose move was interrupted, and returns that step. */
   async #rescue(workload: Workload, known: { sinceMs: number }): Promise<RecoveryStep> {
     const { nodeId, manager, takeovers, placer, local, log } = this.#options;
     const { id, record: { request, generation, createdAtMs, restarts } } = workload;
@@ -127,7 +144,8 @@ export class StrandedWorkloads implements AsyncDisposable {
     const [{ holder, holderName }] = volumes;
     const state = await this.#stateOf(holder, workload);
     if (state === "failed") {
-      // It may have failed before it announced its latest change, or in the middle of a joint step.
+      // Read the volumes' registers from their voters. The new primary may have failed before it published
+      // its latest change, or in the middle of a transaction.
       await takeovers.readRegisters(request);
       volumes = takeovers.heldElsewhere(request);
       if (volumes.some((value) => value.holder !== holder)) return "wait";
@@ -144,7 +162,7 @@ export class StrandedWorkloads implements AsyncDisposable {
     });
     using scope = new AbortScope([this.#closing.signal], { timeoutMs: START_MS });
     const start = { id, generation: generation + 1, createdAtMs, restarts, signal: scope.signal };
-    // The request may be bound to this node.
+    // Clear `node`, because the spawn request may be bound to this node.
     const unbound = { ...request, node: "" };
     switch (step) {
       case "wait":
@@ -156,7 +174,8 @@ export class StrandedWorkloads implements AsyncDisposable {
         await placer.putBack(unbound, { ...start, to: holder });
         break;
       case "take-back":
-        // If this fails, the holder gets further attempts.
+        // Restart the timer, so that the new primary gets further attempts to start the workload if taking
+        // the volumes back fails.
         known.sinceMs = performance.now();
         await takeovers.takeBack(volumes);
         break;
@@ -175,7 +194,10 @@ export class StrandedWorkloads implements AsyncDisposable {
     return this.#isUnreachable(primary) ? "down" : "silent";
   }
 
-  /** Returns the states of the holder's instance of a workload, and of the other users of its volumes there. */
+  /**
+   * Returns how far the volumes' new primary has got with starting a moved workload (`successor`), and the
+   * other workloads that use its volumes (`group`).
+   */
   #progressOn(primary: string, { id, record }: Workload): Pick<StrandedState, "successor" | "group"> {
     const { core, apps } = this.#options;
     const key = groupKey(id, record.request.replica, apps);
@@ -188,7 +210,8 @@ export class StrandedWorkloads implements AsyncDisposable {
       generation > record.generation
     );
     const names = requestedVolumes(record.request);
-    // Any workload can mount the volumes there meanwhile, and would be removed if they were taken back.
+    // Count every workload that mounts the volumes on the new primary, not only the members of the group.
+    // Taking the volumes back would remove any of them.
     const sharesVolumes = ({ id, sourceRequest }: WorkloadState) =>
       groupKey(id, sourceRequest?.replica, apps) === key ||
       requestedVolumes(sourceRequest ?? { mounts: [] }).some((name) => names.includes(name));

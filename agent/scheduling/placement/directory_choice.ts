@@ -13,17 +13,20 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../cluster/state/constraints.ts";
 
 /**
- * Identifies the service or workload that uses pinned directories. It stays the same across revisions, and
- * after a removal.
+ * Identifies the service or workload that uses pinned directories (bind-mounted host directories that tie it
+ * to a node). It stays the same across revisions, and after a removal.
  */
 export type DirectoryUser = Pick<FolderRecord, "owner" | "service" | "slot">;
 
-/** A node on which a service or workload has used pinned directories. */
+/**
+ * A node on which a service or workload has used pinned directories (bind-mounted host directories that tie
+ * it to that node).
+ */
 export interface DirectoryUse extends DirectoryUser, Pick<FolderRecord, "nodeName" | "paths"> {
   nodeId: string;
 }
 
-/** The nodes on which a workload with pinned directories can start. */
+/** The nodes on which a workload can start, given the host directories with data that it bind-mounts. */
 export interface DirectoryChoice<N> {
   allowed: readonly N[];
   /** The allowed nodes to try first, because other workloads use related directories there. */
@@ -36,7 +39,9 @@ export interface DirectoryChoice<N> {
 }
 
 export interface DirectoryChoiceOptions<N> {
-  /** All recorded uses of pinned directories in the cluster. */
+  /**
+   * All records of which services and workloads have bind-mounted host directories with data on which nodes.
+   */
   uses: readonly DirectoryUse[];
   /** The reachable nodes to choose from. */
   candidates: readonly N[];
@@ -45,8 +50,8 @@ export interface DirectoryChoiceOptions<N> {
 }
 
 /**
- * Returns the nodes on which a workload finds the data of its pinned directories. The first rule that applies
- * decides:
+ * Returns the nodes on which a workload finds the data in its pinned directories (bind-mounted host
+ * directories that tie it to a node). The first rule that applies decides:
  *
  * 1. A request that names a node gets that node.
  * 2. A service or named workload stays where it has used directories before, even if its paths have changed.
@@ -101,8 +106,8 @@ export function chooseByDirectories<N extends NodeAttributes>(
 }
 
 /**
- * Returns the identity under which a request's pinned directories are recorded. A named workload keeps the
- * same identity when `update` converts it to an application.
+ * Returns the identity under which it is recorded on which node a request's bind-mounted host directories
+ * are. A named workload keeps the same identity when `update` converts it to an application.
  */
 export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest): DirectoryUser {
   if (replica !== undefined) {
@@ -113,8 +118,8 @@ export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest
 }
 
 /**
- * Returns whether two users of pinned directories are the same. Workloads without an owner never count as the
- * same.
+ * Returns whether two records of bind-mounted host directories belong to the same service or workload.
+ * Unnamed workloads have no owner, and never count as the same.
  */
 export function isSameUser(a: DirectoryUser, b: DirectoryUser): boolean {
   return a.owner !== "" && a.owner === b.owner && a.service === b.service && a.slot === b.slot;

@@ -28,11 +28,15 @@ export interface DirectoryRecordsOptions {
   exists: (owner: string) => boolean;
 }
 
-/** The stored record that a workload is about to use its pinned directories on a node. */
+/**
+ * A stored record that a workload is about to bind-mount host directories on a node, which ties it to that
+ * node.
+ */
 export interface RecordedUse {
   /**
-   * Call this after the workload has started. Deletes the records of its other nodes, unless the request
-   * named this node: a failed update must then be able to return to them.
+   * Call this after the workload has started. Deletes the records that its directories are on other nodes.
+   * They are kept if the request named this node explicitly, because a failed update must then be able to
+   * return to the former node.
    */
   confirm(): Promise<void>;
   /**
@@ -43,9 +47,10 @@ export interface RecordedUse {
 }
 
 /**
- * Remembers the nodes on which services and workloads have used pinned directories. The records are
- * replicated to all members, and outlive their owners. There is one record per node, `folder/HASH@NODE-ID`,
- * so that the two sides of a partition never overwrite each other's records.
+ * Remembers the nodes on which services and workloads have used pinned directories (bind-mounted host
+ * directories that tie them to a node). The records are replicated to all members, and outlive their owners.
+ * There is one record per node, `folder/HASH@NODE-ID`, so that the two sides of a partition never overwrite
+ * each other's records.
  */
 export class DirectoryRecords {
   readonly #options: DirectoryRecordsOptions;
@@ -62,10 +67,10 @@ export class DirectoryRecords {
   }
 
   /**
-   * Takes the lock for choosing the first node for an owner's directories, and fetches the previous
-   * placement's choice. Without it, two controllers of an application could choose different nodes. Disposing
-   * of the result releases the lock, and may be repeated. Throws `unavailable` after {@linkcode
-   * LOCK_WAIT_MS}.
+   * Takes the lock for choosing the node on which an application or workload first uses its bind-mounted host
+   * directories, and fetches any choice that the previous lock holder made. Without it, two controllers of an
+   * application could choose different nodes. Disposing of the result releases the lock, and may be repeated.
+   * Throws `unavailable` after {@linkcode LOCK_WAIT_MS}.
    */
   async lock(request: VmSpawnRequest, signal?: AbortSignal): Promise<AsyncDisposable> {
     const { nodeId, locks, recordSync } = this.#options;
@@ -84,8 +89,8 @@ export class DirectoryRecords {
   }
 
   /**
-   * Records that a workload uses its pinned directories on a node. Call this before the start, so that no
-   * data exists without a record.
+   * Records that a workload bind-mounts host directories on a node, which ties it to that node. Call this
+   * before the start, so that no data exists without a record.
    */
   async add(request: VmSpawnRequest, node: { id: string; name: string }): Promise<RecordedUse> {
     const { records } = this.#options;
@@ -112,7 +117,10 @@ export class DirectoryRecords {
     };
   }
 
-  /** Forgets on which nodes an application or workload has used its pinned directories. */
+  /**
+   * Forgets on which nodes an application or workload has bind-mounted host directories, so that it is no
+   * longer tied to them.
+   */
   async forget(owner: string): Promise<void> {
     const { records } = this.#options;
     for (const { key, value } of records.list(PREFIX)) {

@@ -26,9 +26,9 @@ interface Asked {
 }
 
 /**
- * Asks whether a node could take over workloads that run elsewhere. The node answers with `checkAdmission`,
- * as it does for an offer, and `exclusionOf` selects the nodes to ask. So the choice of mirrors and the
- * output of `check` agree with the real placement after a failure.
+ * Asks whether a node could take over workloads that run elsewhere. It uses the same checks as a real
+ * placement: `exclusionOf` selects the nodes to ask, and each answers with `checkAdmission`. So the choice of
+ * mirrors and the output of `hypercore check` agree with what would happen after a failure.
  */
 export class Eligibility implements GroupEligibility {
   readonly #options: EligibilityOptions;

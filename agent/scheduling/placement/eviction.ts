@@ -46,7 +46,7 @@ export interface Eviction extends StopOptions {
 }
 
 /**
- * Stops instances of workloads in favor of instances on other nodes. This is the driver of
+ * Stops instances of workloads in favor of instances on other nodes. It makes the calls for the protocol in
  * `core/eviction.ts`.
  */
 export class Evictions {

@@ -211,8 +211,8 @@ export class LocalNode {
     const { nodeName, manager } = this.#options;
     this.#checkOpen();
     await manager.dryRun(this.#addressed(request)).catch((error) => {
-      // Record the failure, because this node may already have taken over the replica's volumes for another
-      // workload of the same group.
+      // Record the refusal as a failed start. This node may already have taken over the replica's volumes for
+      // another workload that shares them, and repeated failures make it hand them over to another node.
       if (request.replica && request.workloadId !== "") {
         manager.startFailures.add(request.workloadId, { request, error });
       }
@@ -228,8 +228,8 @@ export class LocalNode {
    */
   async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
     this.#checkCounts(options);
-    // Reject a returning workload while a move is still bringing it here, because that move may be about to
-    // give the volumes back.
+    // Refuse to restart a workload here after a failed move or update (`isReturning`) while another move is
+    // still bringing it to this node. That move may be about to give the volumes back.
     const isMoving = this.#starting.keys().some(({ id, dataFrom }) =>
       id === options.id && dataFrom !== undefined
     );
@@ -425,8 +425,8 @@ export class LocalNode {
       url: manager.url(workload),
       node: nodeName,
       expiresAtMs: workload.record.request.expiresAtMs,
-      // `spawnWarnings` warns about data that a move would leave behind. This applies neither to a job, which
-      // never moves, nor to a workload with a time to live.
+      // `spawnWarnings` warns about data that a move would leave behind. Skip it for a job, which never
+      // moves, and for a workload with a time to live.
       warnings: [
         ...workload.spec.job || workload.record.request.ttlSeconds > 0 ? [] : spawnWarnings(workload),
         ...manager.copyWarnings(workload),
@@ -449,7 +449,7 @@ export class LocalNode {
 
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#options;
-    const present = await images.names().catch(() => []); // the offer is valid without this field
+    const present = await images.names().catch(() => []); // Ignore a failure to list the images. The offer is valid without saying whether the image is present.
     const capacity = manager.room();
     const active = [...this.#active().values()];
     return create(OfferSchema, {

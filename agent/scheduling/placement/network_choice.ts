@@ -15,8 +15,8 @@ interface Sources {
 
 /**
  * Returns the candidates on which a workload can share a network namespace. This is the node of the workload
- * that it joins, or the node with the pinned directories of the services that join it. Returns all candidates
- * if no such node exists yet. Throws `precondition` if that node is not a candidate.
+ * that it joins, or the node with the bind-mounted host directories of the services that join it. Returns all
+ * candidates if no such node exists yet. Throws `precondition` if that node is not a candidate.
  */
 export function chooseByNetwork<N extends { id: string }>(
   request: VmSpawnRequest,

@@ -48,8 +48,8 @@ export interface OfferRankingOptions {
    */
   siblings?: () => ReadonlyMap<string, number>;
   /**
-   * For a replica: returns how many other replicas are waiting for a node from the same offers. One more node
-   * is asked for each of them.
+   * For a replica: returns how many other replicas of its service are being placed with the same round of
+   * offers. One more node is asked for an offer for each of them.
    */
   waiting?: () => number;
   /** A lower bound on each node's number of workloads, by node id. See `KnownCounts.least`. */
@@ -198,9 +198,11 @@ export class OfferRanking {
   }
 
   /**
-   * Whether gossip ranks an unqueried node above all nodes that have made an offer, which happens if other
-   * placements have since filled those. Once many nodes have been queried, a lower load alone no longer
-   * counts, because gossip may just lag behind the offers.
+   * Whether it is worth asking more nodes for offers: by the gossip data, a node that was not asked ranks
+   * above all that have made an offer. That happens if other placements have since filled those nodes.
+   *
+   * Once many nodes have been asked, a lower load alone no longer counts, because gossip may just lag behind
+   * the offers.
    */
   get hasBetterUnasked(): boolean {
     if (this.#offers.size === 0 || this.#unasked().length === 0) return false;
@@ -294,9 +296,9 @@ export class OfferRanking {
    *
    * - responses from at least half of the queried nodes
    * - at least one offer
-   * - no pending node with far fewer workloads
-   * - no pending node with a higher policy score than the best offer, or with the same score if it is the
-   *   predecessor's node or has fewer replicas of the service
+   * - no pending node with far fewer workloads than the best offer
+   * - no pending node with a higher policy score than the best offer
+   * - no pending node with the same score that is the predecessor's node or has fewer replicas of the service
    */
   get isGoodEnough(): boolean {
     if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;
@@ -480,8 +482,9 @@ export class OfferRanking {
   #scores(candidates: readonly PlacementCandidate[], loads: readonly Load[]): number[] {
     const mostSame = Math.max(1, ...loads.map(({ sameImage }) => sameImage));
     const mostFreeBytes = Math.max(1, ...loads.map(({ freeBytes }) => freeBytes));
-    // Leave out nodes that run the upstream Go implementation. They offer no memory, so their low workload
-    // counts must not penalize the other nodes.
+    // Find the lowest number of workloads on any node. Leave out nodes that run the upstream Go
+    // implementation: their offers report no free memory, so they rank low anyway, and their low counts must
+    // not penalize the other nodes.
     const fewest = Math.min(
       ...loads.filter(({ freeBytes }) => freeBytes > 0).map(({ workloads }) => workloads),
     );
@@ -510,7 +513,8 @@ export class OfferRanking {
     return {
       workloads,
       sameImage,
-      // A workload that is being started on the node pulls the image, so count it as present.
+      // Count the image as present if another workload like this one is being started on the node, because
+      // that start pulls it.
       hasImage: offer !== undefined && (offer.imagePresent || added > 0),
       freeBytes: freeBytes - added * this.#wantedBytes(),
       unclaimedBytes: Number(offer?.unclaimedMemoryBytes ?? freeBytes) - added * this.#wantedBytes(),

@@ -116,8 +116,9 @@ async function query(
     membership.ask(GOSSIP.query, {
       payload,
       filters: [{ kind: "nodes", nodes }],
-      // Send the query directly only if no receiver runs the upstream Go implementation, which after a
-      // restart ignores queries whose Lamport clock is behind.
+      // Send the query directly to its receivers, instead of by gossip, only if none of them runs the
+      // upstream Go implementation. That implementation ignores a query whose Lamport clock is behind, which
+      // can be the case after a restart.
       isDirect: !members.some(isForeign),
       timeoutMs,
       signal,

@@ -260,8 +260,9 @@ export class Placer {
     await using directoryLock = pinnedDirectories(request).length === 0
       ? undefined
       : await this.#options.folders.lock(request, options.signal);
-    // Spread only replicas whose node is not already determined by pinned directories, a global service or a
-    // joined network namespace.
+    // Spread a replica over the nodes only if its node is still free to choose. It is not if the replica
+    // bind-mounts host directories with data, belongs to a global service, or joins another replica's network
+    // namespace.
     const isFree = directoryLock === undefined && !request.replica?.isGlobal &&
       joinedWorkload(request) === undefined;
     using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
@@ -322,8 +323,8 @@ export class Placer {
       } catch (error) {
         options.signal?.throwIfAborted();
         if (round.handleLimitRejection(nodeId, error)) continue;
-        // If the node may have started the workload, do not try another node: a job must not run twice, and
-        // pinned directories may already have data.
+        // If the node may have started the workload, do not try another node. A job must not run twice, and a
+        // workload with bind-mounted host directories may already have written data there.
         const isOnce = request.job !== undefined || use !== undefined;
         if (isOnce && nodeId !== this.#options.nodeId && isUncertain(error)) throw error;
         await use?.undo();
@@ -344,8 +345,8 @@ export class Placer {
   }
 
   /**
-   * Returns the candidate nodes on which a workload finds its data. `reason` says why its pinned directories
-   * allow only one node. `hasOthers` is set if only the preferred nodes are returned.
+   * Returns the candidate nodes on which a workload finds its data. `reason` says why its bind-mounted host
+   * directories allow only one node. `hasOthers` is set if only the preferred nodes are returned.
    */
   async #candidates(
     request: VmSpawnRequest,
@@ -371,8 +372,9 @@ export class Placer {
       options.ignoresHomeNode ? [] : volumes.atHome(request, all),
       ...options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
     ];
-    // Prefer the node to which any group member is pinned, because the first service of a group to start
-    // determines where the others can run.
+    // Prefer the node to which any of the services that share this replica's volumes is tied by its host
+    // directories. The first of them to start determines where the volumes are, and so where the others can
+    // run.
     const group = request.replica === undefined ? [] : apps.groupOf(request.replica).services;
     const homeNodeName = group.map(({ template }) => pinnedHome(template!)).find(Boolean);
     const home = allowed.filter(({ name }) => name === homeNodeName);

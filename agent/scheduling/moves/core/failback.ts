@@ -33,7 +33,10 @@ export interface GroupObservation {
   isWell: boolean;
   /** Whether the home node has in-sync copies of all the group's mirrored volumes. */
   isInSync: boolean;
-  /** Whether the group has nothing to move: no managed directory, and no replica that a move may restart. */
+  /**
+   * Whether the group has nothing to move to its home node: no managed directory, and no replica that may be
+   * restarted on another node.
+   */
   isIdle: boolean;
 }
 
@@ -62,7 +65,8 @@ export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: GroupObservation): s
   if (seen.isCordoned) return "the home node is no longer cordoned";
   if (!seen.isWell) return "both nodes are healthy";
   if (seen.isIdle) return "it runs, with a restart policy";
-  // Do not wait for copies on a new home node. The move itself creates them, or reports why it cannot.
+  // Wait for in-sync copies only if the group has been on this home node before. On a new home node, the move
+  // itself creates the copies, or reports why it cannot.
   if (!seen.isInSync && arrivedAtMs > 0) return "the home node's copy is in sync";
 }
 

@@ -1,9 +1,11 @@
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 
 /**
- * Returns whether a move must stop a service's replica before starting the new one, even without volumes.
- * This includes services without ports that fail back to a home node: they move automatically, and may be
- * schedulers whose jobs would otherwise run twice.
+ * Returns whether a move must stop a service's replica before starting the new one, even if it has no
+ * volumes.
+ *
+ * One such case is a service without ports that fails back to a home node. It moves automatically, and may be
+ * a scheduler whose jobs would run twice if two instances overlapped.
  */
 export function movesStopFirst({ replicas, stopFirst, template }: Service, staysAtHome: boolean): boolean {
   const hasPorts = Object.keys(template!.ports).length + template!.publish.length > 0;

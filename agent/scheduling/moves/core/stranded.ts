@@ -50,7 +50,9 @@ export function nextRecoveryStep(
   if (successor === "started") return "remove";
   const failbackMethod = canTakeBack ? "take-back" : "fail-over";
   if (holder === "failed") return failbackMethod;
-  // The rest of the group fails over without this workload, and the application's controller then starts it.
+  // If the volumes' new primary is down and the rest of the group had started there, that part fails over
+  // without this workload. The application's controller then starts this workload next to it, so the old
+  // instance can go.
   if (holder === "down" && group === "started") return "remove";
   const isLate = strandedMs >= TAKE_BACK_MS;
   if (holder === "down") return isLate ? failbackMethod : "wait";
