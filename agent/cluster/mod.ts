@@ -82,8 +82,8 @@ export async function openMember(node: NodeContext, options: MemberOptions): Pro
   // Assigned later, because the records must be loaded before `Members` can be opened.
   let known: Members | undefined = undefined;
   const clusterKeys = () => known?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
-  // Keys for decrypting old sealed records. A node that ran without the cluster's secrets, for example with
-  // --insecure, encrypted them with a gossip key or with no key.
+  // Keys for decrypting old encrypted records. A node that ran without the cluster's secrets, for example
+  // with `--insecure`, encrypted them with a gossip key or with no key.
   let formerKeys = secrets !== undefined ? [...ring.keys, NO_SECRET] : [];
   const requireSigned = (id: string) => config.requireSigned || known?.enrolled.mustSign(id) === true;
   const certificate = await loadPeerCertificate(dataDir, { nowMs: Date.now() });

@@ -144,7 +144,7 @@ export class CallBackPorts implements Disposable {
       "or pass --advertise-addr with an address that the members reach";
   }
 
-  /** Returns a warning for each closed port that is optional for joining. */
+  /** Returns a warning for each closed port of the joining node that is not required for joining. */
   describeWarnings(closed: readonly Purpose[]): string[] {
     const effects = [
       [Purpose.TUNNEL, "workloads of different nodes may not reach each other"],

@@ -118,14 +118,14 @@ export interface Verdict {
  * Decides which nodes were revoked, based on the denials (revocation records) that members have reported.
  * `asked` is the number of members that were asked. Some of them may be revoked and lie.
  *
- * A denial is valid if neither its writer nor its reporter is the target of another denial. Denials that a
- * revoked node wrote or reported are void. If nodes revoke each other, a denial is valid only if more than
- * half of the asked members report it.
+ * A denial is valid if neither the node that signed it nor the member that reported it is the target of
+ * another denial. Denials that a revoked node signed or reported are void. If nodes revoke each other, a
+ * denial is valid only if more than half of the asked members report it.
  */
 export function judgeDenials(denials: readonly ReportedDenial[], asked: number): Verdict {
   const revoked = new Set<string>();
-  // Ignore denials that the target itself wrote or reported. A node could otherwise use them to dispute or
-  // preempt its real revocation.
+  // Ignore a revocation record that the revoked node itself signed or reported. A node could otherwise use
+  // such a record to dispute or preempt its real revocation.
   let open = denials.filter(({ target, writer, reporter }) => target !== writer && target !== reporter);
   for (;;) {
     const byTarget = Map.groupBy(open, ({ target }) => target);

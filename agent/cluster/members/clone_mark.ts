@@ -6,8 +6,8 @@ import { RELEASE_DIRECTORIES } from "../../spec/advice.ts";
 export const CLONE_FILE = "cloned";
 
 /**
- * Marks a data directory as belonging to a clone. Without the mark, the clone could take over the real node's
- * identity while the real node's agent restarts.
+ * Marks a data directory as belonging to a clone: a copied machine with another node's identity. Without the
+ * mark, the clone could take over that identity while the real node's agent restarts.
  */
 export async function markAsClone(dataDir: string): Promise<void> {
   await writeAtomically(`${dataDir}/${CLONE_FILE}`, `${describeClone(dataDir)}\n`);

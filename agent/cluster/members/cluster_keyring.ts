@@ -36,8 +36,8 @@ export interface ClusterKeyringOptions {
   secrets: ClusterSecrets;
   gossip: GossipKeyring;
   /**
-   * Called after each change of the secrets, to encrypt the sealed records with the current secret. The next
-   * change waits for the returned promise.
+   * Called after each change of the cluster's secrets, to re-encrypt the encrypted records with the current
+   * secret. The next change waits for the returned promise.
    */
   changed: () => Promise<void>;
 }
@@ -52,8 +52,8 @@ export class ClusterKeyring {
   }
 
   /**
-   * The current keys. Until this node is enrolled, the primary gossip key serves as the secret that encrypts
-   * sealed records.
+   * The current cluster keys. Until this node is enrolled, the primary gossip key serves as the secret for
+   * encrypting records.
    */
   get current(): ClusterKeys {
     const { secrets, gossip } = this.#options;
@@ -86,14 +86,15 @@ export class ClusterKeyring {
       if (secrets.length === 0 || !isLater(idOf({ version, secrets }), this.id)) return false;
       const dropped = this.current.secrets.find((each) => !secrets.some((secret) => isSame(secret, each)));
       if (dropped !== undefined) {
-        // If this node missed a rotation or a change was interrupted, sealed records may still be encrypted
-        // with the secret that is being dropped. Keep that secret until the records are re-encrypted. The
-        // lower version number ensures that the change is repeated if it is interrupted here.
+        // Some records may still be encrypted with the secret that is being dropped, if this node missed a
+        // rotation or a change was interrupted. So first store the new secret together with the old one, and
+        // re-encrypt the records. Store them under the previous version number, so that the change is
+        // repeated if it is interrupted here.
         await own.replace({ version: version - 1n, secrets: [secrets[0], dropped] });
         await changed();
       }
-      // Store the version last. Once the version is stored, this node ignores these keys, so an interrupted
-      // change would not be repeated.
+      // Replace the gossip keys before storing the secrets with their new version number. Once that number is
+      // stored, this node considers itself up to date, so it would not repeat an interrupted change.
       if (gossipKeys.length > 0) await gossip.replace(gossipKeys);
       await own.replace({ version, secrets });
       await changed();

@@ -153,13 +153,13 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
   using deadline = new AbortScope([signal], { timeoutMs: ENROL_TIMEOUT_MS });
   const socket = connectTls({
     ...address,
-    rejectUnauthorized: false, // instead of certificates, both ends verify proofs that are bound to this connection
+    rejectUnauthorized: false, // Skip certificate validation. Instead, both ends verify proofs of identity that are bound to this TLS connection.
     minVersion: "TLSv1.3",
     ALPNProtocols: [PROTOCOL.enrolment],
     // A random server name, so that TLS never resumes a session that it had with another node.
     servername: `${crypto.randomUUID()}.hypercore.internal`,
   });
-  socket.on("error", () => {}); // `once` handles errors only until the connection is open
+  socket.on("error", () => {}); // Prevent a crash on a later socket error. `once` handles errors only until the connection is open.
   try {
     await secured(socket, address, { connectTimeoutMs: options.connectTimeoutMs, signal: deadline.signal });
     const serverCertificate = peerCertificate(socket);

@@ -306,7 +306,8 @@ export class EnrolledNodes {
   async #use(id: string, { nodeId, uses }: { nodeId: string; uses: number }): Promise<boolean> {
     const { reserve, records } = this.#options;
     for (let n = 0; n < uses; n++) {
-      // Each use has its own lock, so that two members never grant the same use to different nodes.
+      // Each of the token's allowed uses has its own lock, so that two members never grant the same use to
+      // different joining nodes.
       const key = `${TOKEN_PREFIX}${id}/${n}`;
       if (records.get(key) !== undefined || !await reserve(key) || records.get(key) !== undefined) continue;
       await records.put(

@@ -58,7 +58,8 @@ export class Enrollers {
       }
     }
     for (const record of records.table.records) {
-      // If the file was missing and the record has been overwritten, the first writer is unknown.
+      // If the file of enrollers was missing, rebuild it from the member records. For a record that has been
+      // overwritten since, the node that first wrote it is unknown.
       if (record.key.startsWith(MEMBER_PREFIX)) own.#learn(record, isNew && record.ancestors !== "");
     }
     records.listen(MEMBER_PREFIX, ({ key }) => own.#learn(records.table.get(key)!));
@@ -71,7 +72,7 @@ export class Enrollers {
     return [...this.#known].map(([nodeId, by]) => ({ nodeId, enrolledBy: [...by] }));
   }
 
-  /** Stores the list of enrollers that this node received from the member that enrolled it. */
+  /** Stores which nodes enrolled each member, as reported by the member that enrolled this node. */
   adopt(members: readonly EnrolResponse_Member[]): void {
     for (const { nodeId, enrolledBy } of members) this.#remember(nodeId, enrolledBy);
   }
@@ -100,8 +101,9 @@ export class Enrollers {
   }
 
   /**
-   * Returns whether every chain of enrollers of the node `id` ends at a node in `related`, or at a node with
-   * an empty list of enrollers. Adds each node that passes to `related`.
+   * Follows the chains of who enrolled whom, starting at the node `id`. Returns whether every chain ends at a
+   * node in `related`, or at a node that nobody enrolled (a founder of the cluster). Adds each node that
+   * passes to `related`.
    */
   #isRelated(id: string, related: Set<string>, seen = new Set<string>()): boolean {
     if (related.has(id)) return true;

@@ -70,8 +70,8 @@ export interface NodeKeys {
    */
   enrolment?: Enrolment;
   /**
-   * Whether version 0.4.0, started with this node's flags, would have ignored the stored keys. If so, this
-   * node may have been running in a cluster without keys.
+   * Whether this node may have been running without cluster keys before an upgrade. That is the case if
+   * version 0.4.0, started with the same flags, would have ignored the stored keys.
    */
   mayHaveRunOpen?: boolean;
 }
@@ -170,8 +170,9 @@ export class Members implements AsyncDisposable {
       keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
       enrollers,
       records,
-      // Limit the clone check. A node that has changed its address must get a response before its request
-      // times out, even though the challenge to the old address is never answered.
+      // Limit how long to wait for another agent with the same identity to answer at the old address. If the
+      // node has merely changed its address, no answer ever comes, and the node must still get a response
+      // before its own request times out.
       isClone: (instance) =>
         Promise.race([options.isClone(instance), sleepUnref(START_ANSWER_MS / 2).then(() => false)]),
       onOtherKeys: (nodeId, keys) => {
@@ -196,8 +197,8 @@ export class Members implements AsyncDisposable {
     const enrollers = await Enrollers.open(`${dir}/${ENROLLERS_FILE}`, { nodeId: node.id, records, log });
     const own = new Members(options, { addresses, enrollers });
     if ((enrolment !== undefined || own.enrolled.isEnforced) && records.list(MEMBER_PREFIX).length === 0) {
-      // Sign the existing records again as this node. They were written before the cluster used enrolment, so
-      // no member would accept their writers.
+      // This cluster is switching to enrolment, so sign the existing records again as this node. Their
+      // original writers are not enrolled, so no member would accept their signatures.
       await takeOver(records, {
         isAffected: ({ version }) => version.writer !== node.id,
         isTrusted: () => true,
@@ -278,7 +279,8 @@ export class Members implements AsyncDisposable {
     const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
       dropping.add(this.#drop(key.slice(DENIED_PREFIX.length)));
     });
-    // Also schedule the cleanup for revocations that this node learned of during startup.
+    // Also schedule the removal of the records signed by revoked nodes, for revocations that this node
+    // learned of during startup.
     if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
     const stop = membership.listen({ members: note });
     note();
@@ -330,7 +332,8 @@ export class Members implements AsyncDisposable {
     if (this.#mayBeClone) await this.#checkClone(known);
     const statusOf = (id: string) => membership.members().get(id)?.status ?? "failed";
     const asked = known.filter((id) => statusOf(id) === "failed");
-    // During a partition, a node requests newer keys only if it sees at least half of the other members as failed.
+    // Ask the failed members for newer keys only if at least half of the other members have failed. That
+    // suggests that this node is on the smaller side of a partition, and may have missed a key rotation.
     if (asked.length === 0 || asked.length * 2 < known.length) return;
     const { isRevoked, cloneReports, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
     if (cloneReports > 0) await this.#checkClone(known);
@@ -423,9 +426,9 @@ export class Members implements AsyncDisposable {
   }
 
   /**
-   * Throws an Error if this node's peers run without cluster keys, because this node would lose contact with
-   * them. `answered` lists the peers that responded that they have no keys. A peer that was never enrolled
-   * also counts, even if it is down.
+   * Throws an Error if other nodes of this cluster run without cluster keys, because this node would lose
+   * contact with them by using its keys. `answered` lists the nodes that responded that they have no keys. A
+   * known node that was never enrolled also counts, even if it is down.
    */
   #refuseOpenPeers(answered: readonly HostPort[]): void {
     const { enrolled } = this;

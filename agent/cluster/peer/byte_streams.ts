@@ -63,7 +63,7 @@ export class ByteStreams {
   expect(signal: AbortSignal): ExpectedStream {
     const ticket = new Uint8Array(randomBytes(TICKET_BYTES));
     const { promise: opened, resolve, reject } = Promise.withResolvers<AcceptedStream>();
-    opened.catch(() => {}); // the call may end before it awaits this promise
+    opened.catch(() => {}); // Avoid an unhandled rejection, because the gRPC call may end before it awaits this promise.
     let stream: AcceptedStream | undefined;
     const end = () => {
       signal.removeEventListener("abort", end);
@@ -125,7 +125,7 @@ export class ByteStreams {
       });
       const stream = opening.use(new OpenedStream(tls, signal));
       dial.signal.addEventListener("abort", () => stream[Symbol.dispose]());
-      await stream.write(ticket); // this also waits for the TLS handshake
+      await stream.write(ticket); // The first write also waits for the TLS handshake.
       opening.move();
       return stream;
     } catch (error) {

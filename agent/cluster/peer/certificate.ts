@@ -84,7 +84,7 @@ async function read(path: string): Promise<PeerCertificate | undefined> {
   try {
     return parse(text);
   } catch {
-    await Deno.remove(path); // the damaged file can be replaced safely: peers learn the new fingerprint, as they do after a renewal
+    await Deno.remove(path); // The damaged certificate file can be replaced safely. Peers learn the new certificate's fingerprint by gossip, as they do after a renewal.
   }
 }
 

@@ -173,8 +173,8 @@ export class PeerClients implements AsyncDisposable {
     const { nodeId, keys, identity, observe } = this.#options;
     const options: PeerSessionOptions = { nodeId, keys, identity, observe, limits: this.#limits };
     const session = new PeerSession(peer, options);
-    // Uses gRPC, because Deno does not report a lost connection: it ends the response as if it were complete. Unlike the Connect
-    // protocol, gRPC frames the responses to unary calls, so that truncated ones are detected.
+    // Use gRPC instead of the Connect protocol. When a connection is lost, Deno ends the response as if it
+    // were complete. gRPC frames even the responses to unary calls, so a truncated one is detected.
     const transport = createGrpcTransport({
       baseUrl: AUTHORITY,
       sessionManager: session,

@@ -1,7 +1,8 @@
 /**
  * An echo service on the cluster port, used to test whether a link passes full-sized packets. The echo uses
- * TCP, because a network that clamps the TCP segment size works for us even though it drops large datagrams.
- * Each test opens a separate connection, because a lost packet would block all calls on a shared one.
+ * TCP rather than UDP: a network that drops large datagrams but clamps the TCP segment size works for the
+ * cluster's traffic, and must pass the test. Each test opens a separate connection, because a lost packet
+ * would block all calls on a shared one.
  *
  * @module
  */
@@ -12,9 +13,10 @@ import type { HostPort } from "../../config.ts";
 /** First byte of an echo connection. Neither TLS nor a memberlist stream starts with this byte. */
 export const ECHO = 0x45;
 /**
- * Sizes of the messages that test a link for MTU problems, in bytes. The first message is a single large
- * segment, because virtual switches pass a burst of several segments regardless of their MTU. The second
- * message exceeds a standard Ethernet frame, to test interfaces with jumbo frames.
+ * Sizes of the messages that test a link for MTU problems, in bytes. The first fits into one large TCP
+ * segment. A longer message would not do, because virtual switches pass a burst of several segments
+ * regardless of their MTU. The second exceeds a standard Ethernet frame, to test interfaces with jumbo
+ * frames.
  */
 export const FULL_SIZES: readonly number[] = [1_420, 1_500];
 /** Sizes of messages that are small enough for any link, in bytes. */

@@ -29,9 +29,9 @@ export const OFFER_WAIT_MS = 400;
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 /**
- * A node rejects a start if it has more workloads than the placer counted. After this many such rejections, a
- * placement tolerates one more uncounted workload. This bounds the retries while many nodes are placing
- * workloads.
+ * A node rejects a start if it has more workloads than the placer counted, because another node may then be a
+ * better choice. After each this many such rejections, the placer allows the node one more workload than it
+ * counted. This bounds the retries while many nodes are placing workloads.
  */
 const CROWDED_PER_SLACK = 3;
 
@@ -72,8 +72,9 @@ export class Round {
   readonly #shared: SharedOffers;
   readonly #counts: KnownCounts | undefined;
   /**
-   * How many times to retry a node that has not responded but has fewer workloads. Replicas and workloads
-   * with data use all retries, unless they are moving or failing over.
+   * How many times to ask again a node that has sent no offer, but has fewer workloads than the nodes that
+   * have. Replicas and workloads with data use all retries for the sake of balance, unless they are moving or
+   * failing over.
    */
   readonly #timesForBalance: number;
   readonly #context: RoundContext;
@@ -88,7 +89,8 @@ export class Round {
   readonly #names: ReadonlyMap<string, string>;
   /**
    * Whether the workload will definitely be started on the selected node. False for a dry run and for a
-   * takeover of volumes. If this node is the only candidate, an offer is requested only when this is false.
+   * takeover of volumes. If it is true and this node is the only candidate, no offer is requested, because
+   * the start makes the same checks.
    */
   readonly #isSure: boolean;
   /** Error with which this node refused the workload; thrown unchanged if there is no other candidate. */
@@ -100,8 +102,8 @@ export class Round {
   #timesAgain = 0;
   #timesCrowded = 0;
   /**
-   * The node to try again, because the start there was rejected only on account of workloads that this node
-   * placed later.
+   * Id of a node on which to retry the start. That node rejected the start for having too many workloads, but
+   * only because placements that began later on this node got there first.
    */
   #overtakenOn: string | undefined;
 
@@ -113,8 +115,9 @@ export class Round {
     const { candidates, isAlone, to, previousNodeId } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
-    // Always get an offer before a takeover of volumes. The takeover precedes the admission, cannot be
-    // undone, and stops an instance that may still be serving.
+    // Always get an offer before a failover of volumes, even from the only candidate. The node takes the
+    // volumes over before it checks whether it can run the workload. That cannot be undone, and stops an
+    // instance that may still be serving.
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;
@@ -195,8 +198,9 @@ export class Round {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
     const { siblings, maxWorkloads } = this.conditions;
     if (maxWorkloads !== undefined && hasTag(error, "offer-outdated")) {
-      // Later placements have already counted this workload on that node, so retry there. Placing it from
-      // scratch would count it twice.
+      // Placements that began later on this node may have started their workloads there first. They have
+      // already counted this workload on that node, so retry there with a higher limit. Choosing a node again
+      // would count this workload twice.
       const others = this.#counts!.least.get(nodeId)! - 1;
       if (this.#timesCrowded++ === 0 && others > maxWorkloads) {
         this.conditions = { siblings, maxWorkloads: others };
@@ -335,7 +339,7 @@ export class Round {
     // starting on other nodes.
     using patience = new AbortScope([], { timeoutMs: members.length > 0 ? CALL_WAIT_MS : Infinity });
     await Promise.all([
-      untilAborted(own, patience.signal).catch(() => {}), // `own` never rejects
+      untilAborted(own, patience.signal).catch(() => {}), // Ignore the timeout. This node's own offer (`own`) never rejects.
       askForOffers(membership, this.#question, {
         members,
         timeoutMs,

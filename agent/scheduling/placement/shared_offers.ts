@@ -10,14 +10,17 @@ export class SharedOffers {
   readonly offers = new Map<string, Offer | undefined>();
   readonly #retries = new Map<string, number>();
 
-  /** Returns the highest number of retries for a single replica that a node has left unanswered. */
+  /**
+   * Returns how many repeated requests for an offer a node has left unanswered. If several replicas have
+   * asked, this is the highest number for any one of them.
+   */
   retriesOf(nodeId: string): number {
     return this.#retries.get(nodeId) ?? 0;
   }
 
   /**
-   * Records that a node has left a replica's retry number `retry` unanswered. The retries of several replicas
-   * may overlap in time, so they are not added up.
+   * Records that a node has not answered a replica's repeated request for an offer, whose number is `retry`.
+   * The retries of several replicas may overlap in time, so they are not added up.
    */
   ignored(nodeId: string, retry: number): void {
     this.#retries.set(nodeId, Math.max(this.retriesOf(nodeId), retry));

@@ -32,8 +32,8 @@ export interface SpreadingOptions {
 export interface Spread extends Disposable {
   /**
    * Resolves once the sibling replicas whose placements began earlier on this node have chosen their nodes.
-   * This ensures that the first slots are spread too, and these are the ones that remain when the service is
-   * scaled down.
+   * Choosing in order spreads the lowest-numbered replicas over different nodes, which matters because they
+   * are the ones that remain when the service is scaled down.
    */
   readonly turn: Promise<void>;
   /**
@@ -49,8 +49,8 @@ export interface Spread extends Disposable {
   /** Returns the number of other replicas that share these offers and have no node yet. */
   waiting(): number;
   /**
-   * Returns the number of sibling replicas that are running or starting on each node, by node id. The rest of
-   * the replica's stateful set adds a fraction below 1, so it only breaks ties.
+   * Returns the number of the service's other replicas that are running or starting on each node, by node id.
+   * Other members of the replica's stateful set add a fraction below 1, so they only break ties.
    */
   counts(): ReadonlyMap<string, number>;
   /**
@@ -140,14 +140,18 @@ export class Spreading {
   }
 
   /**
-   * Returns the ids of a replica's siblings. `ids` is the first non-empty set of: the other replicas of its
-   * service, the services with the same numbered name, and its stateful set. `rest` has the members of the
-   * remaining sets. The order matters: Redis and its Sentinels have the same image, but above all two
-   * Sentinels must not share a node.
+   * Returns the ids of the replicas that a replica should not share a node with. There are three sets, in
+   * order of priority: the other replicas of its service, the services whose names differ only in a number,
+   * and its stateful set. `ids` is the first set that is not empty, and `rest` has the members of the later
+   * sets.
+   *
+   * The priority matters, for example, for Redis and its Sentinels. They all have the same image, but above
+   * all two Sentinels must not share a node.
    */
   #siblings(application: string, id: string): { ids: string[]; rest: string[] } {
     const { apps, core } = this.#options;
-    // A replica keeps its revision when the service is scaled, so only the list of ids shows which ones belong together.
+    // Find the replica's service by looking for its id in the revisions. The revision named in its request
+    // would not do: a replica keeps that when the service is scaled, so it may not list the current replicas.
     const isOwn = ({ replicaIds }: ServiceRelease) => replicaIds.includes(id);
     const releases = apps.revisions(application).find(({ value }) => value.services.some(isOwn))?.value
       .services;
@@ -158,8 +162,8 @@ export class Spreading {
     const sets = statefulSets(releases, (service) => withData.has(service));
     const circles = [
       own.replicaIds,
-      // Include numbered services even without volumes, because the volumes that an image declares are
-      // unknown before its first start.
+      // Include services whose names differ only in a number (such as `etcd1` and `etcd2`) even if they have
+      // no volumes. Their image may declare some, which is unknown before its first start.
       releases.flatMap(({ service, replicaIds }) => areNumbered(own.service!, service!) ? replicaIds : []),
       otherMembers(sets, (replica) => replica.id === id).map((replica) => replica.id),
     ].map((ids) => ids.filter((other) => other !== id));

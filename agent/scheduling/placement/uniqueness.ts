@@ -125,8 +125,8 @@ export class Uniqueness {
       }
       const lock = await locks.take(lockKey(address), id);
       if (lock.kind === "held") {
-        // Restart the wait whenever the lock's owner changes, because a spawn that will be rejected also
-        // holds the lock briefly.
+        // Restart the wait whenever the lock passes to another spawn. The previous holder may have been
+        // rejected, and the new one may be rejected too, in which case the name stays free.
         if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
         // A lock held under the requester's own id was left by an agent that has died, so wait for it to
@@ -134,7 +134,7 @@ export class Uniqueness {
         const patienceMs = rival.id === id ? EXPIRY_WAIT_MS : SAME_NAME_MS;
         if (rival.waitedMs > patienceMs && !core.isStopped(rival.id)) throw error;
         await pause(endMs, error, signal);
-        rival.waitedMs += POLL_MS; // count polls instead of real time, so that stalls of this process do not count
+        rival.waitedMs += POLL_MS; // Count the polls instead of measuring real time, so that a stall of this process does not use up the wait.
         continue;
       }
       // Checks again, because the lock may have fetched newer state from a node that uses the name.
@@ -256,7 +256,7 @@ function domainIn(value: string): string {
   return value.split("/")[0];
 }
 
-/** Returns the key of the lease that serializes concurrent locks of an address. */
+/** Returns the key of the distributed lock for a name, domain, port or volume. */
 function lockKey({ kind, value }: Address): string {
   if (isOfDomain({ kind })) return `domain/${withoutWww(domainIn(value))}`;
   if (kind !== "host port") return `${kind}/${value}`;
