@@ -131,7 +131,7 @@ function hasDefaultFile(cwd: string): boolean {
   try {
     return defaultFiles(cwd).length > 0;
   } catch (error) {
-    if (error instanceof Deno.errors.PermissionDenied) return false; // happens in another user's home directory after `sudo -u`
+    if (error instanceof Deno.errors.PermissionDenied) return false; // This happens in another user's home directory after `sudo -u`.
     throw error;
   }
 }

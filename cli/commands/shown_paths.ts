@@ -68,7 +68,8 @@ async function pathsOf(
 ): Promise<[string, string][]> {
   const { connectApi } = await import("../client/mod.ts");
   const { AppService } = await import("../../proto/gen/hypercore/v1/app_pb.ts");
-  // Discard the agent's warnings. Printing one would wait for the text that this lookup is holding up.
+  // Discard the agent's warnings. Output is written in order, and earlier output is waiting for this lookup,
+  // so printing a warning here would deadlock.
   const api = connectApi(options, { ...io, err: () => Promise.resolve() });
   const known = await api.client(AppService).getFolders({ application }, { timeoutMs: LOOKUP_MS }).catch(
     () => {},

@@ -30,7 +30,7 @@ function askNameService(user: string): string {
     const { stdout } = new Deno.Command("getent", { args: ["passwd", "--", user] }).outputSync();
     return new TextDecoder().decode(stdout);
   } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return ""; // macOS has no getent
+    if (error instanceof Deno.errors.NotFound) return ""; // macOS has no getent.
     throw error;
   }
 }

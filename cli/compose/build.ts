@@ -169,8 +169,9 @@ function dockerfileOf(value: Value, { folder, project }: { folder: string; proje
   const path = isUrl(folder)
     ? textOf(value)
     : project.reaches.file(resolve(folder, textOf(value)), value.path);
-  // Both cases need consent. With a URL as context, the path can still refer to a local file. Podman runs
-  // *.in files through the C preprocessor, which can include any file.
+  // Two kinds of Dockerfile need the user's consent. If the build context is a URL, the Dockerfile's path can
+  // still refer to any local file. If the name ends with ".in", Podman runs the file through the C
+  // preprocessor, which can include any file.
   if (isUrl(folder) || path.endsWith(".in")) project.reaches.add("build", `--file ${path}`, value.path);
   if (isUrl(folder)) return path;
   addInput(project, { role: "dockerfile", argument: path });
@@ -222,7 +223,7 @@ function secretOf(item: Value, project: Building): string {
   const id = fieldOf(target ?? item, target === undefined ? name : textOf(target));
   const variable = entryOf(definition, "environment");
   if (variable !== undefined) {
-    variables.get(textOf(variable), variable.path); // the builder reads the secret from its environment
+    variables.get(textOf(variable), variable.path); // Record that the project uses this variable. The builder reads the secret from its environment.
     return `id=${id},env=${fieldOf(variable, textOf(variable))}`;
   }
   const file = requiredEntry(definition, "file");
@@ -261,7 +262,8 @@ function contextOf(value: Value, { reaches, variables }: Project): string {
     throw invalid(value, `"${printable(text)}": images of other services are not supported`);
   }
   if (!isUrl(text)) return reaches.file(variables.localPath(text, value), value.path);
-  // The builder fetches a URL with the user's credentials, and some URLs are paths of this machine.
+  // A build context that is a URL needs consent: the builder fetches it with the user's credentials, and some
+  // URLs are paths of this machine.
   reaches.add("build", `context ${text}`, value.path);
   return text;
 }

@@ -21,7 +21,7 @@ export interface LabeledContainer {
 export interface LostRoutes {
   site: string;
   proxy: string;
-  /** The name of the project that stays behind: `site` or `proxy`. */
+  /** The name of the project that does not migrate. Equals either the field `site` or the field `proxy`. */
   staying: string;
   /** Traefik's rules or Caddy's site addresses, as the labels give them. */
   routes: string[];
@@ -63,9 +63,9 @@ function routesOf({ labels }: LabeledContainer): string[] {
 }
 
 /**
- * Returns the containers that may serve a site's routes. The proxy need not mount the socket itself, because
- * a socket proxy can do that. If nothing publishes a web port, the proxy is behind a tunnel or in the host's
- * network.
+ * Returns the containers that may be the reverse proxy for a site's routes. The proxy need not mount Docker's
+ * socket itself, because a separate socket proxy can do that. If no container publishes port 80 or 443, the
+ * proxy is assumed to be behind a tunnel or in the host's network.
  */
 function proxiesOf(site: LabeledContainer, containers: readonly LabeledContainer[]): LabeledContainer[] {
   const readers = containers.filter(({ mountsSocket }) => mountsSocket);

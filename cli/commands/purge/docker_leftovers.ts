@@ -17,7 +17,10 @@ import { normalizedName } from "../../compose/model/project_files.ts";
 
 /** What remains of an application's project in this machine's Docker. */
 export interface DockerLeftovers {
-  /** Whether placeholders block the project. They are always deleted. */
+  /**
+   * Whether placeholder containers and networks keep Docker from starting the project. A purge always deletes
+   * them.
+   */
   isBlocked: boolean;
   /** The containers and volumes to delete. */
   containers: { id: string; name: string }[];
@@ -61,7 +64,8 @@ export async function findDockerLeftovers(
     if (deleted.includes(container)) leftovers.containers.push({ id: container.Id, name });
     else leftovers.kept.push({ what: `container ${name}`, reason: projectReason ?? NOT_MIGRATED });
   }
-  // A token can add any name to `copiedVolumes`, so Docker's own state must tie the volume to the project.
+  // A client with an API token can add any name to the list of copied volumes. So delete a volume only if
+  // Docker's own state also ties it to the project.
   const isOfProject = (volume: DockerVolume) =>
     normalizedName(labelOf(volume, "project") ?? "") === application ||
     ((isAnonymous(volume) || migration?.copiedVolumes.includes(volume.Name)) &&
@@ -86,8 +90,8 @@ export function containersUsing(
 }
 
 /**
- * Deletes the result of {@linkcode findDockerLeftovers}. The Docker block is removed last, because it is the
- * evidence that Docker has not run the project.
+ * Deletes the result of {@linkcode findDockerLeftovers}. The placeholders that keep Docker from starting the
+ * project are removed last, because they are the evidence that Docker has not run it since the migration.
  */
 export async function deleteDockerLeftovers(
   application: string,
@@ -118,8 +122,8 @@ async function reasonToKeep(
   if (volume.Driver !== "local" || Object.keys(volume.Options ?? {}).length > 0) {
     return "its data is not in Docker's own directory";
   }
-  // Check the files too, because `docker run --rm` leaves no container behind, and the Docker block does not
-  // prevent it.
+  // Also check whether the volume's files have changed. `docker run --rm` can write to the volume although
+  // the project is blocked, and leaves no container behind.
   return await mayHaveChanged(volume.Mountpoint, migration.migratedAtMs)
     ? "its files may have changed since the migration"
     : undefined;

@@ -45,8 +45,8 @@ export interface LocalData {
    */
   mounts: (ManagedDirectory & { containers: string[] })[];
   /**
-   * The old directories that were set aside when they became managed directories. `isMounted` is set if a
-   * workload or Docker container bind-mounts one.
+   * The directories that were set aside when their paths were converted to volumes (managed directories).
+   * `isMounted` is set if a workload or Docker container bind-mounts one.
    */
   oldDirectories: { path: string; sizeBytes: number; isMounted: boolean }[];
   /** What remains of the project in Docker. Absent if Docker is not installed or does not respond. */

@@ -176,7 +176,10 @@ async function confirm(found: Survey, command: PurgeCommand & { options: PurgeOp
   return true;
 }
 
-/** Stops and removes the services and jobs. Unlike `down`, this leaves Docker's block in place. */
+/**
+ * Stops and removes the services and jobs. Unlike `down`, this leaves Docker blocked from starting the
+ * project.
+ */
 async function removeDeployment(
   { application, action, api, io }: PurgeCommand,
   { grace }: PurgeOptions,

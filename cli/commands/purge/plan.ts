@@ -11,7 +11,7 @@ import type {
 } from "../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import type { LocalData } from "./local_data.ts";
 
-/** What one run deletes and leaves. All texts are whole sentences. */
+/** What one `remove --purge` deletes and what it leaves. All texts are whole sentences. */
 export interface PurgePlan {
   /** The volumes to delete, together with their backups. */
   volumes: InventoryVolume[];
@@ -25,8 +25,8 @@ export interface PurgePlan {
    */
   postponed: string[];
   /**
-   * Whether this run leaves no old directories or Docker leftovers on the connected node for a later run to
-   * find.
+   * Whether this purge cleans up the connected node completely: no directories from before a conversion to
+   * volumes, and nothing in Docker, remain for a later purge.
    */
   clearsNode: boolean;
 }
@@ -97,8 +97,9 @@ class Planner {
     const directory = node && mount;
     const subject = directory ? `The managed directory ${directory.path}` : `The volume ${name}`;
     const lastUser = this.#lastUsers?.get(volume.id) ?? this.#application;
-    // Whether the volume's last user is unknown to the records. They list only the users of managed
-    // directories, and the applications that declare a volume as external.
+    // Whether the application that last mounted the volume is missing from the cluster's records of its
+    // users. These records list only the users of managed directories, and the applications that declare a
+    // volume as external.
     const hasUnrecordedUser = !directory && ![this.#application, ...volume.externalIn].includes(lastUser);
     if (!isPurgeable(volume)) {
       const reason = isOwned

@@ -54,5 +54,5 @@ export async function repackInstalled(path: string): Promise<void> {
 
 async function makePublicDirectory(path: string): Promise<void> {
   await Deno.mkdir(path, { recursive: true });
-  await Deno.chmod(path, 0o755); // regardless of the umask
+  await Deno.chmod(path, 0o755); // Set the mode explicitly, so that it does not depend on the umask.
 }

@@ -78,8 +78,8 @@ export function copyBlockers({ volumes }: ClusterView): Blocker[] {
 }
 
 /**
- * Whether a node may be causing the blockers. Out-of-sync copies are considered only if all nodes are
- * healthy, because a dead node would explain them.
+ * Whether a node may be causing the problems that block the upgrade. Out-of-sync volume copies are considered
+ * only if all nodes are healthy, because a dead node would explain them.
  */
 export function isCause(name: string, blockers: readonly Blocker[]): boolean {
   const ofNodes = blockers.filter(({ progress }) => progress === undefined);
@@ -92,8 +92,8 @@ export function isCause(name: string, blockers: readonly Blocker[]): boolean {
  */
 export const STABLE_MS = 10_000;
 /**
- * How long to wait for the nodes to become healthy, in milliseconds. A failover starts after two minutes, and
- * a rollback must fit into the remaining time.
+ * How long to wait for the nodes to become healthy after an upgrade, in milliseconds. The cluster starts a
+ * failover after two minutes, and a rollback of the upgrade must finish before that.
  */
 export const NODE_TIMEOUT_MS = 60_000;
 /** How long to wait for volume copies whose resync makes no progress, in milliseconds. */

@@ -71,8 +71,8 @@ export async function rollOut(nodes: readonly ReachedNode[], options: RolloutOpt
   const { members, stop } = options;
   let upgraded = members.length - nodes.length;
   try {
-    // If some nodes are already upgraded, wait for stability, because an earlier run may have just restarted
-    // an agent.
+    // If some nodes are already upgraded, require the cluster to stay healthy for a while, because an
+    // interrupted `upgrade --all` may have just restarted an agent.
     const blockers = await waitUntilHealthy(upgraded > 0 ? STABLE_MS : 0, options);
     if (blockers.length > 0) throw new Error(`${blockersText(blockers)}; see "hypercore check"`);
     for (const node of nodes) {

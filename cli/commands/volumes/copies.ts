@@ -12,8 +12,8 @@ import { findVolume } from "./paths.ts";
 type Options = ClientOptions & { copies?: number; json?: true };
 
 /**
- * Runs `hypercore volume set NAME`. Waits until the copies are in sync, and prints the names of all volumes
- * in the volume's group.
+ * Runs `hypercore volume set NAME`. Waits until the copies are in sync. Prints the names of all changed
+ * volumes, which include the volumes that are used together with this one.
  */
 export async function volumeSet(
   given: string,
@@ -27,8 +27,8 @@ export async function volumeSet(
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  // Show the progress of all volumes, because the whole group changes together and resyncs run one after
-  // another.
+  // Show the progress of all volumes, because the volumes that are used together with this one change too,
+  // and their resyncs run one after another.
   await using _progress = showProgress(api, { io, kinds: ["conversion", "catch-up"] });
   const request = { name, copies, minCopies, sizeBytes, snapshots };
   const { names } = await api.client(MirrorService).set(request, interrupt.callOptions)

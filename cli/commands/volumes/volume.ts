@@ -115,8 +115,8 @@ export async function volumeRemove(
 }
 
 /**
- * Returns a note that a managed directory's old directory remains after the volume is removed, or undefined
- * if there is no old directory.
+ * Returns a note that the directory from before the conversion to a volume still exists after the volume is
+ * removed. Returns undefined if there is no such directory.
  */
 async function oldDirectoryNote(volume: string, api: Api): Promise<string | undefined> {
   if (!isOfManagedDirectory(volume)) return undefined;

@@ -79,7 +79,7 @@ async function download(
   target: string,
   { api, io, keepsOwners, signal }: Copy,
 ): Promise<void> {
-  // The call begins only when the archive is read.
+  // The call to the agent begins only when the archive is first read.
   async function* archive() {
     yield* api.client(FileService).read({ id, path }, { signal, timeoutMs: 0 });
   }
@@ -108,7 +108,7 @@ export async function withExtracted(
     );
     await use(draft);
   } finally {
-    await Deno.remove(draft, { recursive: true }).catch(() => {}); // fails if the directory was renamed to the target
+    await Deno.remove(draft, { recursive: true }).catch(() => {}); // This fails harmlessly if the temporary directory itself was renamed to the target.
   }
 }
 

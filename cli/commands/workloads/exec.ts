@@ -32,13 +32,14 @@ type ExecMessage = MessageInitShape<typeof ExecRequestSchema>;
  */
 export async function exec(words: readonly string[], options: ExecCommandOptions, io: Io): Promise<number> {
   const id = requireId(options.id ?? await resolveName(words[0], { options, io }));
-  // Treat -T like a service target: only Compose has that flag, and Compose users expect standard input
-  // without -i.
+  // With -T, use the same defaults as for a service. Only Compose has that flag, and Compose users expect
+  // standard input to be attached without -i.
   const isService = id.includes("/") || options.tty === false;
   const command = options.id === undefined ? words.slice(1) : words;
-  const args = command[0] === "--" ? command.slice(1) : command; // `--` is optional, as for spawn
+  const args = command[0] === "--" ? command.slice(1) : command; // The separator `--` before the command is optional, as for `spawn`.
   if (args.length === 0) throw new UsageError("which command? hypercore exec ID COMMAND [ARGUMENT…]");
-  // As in Compose, -t does not force a terminal on a service, which would garble a redirected dump.
+  // As in Compose, -t does not force a terminal for a service. A terminal would garble output that is
+  // redirected to a file, such as a database dump.
   const wanted = { stdin: options.interactive, tty: isService && options.tty ? undefined : options.tty };
   const { stdin, tty } = options.detach
     ? { stdin: false, tty: false }

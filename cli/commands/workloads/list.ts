@@ -37,7 +37,7 @@ export async function list(given: readonly string[], options: ListOptions, io: I
   const api = connectApi(options, io);
   const { states } = await api.client(ClusterService).list({}).catch(api.failure("Cannot list workloads"));
   const all = states.flatMap(({ workloads }) => workloads);
-  // Reject only unknown names that were not resolved as services of the project, because such a service may
+  // Reject a name that matches no workload, unless it is a service of the project. Such a service may just
   // have no replicas.
   const unknown = names.find((name, index) =>
     name === given[index]?.replace(/\/$/, "") && !all.some((each) => namesOf(each).includes(name))

@@ -167,7 +167,7 @@ async function* readLogs(
       const nowMs = performance.now();
       const { code } = ConnectError.from(error);
       // Retry an authentication error while reconnecting. A call that starts just before the agent is back
-      // has no token; see `connectApi`.
+      // carries no token, because the CLI sends the local token only to a running agent; see `connectApi`.
       const isEarly = failingSinceMs !== undefined && code === Code.Unauthenticated;
       failingSinceMs ??= nowMs;
       const isFinal = (FINAL.has(code) && !isEarly) || nowMs - failingSinceMs > RECONNECT_MS;

@@ -23,7 +23,7 @@ export async function run(
 ): Promise<number> {
   const [image, ...rest] = words;
   if (image === undefined) throw new UsageError("which image? hypercore run IMAGE [ARGUMENT…]");
-  const args = rest[0] === "--" ? rest.slice(1) : rest; // `--` is optional, as for exec
+  const args = rest[0] === "--" ? rest.slice(1) : rest; // The separator `--` before the arguments is optional, as for `exec`.
   const service = await findService(image, { options, io });
   const { stdin, tty } = options.detach
     ? { stdin: options.stdin ?? service !== undefined, tty: options.tty === true }

@@ -113,7 +113,7 @@ async function pumpStdin(
   signal: AbortSignal,
 ): Promise<void> {
   const reader = io.stdin().getReader();
-  const stop = () => void reader.cancel().catch(() => {}); // the session has ended, so errors of the input do not matter
+  const stop = () => void reader.cancel().catch(() => {}); // The session has ended, so errors of the input do not matter.
   signal.addEventListener("abort", stop, { once: true });
   try {
     while (!signal.aborted) {

@@ -16,8 +16,9 @@ import { barDocker, planDockerBlock } from "./writers.ts";
 /** This machine's Docker, as a deployment without `--from-docker` sees it. */
 interface LocalDocker extends DockerPlanner<undefined> {
   /**
-   * Keeps Docker from starting the project, if its services write to host paths. Disposing of the result
-   * removes the block if the application was never created, unless Docker would then open outdated data.
+   * Keeps Docker from starting the project, if its services write to host paths. If the application was never
+   * created, disposing of the result lets Docker start the project again, unless Docker would then open
+   * outdated data.
    */
   blockProject(): Promise<AsyncDisposable | undefined>;
 }
@@ -39,8 +40,8 @@ export async function inspectDocker(deployment: Deployment): Promise<LocalDocker
     },
     async blockProject() {
       if (written.length === 0) return undefined;
-      // A rejected deployment removes the block that it has added, but not the block of an earlier
-      // deployment.
+      // If the deployment is rejected, Docker may start the project again only if this deployment has blocked
+      // it. A block from an earlier deployment stays.
       const hasRun = known.isDeployed || await hasDockerBlock(name, io);
       if (!hasRun) await confirmFormerVersions(deployment);
       await barDocker(written, deployment);

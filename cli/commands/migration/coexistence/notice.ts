@@ -60,7 +60,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     name.startsWith(`${application.name}_`) && !state?.services.some(({ volumes }) => name in volumes)
   );
   if (isDeployed && added.length === 0) return;
-  // After an interrupted migration, the agent rejects the deployment anyway.
+  // After an interrupted migration from Docker, no prompt is needed, because the agent rejects the deployment
+  // anyway.
   if (incompleteCopies(deployment).some(({ kind }) => kind === "docker")) return;
   const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;
@@ -74,8 +75,8 @@ export async function noticeDockerData(deployment: Deployment, engine: DockerEng
     };
   });
   if (found === undefined) return;
-  // Match the volume's Compose key too. A new volume that replaces a migrated one, as in a database upgrade,
-  // has a different key than the volume in Docker.
+  // A Docker volume counts as left behind only if its name ends with the same Compose key as the newly
+  // mounted volume. A new volume that replaces a migrated one, as in a database upgrade, has a different key.
   const isLeftBehind = ({ volume, path }: Finding["copies"][number]) =>
     added.includes(volume) && dirname(path).endsWith(volume.slice(application.name.length));
   const copies = isDeployed ? found.copies.filter(isLeftBehind) : found.copies;
@@ -119,8 +120,9 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
     ...copiesOf(project).map(({ volume, source: { Name } }) =>
       volume.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
-    // Files that Docker is still writing could be copied in an inconsistent state. In-place deployments are
-    // checked by writers.ts instead.
+    // Also report the host paths that Docker's running containers write to, because the deployment could copy
+    // these files in an inconsistent state. A deployment that bind-mounts the paths is checked by writers.ts
+    // instead.
     ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isAtHome))
       .filter((path) => !belongsToNode(path)).map((path) => `${path}, which Docker can still write to`),
   ];
@@ -137,8 +139,9 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
 }
 
 /**
- * If the project was migrated, returns the names of the anonymous volumes that `down` recreates. Their data
- * in Docker is obsolete.
+ * If the project was migrated from Docker, returns the names of the anonymous volumes that `hypercore down`
+ * replaces with fresh ones. Docker's data for these volumes is obsolete, so it is not reported as left
+ * behind.
  */
 function renewedSinceMigration({ project: { application }, known: { folders } }: Deployment): string[] {
   const isMigrated = folders?.dockerMigration !== undefined ||

@@ -28,9 +28,12 @@ interface WrittenPath {
 }
 
 /**
- * Returns the written paths to pass to {@linkcode barDocker}, or none if Docker is not running. Call this
- * before the services' bind mounts are replaced. Throws {@linkcode CommandError} if a Docker container writes
- * to one of the paths, or could when Docker starts.
+ * Returns the host paths that the application writes to, which {@linkcode barDocker} needs in order to keep
+ * Docker from starting the project. Returns none if Docker is not running. Call this before the services'
+ * bind mounts are replaced.
+ *
+ * Throws {@linkcode CommandError} if a Docker container writes to one of the paths, or could when Docker
+ * starts.
  */
 export async function planDockerBlock(
   start: Start & Pick<Deployment, "known">,
@@ -40,8 +43,9 @@ export async function planDockerBlock(
 }
 
 /**
- * Blocks Docker from starting the project, or completes a partial block. Repeats the check of {@linkcode
- * planDockerBlock} and throws likewise, because the prompt may have been open for a long time.
+ * Keeps Docker from starting the project, by occupying its container and network names. Completes the work if
+ * an earlier attempt was interrupted. First repeats the check of {@linkcode planDockerBlock} and throws
+ * likewise, because the prompt may have been open for a long time.
  */
 export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
   const containers = await checkContainers(written, start);
@@ -106,7 +110,8 @@ function contestedPath(
 }
 
 /**
- * Whether a container is running, or would start with the Docker daemon even though the project is blocked.
+ * Whether a container could write to files even after Docker is blocked from starting the project. That is so
+ * if it is running, or if it belongs to another project and starts with the Docker daemon.
  */
 function escapesDockerBlock(container: DockerContainer, project: Start["project"]): boolean {
   return container.State.Running ||

@@ -59,8 +59,8 @@ export async function dockerBlockOf(
   const options = { ...deployment.options, userHome: deployment.project.userHome };
   // Fall back to default names, because a machine may have only the older docker-compose.
   const config = await composeConfig({ ...deployment, options }).catch(() => defaultConfig(deployment, own));
-  // Also block the names of containers that do not exist yet. Nothing else would stop a service that has no
-  // container and only external networks.
+  // Also occupy the names of the project's containers that do not exist yet. Otherwise Compose could still
+  // start a service that has no container so far and uses only external networks.
   const unused = Object.entries(config.services)
     .map(([key, service]) => service.container_name ?? `${config.name}-${key}-1`)
     .filter((name) => !all.some((each) => nameOf(each) === name));
@@ -126,7 +126,8 @@ export async function prepareBlock(
   application: string,
   { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
 ): Promise<void> {
-  // Leave a block from an earlier deployment unmarked, so that a rollback does not lift it.
+  // If an earlier deployment has already blocked the project in Docker, do not record the block in this
+  // journal. A rollback then leaves that block in place.
   if (await hasDockerBlock(application, io)) return;
   const dockerBlock = journal.changes.covers.find((each) => each.application === application)!;
   dockerBlock.isRaised = true;
@@ -141,9 +142,9 @@ export async function prepareBlock(
 }
 
 /**
- * Blocks a migration's stopped containers, so that none can start during the rollout. Call this after
- * {@linkcode prepareBlock}. The project's networks are kept, because a rollback restarts the containers in
- * them.
+ * Keeps the stopped Docker containers of a migrating project from starting during the rollout. Call this
+ * after {@linkcode prepareBlock}. The project's networks are kept, because a rollback restarts the containers
+ * in them.
  */
 export async function blockDuringMove(
   application: string,
@@ -209,8 +210,8 @@ async function createPlaceholders(
 }
 
 /**
- * Lifts an application's Docker block while `create` has Compose create the containers, then blocks them
- * again. After a failure, undoing the journal restores the block.
+ * Lets Docker use the project's container and network names while `create` has Compose create the containers,
+ * and then blocks the project again. After a failure, undoing the journal restores the block.
  */
 export async function withoutDockerBlock(
   create: () => Promise<unknown>,
@@ -230,7 +231,7 @@ export async function withoutDockerBlock(
 }
 
 /**
- * Restores the Docker block that {@linkcode withoutDockerBlock} lifted, at whatever point that was interrupted.
+ * Blocks a project in Docker again after {@linkcode withoutDockerBlock} was interrupted, at whatever step.
  * Throws `CommandError`.
  */
 export async function restoreDockerBlock(
@@ -247,10 +248,12 @@ function placeholdersIn(containers: readonly DockerContainer[], application: str
 }
 
 /**
- * Lifts the Docker block of an application that no longer exists in the cluster, unless the cluster has newer
- * data than Docker would use. If the application has run (`hasRun`), Docker must also have the same image
- * versions, because an older version must not open bind-mounted data that a newer one wrote. Does nothing
- * unless run by root on a node. Prints failures as warnings.
+ * Lets Docker start a project again after its application was removed from the cluster, unless the cluster
+ * has newer data than Docker would use.
+ *
+ * If the application has run (`hasRun`), Docker must also have the same image versions, because an older
+ * version must not open bind-mounted data that a newer one wrote. Does nothing unless run by root on a node.
+ * Prints failures as warnings.
  */
 export async function removeUnneededDockerBlock(
   application: string,
@@ -276,15 +279,15 @@ export async function removeUnneededDockerBlock(
       `note: ${application} stays blocked in Docker, because the cluster ${reason}; "hypercore down --to-docker" migrates it back to Docker`,
     ]));
   } catch (error) {
-    // A later "hypercore down" tries again.
+    // If Docker is not running, leave the project blocked. A later "hypercore down" tries again.
     if (isEngineStopped(error as Error)) return;
     await io.err(formatLines([`warning: Docker may be unable to start ${application}: ${reasonOf(error)}`]));
   }
 }
 
 /**
- * Lifts an application's Docker block, so that Docker can run the project again. Idempotent. Throws
- * `CommandError`.
+ * Removes the placeholder containers and networks that keep Docker from starting a migrated project.
+ * Idempotent. Throws `CommandError`.
  */
 export async function removeDockerBlock(
   application: string,

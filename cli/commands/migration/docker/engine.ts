@@ -92,7 +92,10 @@ export interface DockerNetwork {
   Name: string;
   Driver: string;
   Internal: boolean;
-  /** Set for a network that only holds settings, such as a placeholder of network_block.ts. */
+  /**
+   * Set for a config-only network, which holds settings and which no container can join. network_block.ts
+   * creates such networks as placeholders.
+   */
   ConfigOnly?: boolean;
   IPAM: { Config: { Subnet?: string; Gateway?: string }[] | null };
   Labels: Record<string, string> | null;
@@ -213,9 +216,9 @@ export class DockerEngine {
   }
 
   /**
-   * Runs a `docker` command that changes something, without a timeout. The command is shielded from Ctrl-C.
-   * Otherwise the engine would continue without its client, and could stop a container that a rollback has
-   * just seen running.
+   * Runs a `docker` command that changes something, without a timeout. Ctrl-C does not kill the command. If
+   * it did, the engine would still finish the operation, and might stop a container right after the rollback
+   * has found it running and left it alone.
    */
   async change(args: readonly string[]): Promise<void> {
     await this.#run(args, { isChange: true });
@@ -309,7 +312,7 @@ export function dataRoot(io: Pick<Io, "readTextFile">): string {
   try {
     return JSON.parse(io.readTextFile(DAEMON_CONFIG))["data-root"] || DEFAULT_ROOT;
   } catch {
-    return DEFAULT_ROOT; // most machines have no daemon.json
+    return DEFAULT_ROOT; // Most machines have no daemon.json.
   }
 }
 

@@ -5,8 +5,8 @@ const HOLD =
   "for $path (@ARGV) { push @held, $directory if opendir $directory, $path; undef $directory } close STDOUT; <STDIN>";
 
 /**
- * Keeps the root file systems of Docker's running containers open until disposal, to shorten the downtime.
- * Disposal waits until they are released.
+ * Shortens the downtime of a migration by holding the root file systems of Docker's running containers open
+ * until disposal. Disposal waits until they are released.
  *
  * When the last user of an overlayfs is gone, the kernel syncs the whole underlying file system. `docker
  * stop` would wait for that, and so for the writes of all other programs, while the site is down. An open
@@ -27,7 +27,7 @@ export async function holdRoots(
     const args = ["-e", HOLD, "--", ...roots];
     child = new Deno.Command("perl", { args, stdin: "piped", stdout: "piped", stderr: "null" }).spawn();
   } catch {
-    return stack; // a machine that is not a node may lack Perl
+    return stack; // A machine that is not a node may lack Perl. The containers then merely stop more slowly.
   }
   stack.defer(async () => {
     await child.stdin.close();

@@ -1,7 +1,8 @@
 /**
- * The part of the Docker block (docker_block.ts) that survives `docker system prune` and needs no container.
- * Config-only networks occupy the names of the project's own networks. Compose 2 rejects them because of
- * their label, no container can join them, and prune does not remove them.
+ * Keeps Docker Compose from starting a migrated project even after `docker system prune` has removed the
+ * placeholder containers of docker_block.ts. Config-only networks occupy the names of the project's own
+ * networks. Compose 2 rejects them because of their label, no container can join them, and prune does not
+ * remove them.
  */
 
 import { AbortScope } from "../../../../runtime/lib/async.ts";

@@ -64,8 +64,8 @@ export function sourcesOf(
   move: Move & { service: Service },
 ): DockerVolume[] {
   const { application: { name }, project, docker, service } = move;
-  // Skip `APP.FOLDER`, which is the volume of a project directory. `APP.SERVICE..PATH` is an anonymous
-  // volume.
+  // A volume named `APP.DIRECTORY` holds a project directory, and has no Docker volume as its source. Do not
+  // skip names of the form `APP.SERVICE..PATH`, which are anonymous volumes.
   if (type !== "volume" || (source.startsWith(`${name}.`) && !source.includes(".."))) return [];
   const named =
     project.volumes.find((each) =>
@@ -78,8 +78,8 @@ export function sourcesOf(
 }
 
 /**
- * Returns the copies for a service's anonymous volumes that are declared only by its image, and not in the
- * Compose file.
+ * Returns the Docker volumes to copy for a service's anonymous volumes that only its image declares, and not
+ * the Compose file.
  */
 export function declaredCopies(
   service: Service,

@@ -26,8 +26,8 @@ import { readSeededFilesAgain } from "../../apps/mounts/copies.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 
 /**
- * Records in the journal, for each migration, the directories that become managed and the names that the
- * Docker block will occupy.
+ * Records two things in the undo journal for each migration: the directories that will be converted to
+ * volumes, and the container and network names that will be occupied so that Docker cannot start the project.
  */
 export async function noteDockerBlocks(all: readonly Moving[]): Promise<void> {
   for (const each of all) {
@@ -86,8 +86,9 @@ export async function stopDocker(
 }
 
 /**
- * Records in the journal that the application and its new volumes are about to be deployed. Before this
- * point, a rollback can restart Docker without asking the agent.
+ * Records in the undo journal that the application and its new volumes are about to be deployed. Until this
+ * is recorded, a rollback knows that the application cannot exist yet, and restarts Docker's containers
+ * without asking the agent.
  */
 export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
   const { application, copies } = move;
@@ -127,8 +128,9 @@ export function reportMove(
  */
 async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
   const { application, project: planned, copies, others, engine } = moving.move;
-  // Fetch the record again, so that the volumes that this deployment has begun to seed count as incomplete
-  // and are ignored.
+  // Fetch the cluster's record of the application's volumes again. It now marks the volumes that this
+  // deployment has begun to seed as incomplete, so the following check does not mistake them for existing
+  // data.
   const known = await knownDirectories(moving.project, moving);
   await refuseIfPresent({ ...moving, known, action: actionOf(moving) });
   const docker = without(others, await engine.state());

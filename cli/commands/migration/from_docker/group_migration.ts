@@ -109,7 +109,8 @@ async function planProject(deployment: Deployment, joint: GroupMigration): Promi
 
 /** Returns what the steps of `up` need to know about a migration. */
 function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move: MovePlan } {
-  // The agent would reject a service with this policy, because its image has not arrived from Docker yet.
+  // Override the pull policy "never". The agent would reject a service with that policy, because its image
+  // has not been imported from Docker yet.
   const neverPulls = move.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
   );
@@ -136,8 +137,8 @@ function migratingProject(plan: Moving): MigratingProject {
 }
 
 /**
- * Adds the managed directories and shared volumes of the `earlier` plans to a deployment, as the cluster will
- * report them once those plans have run.
+ * Returns a deployment that knows about the managed directories and shared volumes of the projects that
+ * migrate before it (`earlier`). The cluster will report these only once the earlier plans have run.
  */
 function after(earlier: readonly Planned[], deployment: Deployment): Deployment {
   const { known } = deployment;
@@ -243,7 +244,8 @@ export function sourceOf(
     ));
   }
   const running = containers.filter(({ State }) => State.Running);
-  // Clear the flags that refer to paths and services of the command's own project.
+  // Clear the flags that name paths and services of the project in the working directory, because they do not
+  // apply to this other project.
   const unset = { profile: [], excludeFolder: [], includeFolder: [], mountData: [] };
   return {
     options: {

@@ -89,7 +89,8 @@ export async function findImages(
       services: [...taken.get(key)?.services ?? [], service],
     });
   }
-  // Push replaced images first, because a name refers to the last image pushed under it.
+  // An image name can refer to a newer image in Docker than the one that a container runs. Push such older
+  // images first, because in the cluster the name refers to the image that was pushed last.
   const images = [...taken.values()].sort((a, b) => Number(b.isReplaced) - Number(a.isReplaced));
   return { images, otherVersions };
 }
@@ -131,8 +132,9 @@ export async function takeImage(
   const { signal } = interrupt;
   if (version !== undefined) {
     await io.err(formatLines([`pulling ${version}`]));
-    // Insist on the registry. Docker's containerd image store gives local builds a digest too, and nodes may
-    // still have such an image from an earlier attempt.
+    // Require that the image comes from the registry. With Docker's containerd image store, a local build has
+    // a digest too. Without this check, a node that kept such an image from an earlier attempt would make the
+    // pull succeed.
     const request = { imageRef: version, requiresRegistry: version !== imageRef };
     try {
       await Array.fromAsync(api.client(ImageService).pull(request, interrupt.callOptions));
@@ -148,7 +150,7 @@ export async function takeImage(
   for (const { name, template } of services) {
     delete digests[name];
     if (isBuilt) template!.imageDigest = pushed.digest;
-    else if (isReplaced) digests[name] = pushed.digest; // pin the digest, because another service may push the newer image
+    else if (isReplaced) digests[name] = pushed.digest; // Pin the digest, because another service may push a newer image under the same name.
   }
   return pushed.name;
 }

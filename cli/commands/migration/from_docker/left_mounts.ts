@@ -86,7 +86,8 @@ function keepsPath(held: HeldMount & { source: string }, { given, move }: Compar
   const { source, container, isWritable } = held;
   const path = realPath(given.source);
   if (path === realPath(source) || hasDirectory(held, path)) return true;
-  // Accept the same relative path, because the project directory may have been renamed or checked out again.
+  // Also accept a mount with the same path relative to the project directory, because that directory may have
+  // been renamed or checked out again.
   const former = labelOf(container, "project.working_dir") ?? move.folder;
   return isWithin(source, former) && path === realPath(join(move.folder, relative(former, source))) &&
     (!isWritable || statOf(source) === undefined);
@@ -123,15 +124,15 @@ function hasDirectory({ container: { Id, State }, target }: HeldMount, path: str
     // Check that the process is the container's. From another PID namespace, the same number means a
     // different process.
     if (!Deno.readTextFileSync(`/proc/${State.Pid}/cgroup`).includes(Id)) return undefined;
-    // Give up on a target with symbolic links. It is listed under another path, and following it would lead
-    // out of the container.
+    // Give up if the mount's target path contains symbolic links. The kernel then lists the mount under the
+    // resolved path, and following the links from here would lead out of the container.
     const mounts = Deno.readTextFileSync(`/proc/${State.Pid}/mountinfo`).split("\n");
     if (!mounts.some((line) => line.split(" ")[4] === target)) return undefined;
     const mounted = Deno.statSync(`/proc/${State.Pid}/root${target}`);
     const present = statOf(path);
     return mounted.isDirectory ? mounted.dev === present?.dev && mounted.ino === present.ino : undefined;
   } catch {
-    return undefined; // the container is not running, or this user is not root
+    return undefined; // The container is not running, or this user is not root.
   }
 }
 

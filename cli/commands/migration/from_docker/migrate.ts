@@ -1,4 +1,7 @@
-/** `up --from-docker`: the steps of `up`, for one or more projects, with Docker's part between them. */
+/**
+ * Implements `up --from-docker` for one or more projects. Runs the same steps as `up`, and between them
+ * imports Docker's images and stops Docker's containers.
+ */
 
 import { connectApi } from "../../../client/mod.ts";
 import { CommandError, exitCode } from "../../../exit.ts";
@@ -71,7 +74,8 @@ export async function migrateFromDocker(
 async function execute(plans: readonly Moving[], journal: CommandJournal): Promise<number> {
   await using execution = new Execution(plans, { journal, undo: undoMigration });
   const code = await execution.runOrRollBack(async (attempts) => {
-    // Disposed after the rollouts, but before a rollback restarts Docker's containers.
+    // The resources in this stack are released after the rollouts, but before a rollback restarts Docker's
+    // containers.
     await using afterDowntime = new AsyncDisposableStack();
     await prepareImagesAndData(execution, {
       afterLocking: () => noteDockerBlocks(attempts),

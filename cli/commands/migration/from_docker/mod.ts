@@ -87,7 +87,10 @@ export function describeMove(plan: MovePlan): { paragraph: Paragraph; json: obje
   };
 }
 
-/** Adds the copied Docker volumes to the application's `sources`, so that the agent records their origin. */
+/**
+ * Adds the Docker volumes that the migration copies to the application's `sources`, so that the agent records
+ * where each new volume came from.
+ */
 function reportCopies(copies: readonly VolumeCopy[], { project, options }: Deployment): void {
   const sources = project.application.sources!;
   for (const { volume, source: { Name, Mountpoint }, service, target } of copies) {

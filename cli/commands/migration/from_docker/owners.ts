@@ -111,8 +111,8 @@ async function firstUnusable({ path, isReadOnly, idMaps }: Tree): Promise<string
 }
 
 /**
- * Returns a find(1) expression that matches the ids which a Docker container sees as greater than {@linkcode
- * LAST_ID}.
+ * Returns a find(1) expression that matches the file owners whose ids, as a Docker container sees them, are
+ * too high for a workload's user namespace; see {@linkcode LAST_ID}.
  */
 function beyondLastId(kind: keyof IdMaps, idMaps: IdMaps | undefined): string {
   return unusableIds(kind, idMaps).map(([after, before]) => `-${kind} +${after} -${kind} -${before}`).join(

@@ -87,8 +87,8 @@ export function exposedServices({ application }: MovePlan): string[] {
 }
 
 /**
- * Returns warning lines about data that is not migrated. `shared` names the Docker volumes that other
- * applications migrate.
+ * Returns warning lines about data that is not migrated. `shared` names the Docker volumes that this project
+ * mounts, but that are migrated with another application.
  */
 export function planWarnings(plan: MovePlan, shared: readonly string[]): string {
   const { application, project, copies, kept, images } = plan;

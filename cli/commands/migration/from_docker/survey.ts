@@ -34,7 +34,10 @@ export interface FoundDocker extends Pick<Move, "docker" | "project"> {
 
 /** One project's position in a migration of several projects. */
 export interface GroupMigration extends FoundDocker, Pick<MovePlan, "others"> {
-  /** The projects among `others` that are deployed after this one, or not at all. */
+  /**
+   * The other projects of the migration that are deployed after this one, or that are stopped without being
+   * deployed.
+   */
   later: readonly DockerProject[];
   /**
    * The application whose successful rollout also opens this application's ports; see `TakeOver.opens_with`.

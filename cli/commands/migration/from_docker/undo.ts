@@ -25,7 +25,8 @@ export async function returnToDocker(
   undoing: Undoing,
 ): Promise<boolean> {
   const { changes } = journal;
-  // Start with the last application, because the ports of all others open only when its rollout succeeds.
+  // Remove the applications in reverse order. Only the last one's successful rollout opens the ports of all,
+  // so it decides whether clients may have reached any of them.
   for (const takeOver of changes.takeOvers.toReversed()) {
     if (await discard(takeOver, { ...undoing, journal })) continue;
     await undoing.io.err(
@@ -54,10 +55,10 @@ async function discard(
   const action = `Cannot remove "${application}"`;
   const noteDiscarded = async () => {
     takeOver.isDiscarded = true;
-    await journal.save().catch(() => {}); // at worst, the application's volumes are not set aside
+    await journal.save().catch(() => {}); // Ignore a failure to save. At worst, a later rollback does not set the application's volumes aside.
   };
-  // Record this before the removal. If the removal is interrupted, the next attempt may find no application,
-  // but must still set the volumes aside.
+  // Record in the journal that the application existed, before removing it. If the removal is interrupted,
+  // the next attempt may find no application, but must still set the volumes aside.
   if (await findApplication(api, application) !== undefined) await noteDiscarded();
   try {
     for await (
@@ -65,7 +66,8 @@ async function discard(
         timeoutMs: 0,
       })
     ) {
-      // Record it again, because the agent may have stored the application only after the check above.
+      // Record in the journal again that the application existed, because the agent may have stored it only
+      // after the check above.
       if (event.case === "plan") await noteDiscarded();
       if (event.case === "outcome" && event.value.problem !== "") {
         throw new CommandError(`${action}: ${event.value.problem}`);
@@ -84,7 +86,7 @@ async function startProjects({ stoppedProjects, covers }: Changes, { io }: Undoi
   if (stoppedProjects.length + blocked.length === 0) return;
   const engine = DockerEngine.find(io);
   if (engine === undefined) throw new CommandError("the docker command is not in the PATH");
-  await engine.info(); // after a boot, Docker may start later than the agent
+  await engine.info(); // Check that Docker responds, because after a boot it may start later than the agent.
   for (const { application } of blocked) await removeDockerBlock(application, engine);
   for (const project of stoppedProjects.toReversed()) {
     const problems = await restoreProject(project, { engine, io });

@@ -55,8 +55,8 @@ export async function completeMigrationsToDocker(
     using held = new DisposableStack();
     const leaving = { ...await returningProjectOf(migration, undoing), held };
     await requireStopped(migration.destinations, leaving);
-    // Copy the data again: the agent may have remounted the managed directories, and local programs may have
-    // written to them.
+    // Copy the volumes' data to its destinations again. Since the command died, the agent may have remounted
+    // the managed directories, and local programs may have written to them.
     const copies = await openCopies(migration.destinations, leaving);
     await requireSpace(copies, leaving);
     await beginCopies(copies, leaving);
@@ -97,8 +97,8 @@ async function returningProjectOf(
   { application, folder, cwd, env, selection, services }: MigrationToDocker,
   { options, api, io }: Undoing,
 ) {
-  // Reset missing options explicitly. JSON drops undefined values, and they must not fall back to another
-  // project's options.
+  // Set the options that the journal lacks to undefined explicitly. JSON drops undefined values, so these
+  // options would otherwise be inherited from the command's options for another project.
   const own = selection &&
     { projectName: undefined, projectDirectory: undefined, userHome: undefined, ...selection };
   return {

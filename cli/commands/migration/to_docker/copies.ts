@@ -20,8 +20,9 @@ type Copying = Pick<ReturningProject, "known" | "root" | "api" | "io"> & {
 };
 
 /**
- * Opens the copies that are not yet in place, and adds them to `held`. Skips copies that were already put in
- * place, because Docker may have written to them since.
+ * Prepares to copy each volume's data to its destination outside the cluster, and adds the resulting objects
+ * to `held`. Skips destinations that already received their data, because Docker may have written to them
+ * since.
  */
 export async function openCopies(
   destinations: readonly Destination[],
@@ -52,19 +53,22 @@ export async function openCopies(
       );
     }
   }
-  // Remount the managed directories. A copy whose destination is a mount point had to unmount the volume to
-  // reach the disk beneath.
+  // Remount the managed directories. Preparing a copy to such a directory has unmounted its volume, to reach
+  // the disk beneath.
   await api.client(CoverService).settle({ application });
   return copies;
 }
 
-/** Throws an `exhausted` error unless the disks have enough free space for all these copies. */
+/**
+ * Throws an `exhausted` error unless the disks have enough free space to copy all these volumes out of the
+ * cluster.
+ */
 export async function requireSpace(
   copies: readonly PlainCopy[],
   { api, signal }: Pick<Copying, "api" | "signal">,
 ): Promise<void> {
-  // Frees space by announcing a volume, for which the node deletes unused images. Ignores a rejection,
-  // because these copies may use the node's reserved space.
+  // Frees disk space by asking the node whether a volume of this size would fit, which makes it delete unused
+  // images. Ignores a rejection, because the migration may also use the space that the node keeps in reserve.
   const reclaim = async (bytes: number) => {
     const volumes = [{ sizeBytes: BigInt(Math.ceil(bytes)), copies: 1 }];
     await api.client(VolumeService).checkRoom({ volumes }, { signal, timeoutMs: 0 }).catch((error) => {
@@ -74,7 +78,10 @@ export async function requireSpace(
   await PlainCopy.requireSpace(copies, { reclaim, signal });
 }
 
-/** Runs the first copy passes for the volumes on this node, which may still be in use. */
+/**
+ * Starts copying the volumes on this node to their destinations outside the cluster, while they may still be
+ * in use.
+ */
 export async function beginCopies(copies: readonly PlainCopy[], { io, signal }: Copying): Promise<void> {
   for (const copy of copies.filter(isLocal)) await announce(copy, io).then(() => copy.begin(signal));
   for (const copy of copies.filter(isLocal)) await copy.catchUp(signal);
@@ -96,7 +103,10 @@ export async function receiveCopies(copies: readonly PlainCopy[], copying: Copyi
   }
 }
 
-/** Marks the cluster's volumes as outdated, moves the copies to their destination paths, and closes them. */
+/**
+ * Marks the cluster's volumes as outdated, moves the copied data from its temporary directories to the
+ * destination paths, and releases the copies' resources.
+ */
 export async function installCopies(
   copies: readonly PlainCopy[],
   { application, root, api, io, held }: Copying & { held: DisposableStack },
@@ -110,7 +120,7 @@ export async function installCopies(
     }
   }
   held.dispose();
-  await root.putOldDirectoriesBack(); // by now this only withdraws consents that no deployment has used
+  await root.putOldDirectoriesBack(); // At this point, this only withdraws root's consent for directories that no deployment has converted to volumes.
   await api.client(CoverService).settle({ application });
 }
 
@@ -131,7 +141,10 @@ export async function removeReleased(names: readonly string[], { api, io, signal
   }
 }
 
-/** Whether an earlier run has already marked the source volume of a copy as outdated. */
+/**
+ * Whether an earlier `down --to-docker` has already marked the volume as outdated, which it does once the
+ * volume's data has been copied out of the cluster.
+ */
 export function isOutdated({ destination }: PlainCopy, { known }: Pick<ReturningProject, "known">): boolean {
   return Object.hasOwn(known.folders?.outdated ?? {}, destination.volume);
 }

@@ -17,8 +17,8 @@ import { checkoutCommand } from "../../../../agent/spec/advice.ts";
 type Project = Pick<ReturningProject, "project" | "known" | "root">;
 
 /**
- * Returns the application's managed directories as copy destinations. Throws if one is not mounted on this
- * node.
+ * Returns the application's managed directories as destinations for the data of their volumes. Throws if one
+ * is not mounted on this node.
  */
 export async function managedDirectories({ project, known, root }: Project): Promise<Destination[]> {
   const covers = (await root.managedDirectories()).filter(({ isTaken }) => isTaken);
@@ -36,8 +36,8 @@ export async function managedDirectories({ project, known, root }: Project): Pro
 }
 
 /**
- * Returns, as copy destinations, the project paths from which a deployment seeded volumes. Throws if a path
- * cannot be replaced as a whole.
+ * Returns the project paths from which a deployment once seeded volumes, as destinations for the data of
+ * these volumes. Throws if a path cannot be replaced as a whole.
  */
 export async function seededPaths({ project, known, root }: Project): Promise<Destination[]> {
   const found: Destination[] = [];
@@ -46,8 +46,8 @@ export async function seededPaths({ project, known, root }: Project): Promise<De
       a.path.length - b.path.length
     )
   ) {
-    // Never overwrite an existing path that the Compose files mount read-only. An API token could have
-    // written to its volume.
+    // Never overwrite an existing path that the Compose files mount read-only. The volume that was seeded
+    // from it may contain files that a client with an API token has planted.
     if (local.isReadOnly && existsSync(local.path)) continue;
     const path = await root.realPath(local.path);
     if (path === undefined) {

@@ -39,11 +39,11 @@ type ProjectLocation = Pick<ReturningProject, "options" | "io"> & {
 };
 
 /**
- * Returns the Docker volume directory for each cluster volume that does not go to one of the `folders`.
- * Returns none if the machine has no Docker.
+ * Returns the directory of the Docker volume that receives each cluster volume's data. Omits the volumes that
+ * go to one of the host directories in `folders`. Returns none if the machine has no Docker.
  *
  * Has Compose create the missing containers, because an anonymous volume can exist only with a container.
- * Compose also replaces containers with other images, which a reboot would otherwise start.
+ * Compose also replaces the containers that have outdated images, which a reboot would otherwise start.
  */
 export async function volumeDestinations(
   leaving: ReturningProject & { journal: Journal; folders: readonly Destination[] },
@@ -59,8 +59,8 @@ export async function volumeDestinations(
   await io.err("creating Docker's containers and volumes\n");
   const external = [
     ...names.filter((name) => services.some(({ externalVolumes }) => externalVolumes.includes(name))),
-    // Also create shared volumes whose owner migrates later in this run, as it does if it needs one of this
-    // project's networks.
+    // Also create the shared volumes whose owning application migrates later in the same command. The owner
+    // comes later if it needs one of this project's networks.
     ...mountsOfOthers(leaving).filter(({ shared }) => leaving.together.includes(shared.application))
       .map(({ mount }) => mount.source),
   ];
@@ -175,8 +175,8 @@ export async function requireStopped(
 }
 
 /**
- * Lifts the Docker block, and restores the restart policies from the Compose files, which the migration from
- * Docker had changed.
+ * Lets Docker start the project again by removing the placeholders that block it. Also restores the restart
+ * policies from the Compose files, which the migration from Docker had changed.
  */
 export async function restorePolicies(leaving: ProjectLocation, signal: AbortSignal): Promise<void> {
   const docker = await stateOf(leaving);

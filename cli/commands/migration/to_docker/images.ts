@@ -38,8 +38,8 @@ export async function planImages(leaving: ReturningProject): Promise<ReturnedIma
   const { project: { application }, known, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return [];
   const found = await localEngine(io);
-  // Skip the images if an earlier run already completed the migration, because the user may have updated them
-  // in Docker since.
+  // Skip the images if an earlier `down --to-docker` has already completed the migration, because the user
+  // may have updated them in Docker since.
   const hasLeft = !known.isDeployed && Object.keys(known.folders?.outdated ?? {}).length > 0;
   if (hasLeft && !await hasDockerBlock(application.name, io)) return [];
   const { images } = await api.client(AppService).listServiceImages({ application: application.name });
@@ -125,7 +125,7 @@ async function planImage(
   image: ServiceImage,
   { name, engine, docker, project, api }: ReturningProject & Omit<FoundDocker, "project"> & { name: string },
 ): Promise<ReturnedImage | Blocker | undefined> {
-  if (name.includes("@")) return undefined; // pinned by digest, so Compose pulls exactly that version
+  if (name.includes("@")) return undefined; // The image is pinned by digest, so Compose pulls exactly that version.
   const present = (await engine.inspect("image", [name])).at(0);
   if (present?.RepoDigests?.some((each) => each.endsWith(image.digest))) return undefined;
   const variant = await variantOf(image, api);

@@ -62,7 +62,7 @@ interface Run extends Pick<Deployment, "options" | "api" | "io"> {
 interface CopyingProject extends Plan, Run {
   application: string;
   copies: PlainCopy[];
-  /** Disposing this stack closes the copies. */
+  /** Disposing this stack releases the resources of the volume copies to Docker. */
   held: DisposableStack;
 }
 
@@ -89,8 +89,8 @@ export async function toDocker(
     io: terminal,
     loadRecovery: () => Promise.resolve(recovery),
   });
-  // Remember the working directory now, because it disappears when a managed directory becomes a plain
-  // directory.
+  // Remember the working directory's path now. If it is in a managed directory, it disappears when that is
+  // converted back to an ordinary directory.
   const cwd = terminal.cwd();
   const io = { ...journal.output.io, cwd: () => cwd };
   const api = connectApi(options, io);
@@ -170,8 +170,8 @@ async function carryOut(plans: readonly Plan[], run: Run): Promise<void> {
       departures[at].isInstalled = true;
       await journal.save();
     }
-    // Unblock the projects only after all of them have their data, because one project may mount another's
-    // data.
+    // Let Docker start the projects only after all of them have their data, because one project may mount
+    // another's data.
     for (const [at, writing] of projects.entries()) {
       await restorePolicies({ ...writing, services: departures[at].services }, signal);
       await removeReleased(departures[at].released, writing);
@@ -196,7 +196,10 @@ function isAmong({ destination }: PlainCopy, volumes: ReadonlySet<string>): bool
   return volumes.has(destination.volume);
 }
 
-/** Creates a project's images, containers and volumes in Docker, and opens the copies of its data. */
+/**
+ * Creates a project's images, containers and volumes in Docker, and prepares to copy its data out of the
+ * cluster.
+ */
 async function prepare(writing: CopyingProject): Promise<void> {
   const folders = [...writing.managed, ...writing.seeded];
   await returnImages(writing.images, writing);
@@ -270,15 +273,17 @@ async function migrateToDocker(
 }
 
 /**
- * Rolls back a failed migration back to Docker by restarting the applications. If a removal has begun and is
- * unfinished, or the command was interrupted after it, leaves the rest to the cleanup process.
+ * Rolls back a failed migration back to Docker by restarting the applications in the cluster. Leaves the rest
+ * to the background cleanup process in two cases: the removal of an application has begun but is unfinished,
+ * or the command was interrupted after a removal.
  */
 async function undo(projects: readonly CopyingProject[], run: Run): Promise<void> {
   const { journal, api, io, signal } = run;
   const { departures, stoppedServices } = journal.changes;
   const findAll = () =>
     Promise.all(stoppedServices.map(({ application }) => findApplication(api, application)));
-  // Restarting only some of the applications would split the site between Docker and the cluster.
+  // If the removal of several applications has begun, let the cleanup process complete the migration.
+  // Restarting only the remaining ones would split the site between Docker and the cluster.
   if (departures.length > 1 && (await findAll()).some(Boolean)) return await io.err(CONTINUES_IN_BACKGROUND);
   await undoMigration(journal, run);
   const states = await findAll();
@@ -289,7 +294,7 @@ async function undo(projects: readonly CopyingProject[], run: Run): Promise<void
   for (const { application, copies, held, known } of projects) {
     for (const copy of copies) if (!isOutdated(copy, { known })) await copy.discard();
     held.dispose();
-    await api.client(CoverService).settle({ application }).catch(() => {}); // on failure, the agent remounts the managed directories by itself
+    await api.client(CoverService).settle({ application }).catch(() => {}); // If this fails, the agent remounts the managed directories by itself.
   }
   await io.err(
     formatLines(

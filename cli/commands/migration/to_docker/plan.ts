@@ -119,8 +119,8 @@ function networksOf({ compose }: SelectedProject, { isExternal }: { isExternal: 
 }
 
 /**
- * Throws if an external network is only a placeholder, because its application stays in the cluster. Compose
- * would create the containers, but fail to start them.
+ * Throws if a project needs an external network that exists in Docker only as a placeholder, because the
+ * application that owns it stays in the cluster. Compose would create the containers, but fail to start them.
  */
 async function requireNetworks(plans: readonly Plan[]): Promise<void> {
   const [{ together, io }] = plans;
@@ -185,7 +185,10 @@ async function planProject(
   return { ...leaving, managed, seeded, images };
 }
 
-/** Reports whether an earlier run has removed the application, and has given Docker the data of all its volumes. */
+/**
+ * Reports whether an earlier `down --to-docker` has removed the application, and has given Docker the data of
+ * all its volumes.
+ */
 function isMigratedBack({ state, volumes, inventory }: ReturningProject): boolean {
   const isOutdated = (name: string) => inventory.some((each) => each.name === name && each.isOutdated);
   return state === undefined && volumes.length > 0 && volumes.every(({ name }) => isOutdated(name));
@@ -330,8 +333,8 @@ async function confirm(plans: readonly Plan[]): Promise<void> {
 async function consentForDocker(plan: Plan): Promise<Consent> {
   const { project } = plan;
   const mountedPaths = project.localMounts.map(({ path }) => resolvePath(path));
-  // Drop a read-only access if the same path is also mounted writable, because a deployment stores only the
-  // wider one.
+  // If a host path is mounted both read-only and writable, ask only about the writable access, because that
+  // is the only consent that a deployment stores.
   const reaches = project.reaches.filter(({ kind, name }) =>
     kind !== "folder" || !name.endsWith(":ro") ||
     !project.reaches.some((other) => other.name === name.replace(/:ro$/, ":rw"))

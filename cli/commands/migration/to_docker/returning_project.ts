@@ -37,7 +37,7 @@ export interface ProjectInDocker {
   needsName: boolean;
 }
 
-/** One project in a run of `down --to-docker`. */
+/** One of the projects that a `down --to-docker` command migrates back to Docker. */
 export interface ReturningProject extends SelectedProject {
   /** The cluster volumes whose data is migrated back with this project. */
   volumes: readonly Volume[];

@@ -197,8 +197,8 @@ async function selectInDocker(
 ): Promise<Pick<SelectedProject, "options" | "compose">> {
   const { options, io } = selected;
   if (DockerEngine.find(io) === undefined) {
-    // Once the project directory is no longer managed, only its name identifies the application, so add `-p`
-    // if the names differ.
+    // The project directory will no longer be a managed directory that the cluster knows, so only the
+    // directory's name will identify the application. Add `-p` if the two names differ.
     const { folder, application: { name } } = selected.project;
     return {
       options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },

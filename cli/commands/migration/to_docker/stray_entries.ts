@@ -2,8 +2,8 @@ import { isIP } from "node:net";
 import type { Member } from "../../../../proto/gen/hypercore/v1/cluster_pb.ts";
 
 /**
- * Returns a prompt line for each floating address or `--entry-command` that can send clients to a node other
- * than the one where Docker will run the project.
+ * Returns a prompt line for each floating IP address or `--entry-command` that can send clients to a node
+ * other than the one where Docker will run the project.
  */
 export function strayEntries(
   members: readonly Member[],

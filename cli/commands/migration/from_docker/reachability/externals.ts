@@ -17,8 +17,9 @@ import { labelOf } from "../../docker/project.ts";
 import { settingsOf } from "./mentions.ts";
 
 /**
- * Returns why an external network or volume cannot migrate, with the remedy; undefined if all can. A volume with another driver than `local`
- * is left to `moveProblem`, which accepts it once its files were imported.
+ * Returns why an external network or volume cannot migrate, with the remedy. Returns undefined if all can.
+ * Volumes whose driver is not `local` are not checked here but by `moveProblem`, which accepts them once
+ * their files were imported.
  */
 export function externalProblem(
   application: Move["application"],
@@ -52,8 +53,9 @@ function driverProblem({ Name, Driver, Options }: DockerNetwork): string | undef
 }
 
 /**
- * Returns an error if a service would gain access to the outside. A service is isolated if all its networks
- * are internal, and later deployments can learn that only from the Compose files.
+ * Returns an error if a service that is isolated in Docker, because all its networks are internal, would get
+ * access to the outside after the migration. The Compose files must declare these external networks as
+ * internal, because later deployments do not ask Docker.
  */
 function isolationProblem(
   { name, template }: Service,

@@ -20,7 +20,7 @@ const MAX_LISTED_PORTS = 20;
 export interface HostPort {
   protocol: string;
   port: number;
-  /** The only address on which the port is open; absent for all. */
+  /** The only address on which the port is open. If absent, the port is open on all addresses. */
   address?: string;
   /** The program or container that listens on the port; empty if unknown. */
   owner: string;

@@ -56,8 +56,8 @@ export function linkOf(
 }
 
 /**
- * Compares who can reach the published ports of the Docker `containers` with who will reach the ports of the
- * migrated services. `workload` is a sample IPv4 address of a workload.
+ * Compares which outside clients can reach the published ports of the Docker `containers` with which will
+ * reach the ports of the migrated services. `workload` is a sample IPv4 address of a workload.
  */
 export function visitorChanges(
   services: readonly Service[],
@@ -71,7 +71,8 @@ export function visitorChanges(
   const forwardings = forwardingsOf(containers);
   const all = services.flatMap(({ template }) => {
     const { publish, ports, ownPorts } = template!;
-    // The proxy's shared ports 80 and 443 count only if Docker published them too, as it does for Traefik.
+    // The ports 80 and 443, which the cluster's proxy shares among services, count as this project's ports
+    // only if Docker published them too, for example for a Traefik container.
     const proxied = Object.keys(ports).map(Number)
       .filter((port) => ownPorts.includes(port) || forwardings.some(({ hostPort }) => hostPort === port));
     return [...publish.map(hostPortsOf), ...proxied.map((port) => tcpPort(port))];
