@@ -18,8 +18,9 @@ const INSTANCE_HEADER = "hypercore-instance";
 const CLONE_TRAILER = "hypercore-clone";
 
 /**
- * Time after which a calling agent is challenged again if the previous challenge got no response, in
- * milliseconds. Its calls are accepted in the meantime.
+ * A calling agent is checked for being a clone by asking the agent at its node's gossip address for its
+ * instance id. If that got no response, it is repeated after this time, in milliseconds. The calls are
+ * accepted in the meantime.
  */
 export const RECHECK_MS = 5_000;
 
@@ -51,8 +52,8 @@ interface Known {
   /** Id of the agent instance whose calls are accepted. */
   admitted?: string;
   /**
-   * Time at which the accepted instance is challenged again, in milliseconds. Absent if it has responded to a
-   * challenge.
+   * When to check again that the accepted agent instance is not a clone, in monotonic milliseconds. Absent if
+   * it has already answered such a check at its node's gossip address.
    */
   recheckAtMs?: number;
   /** Id of the agent instance that was most recently rejected as a clone. */
@@ -88,13 +89,13 @@ export class Instances {
     const { nodeId, id, host } = instance;
     const address = resolve(nodeId);
     if (address === undefined) return false;
-    // Accept a node's first call without a challenge if it comes from the node's gossip address. This saves a
-    // connection in the other direction.
+    // If this is the node's first call and it comes from the node's gossip address, accept it without calling
+    // back to check for a clone. This saves a connection in the other direction.
     const known = this.#known.get(nodeId) ?? (host === address.host ? { admitted: id } : {});
     this.#known.set(nodeId, known);
     if (known.admitted === id) {
-      // Repeat the challenge in the background, so that a caller that this node cannot reach is delayed only
-      // once.
+      // Repeat the clone check in the background. If this node cannot call the caller back, its calls are
+      // then delayed only by the first check.
       if ((known.recheckAtMs ?? Infinity) <= nowMs()) void this.#challenge(instance, known);
       return false;
     }
@@ -127,8 +128,8 @@ export class Instances {
 
   /** Interceptor for incoming calls. Rejects calls from clones with `unavailable`. */
   readonly guard: Interceptor = (next) => async (request) => {
-    // Challenges skip the clone check. Otherwise, two nodes that challenge each other at the same time would
-    // deadlock.
+    // Do not check for a clone on the calls that make up the clone check itself. Otherwise, two nodes that
+    // check each other at the same time would deadlock.
     if (request.service === InstanceService) return await next(request);
     const id = request.header.get(INSTANCE_HEADER) ?? "";
     if (!await this.isClone({ ...callerOf({ values: request.contextValues }), id })) {
@@ -139,8 +140,9 @@ export class Instances {
   };
 
   /**
-   * Challenges the caller's node, and from then on accepts the instance that responds, or `caller` if none
-   * responds. Concurrent calls share one challenge.
+   * Asks the agent at the gossip address of the caller's node for its instance id. From then on accepts calls
+   * only from that instance, or from `caller` if there is no response. Concurrent calls share one such
+   * request.
    */
   #challenge(caller: Instance, known: Known): Promise<string | undefined> {
     const { challenge, nowMs } = this.#options;

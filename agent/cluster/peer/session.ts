@@ -24,8 +24,8 @@ const { create, restore } = BackupService.method;
 
 /**
  * RPC methods whose calls get a grace period of `ms` milliseconds when the other node misses a keepalive
- * ping. These calls either cannot be repeated, or run for hours and cause the node's load themselves. All
- * other calls fail as soon as the ping times out.
+ * ping. Some of these calls cannot be repeated. The others run for hours, and may themselves cause the load
+ * that delays the ping. All other calls fail as soon as the ping times out.
  */
 const GRACE = {
   paths: new Set(

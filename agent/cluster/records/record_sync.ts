@@ -70,8 +70,9 @@ export class RecordSync implements Disposable {
       this.#remember();
       options.send(recordMessage(record, options.store.keys));
     };
-    // After a revoked node's records are dropped, fetch from all members again. Members that rejected the
-    // dropped revisions still have the earlier revisions, which this node now needs.
+    // After a revoked node's records are dropped, fetch from all members again. Those records may have
+    // overwritten earlier revisions, which this node now needs back. Members that rejected the revoked node's
+    // writes still have them.
     options.store.onDropped = () => {
       this.#plan.repeat(options.steadyMs());
       this.#arm();
@@ -165,9 +166,10 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * If the first sync is still outstanding (see {@linkcode isBehind}), tries to complete it now. This can be
-   * needed long after startup: a node that gossip has kept up to date counts as behind for a moment when it
-   * first sees a different digest.
+   * If the first sync of records is still outstanding (see {@linkcode isBehind}), tries to complete it now.
+   *
+   * This can be needed long after startup. A node that has received every record by gossip has never had to
+   * sync, so it counts as behind for a moment when it first sees a member with different records.
    */
   async catchUpIfBehind(): Promise<void> {
     if (this.isBehind) await this.catchUpAll(this.#plan.latest!);
@@ -184,8 +186,9 @@ export class RecordSync implements Disposable {
   }
 
   /**
-   * Remembers the current digest, so that members that only lag behind are not contacted. Does nothing until
-   * the first sync: after startup, a node must compare records even with a member that has fewer.
+   * Remembers the digest of this node's records. A member that later announces this digest only lags behind,
+   * and need not be contacted. Does nothing until the first sync, because after startup a node must compare
+   * its records even with a member that has fewer.
    */
   #remember(): void {
     if (this.#hasCompared) this.#plan.had(this.#options.store.table.digest);

@@ -141,7 +141,10 @@ export class RecordStore implements Records, AsyncDisposable {
   onWritten: (record: SignedRecord) => void = () => {};
   /** Called after {@linkcode dropOf} has dropped records. */
   onDropped: () => void = () => {};
-  /** Called with each revision that is moved to the history, for example because a concurrent one has won. */
+  /**
+   * Called with each revision that is moved to the history of lost revisions, for example because a
+   * concurrent one has won.
+   */
   onLost: (lost: LostRecord) => void = () => {};
 
   private constructor(options: RecordStoreOptions, table: RecordTable) {
@@ -260,8 +263,8 @@ export class RecordStore implements Records, AsyncDisposable {
    * member.
    *
    * `isVouched` means that an authenticated member sent the records. Member and revocation records are then
-   * accepted even from unknown writers, because after a revocation, a node that the local node has never seen
-   * may have re-signed its own member record.
+   * accepted even from unknown writers. That is needed after a revocation: a member that the local node has
+   * never seen may have re-signed its own member record, so no known writer vouches for it.
    */
   async merge(records: readonly Record[], { isVouched = false } = {}): Promise<MergeResult> {
     const result: MergeResult = { taken: 0, refused: 0 };
@@ -324,8 +327,8 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * Moves a revoked member's records to the history: all of them, or only those whose key `isAffected` accepts. Records that
-   * another member has re-signed remain.
+   * Removes a revoked member's records from the table, and keeps them in the history of lost revisions: all
+   * of them, or only those whose key `isAffected` accepts. Records that another member has re-signed remain.
    */
   async dropOf(writer: string, isAffected: (key: string) => boolean = () => true): Promise<void> {
     const left = [...this.table.records].filter(({ key, version }) =>

@@ -35,8 +35,8 @@ export function openSecrets(
     registryLogins,
     clientApis: [clientApi(SecretService, {
       methods: secretService(new SecretRecords(records), { registryLogins, checkLogin, users }),
-      // Tokens with a scope may not call these methods, because they could see or change the secrets of other
-      // workloads.
+      // Tokens that are restricted to some applications may not call these methods, because they could see or
+      // change the secrets of other workloads.
       access: {
         set: { ...changes("operate", "name"), isOverridable: true, stores: "store the secret" },
         list: READ,

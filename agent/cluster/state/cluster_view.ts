@@ -39,7 +39,10 @@ export class ClusterView {
   readonly #core: ClusterCore;
   readonly #ownProof: (id: string) => WorkloadProof | undefined;
 
-  /** `ownProof` returns the latest proof of a local workload's resource use. The proof in the published state can be older. */
+  /**
+   * `ownProof` returns the latest signed report (proof) of a local workload's resource use. The one in the
+   * node's published state can be older.
+   */
   constructor(core: ClusterCore, ownProof: (id: string) => WorkloadProof | undefined) {
     this.#core = core;
     this.#ownProof = ownProof;
@@ -65,7 +68,8 @@ export class ClusterView {
       const node = create(NodeSchema, { id, ip: member?.address.host ?? header?.node?.ip ?? "", name });
       return [{ ...(header ?? create(NodeStateResponseSchema)), node, workloads }];
     });
-    // Add the absent nodes, which are known only from the stored spawn requests of their workloads.
+    // Add the nodes that gossip does not list. They are known only from the stored spawn requests of their
+    // workloads.
     for (const [id, workloads] of byNode) {
       const node = create(NodeSchema, { id, name: this.nodeName(id) });
       states.push({ ...create(NodeStateResponseSchema), node, workloads });
@@ -80,8 +84,8 @@ export class ClusterView {
   find(idOrName: string): ListedInstance {
     const service = parseServiceName(idOrName);
     const found = service ? { kind: "none" } as const : this.#core.find(parseIdOrName(idOrName));
-    // An application name takes precedence over a workload id prefix, because clients can influence workload
-    // ids through their request ids.
+    // An application name takes precedence over a prefix of a workload id. A client can influence workload
+    // ids through its request ids, and could otherwise craft an id that captures an application's name.
     const isExact = found.kind === "found" &&
       (found.id === idOrName || found.instances[0].workload.sourceRequest?.name === idOrName);
     const replica = !isExact
@@ -212,7 +216,8 @@ export class ClusterView {
 
 /**
  * Returns a workload's state with the status {@linkcode UNREACHABLE}. A workload with unmirrored volumes or
- * pinned directories cannot run on another node, so its `reason` says that it waits for the unreachable node.
+ * with data in bind-mounted host directories cannot run on another node, so its `reason` says that it waits
+ * for the unreachable node.
  */
 function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
   const { sourceRequest } = workload;

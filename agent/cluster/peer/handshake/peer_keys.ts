@@ -34,8 +34,10 @@ export class PeerKeys {
 
   /**
    * Returns whether connections that were authenticated with `key` are still valid. `key` is undefined in a
-   * cluster without a gossip key. Always true in a cluster with enrolment, where an open connection depends
-   * only on the identity of the peer.
+   * cluster without a gossip key.
+   *
+   * Always true in a cluster with enrolment (join tokens). There, an open connection stays valid as long as
+   * the peer is a member, whichever key it used.
    */
   isInForce(key: Uint8Array | undefined): boolean {
     const keys = this.current();

@@ -32,8 +32,8 @@ const ALWAYS_WRITTEN = new Set(["denied", "app-rollout", "eviction"]);
  */
 const ALWAYS_REPLACED = new Set(["app", "app-revision", "app-images", "volume", "domain-certificate"]);
 /**
- * Kinds of records whose lost revisions are not kept in the history. Agents write them automatically, and
- * they would displace the revisions that users wrote.
+ * Kinds of records whose overwritten or dropped revisions are not kept in the history of lost revisions.
+ * Agents write these kinds automatically, and they would displace the revisions that users wrote.
  */
 const WITHOUT_HISTORY = new Set(["request", "left", "eviction"]);
 
@@ -49,7 +49,10 @@ export class Batch {
   readonly evicted: SignedRecord[] = [];
   readonly #rangeTombstones: RangeTombstone[] = [];
   readonly #table: RecordTable;
-  /** Changed records by key; undefined for records moved to the history. */
+  /**
+   * Changed records by key. The value is undefined for a record that was moved to the history of lost
+   * revisions.
+   */
   readonly #changed = new Map<string, SignedRecord | undefined>();
   #counter: number;
   readonly #usage: Record<Quota, Usage>;
@@ -75,7 +78,7 @@ export class Batch {
     return [...this.#changed.values()].filter((record) => record !== undefined);
   }
 
-  /** Keys of the records that the batch has changed or moved to the history. */
+  /** Keys of the records that the batch has changed, or moved to the history of lost revisions. */
   get keys(): string[] {
     return [...this.#changed.keys()];
   }
@@ -113,9 +116,9 @@ export class Batch {
     if (value === undefined && key.startsWith(DENIED_PREFIX)) {
       return { kind: "refused", reason: "a revocation cannot be removed" };
     }
-    // A member record may be removed only after the node's revocation. Otherwise, a member could hide a node
-    // that it has enrolled, while that node's records stay in force wherever they have already been
-    // replicated.
+    // Accept the removal of a node's member record only after that node's revocation. Otherwise, a member
+    // could enrol a node and then hide it, while the records that the hidden node wrote stay in force
+    // wherever they have already been replicated.
     const isMember = key.startsWith(MEMBER_PREFIX) &&
       !this.get(DENIED_PREFIX + key.slice(MEMBER_PREFIX.length));
     if (value === undefined && isMember) {
@@ -136,15 +139,15 @@ export class Batch {
     return { kind: "taken" };
   }
 
-  /** Moves a record from the table to the history, without a tombstone. */
+  /** Moves a record from the table to the history of lost revisions, without leaving a tombstone. */
   demote(record: SignedRecord, reason: string): void {
     this.#lose({ record, reason });
     this.#forget(record);
   }
 
   /**
-   * Applies a range tombstone: drops the tombstones that it replaces, and moves the deleted records that this
-   * node still has to the history.
+   * Applies a range tombstone (a summary of many old tombstones). Drops the tombstones that it replaces. If
+   * this node still has records that they deleted, moves those to the history of lost revisions.
    */
   #evict(rangeTombstone: RangeTombstone): void {
     this.#rangeTombstones.push(rangeTombstone);
@@ -163,14 +166,15 @@ export class Batch {
     this.#changed.set(record.key, undefined);
   }
 
-  /** Adds a revision to the history, unless its kind is {@linkcode WITHOUT_HISTORY}. */
+  /** Adds a revision to the history of lost revisions, unless its kind is in {@linkcode WITHOUT_HISTORY}. */
   #lose(lost: LostRecord): void {
     if (!WITHOUT_HISTORY.has(kindOf(lost.record.key))) this.entries.push({ kind: "lost", lost });
   }
 
   #set(record: SignedRecord): void {
-    // Apply a range tombstone before appending its record, so that the record comes last in the file. After a
-    // torn write, the record is then missing, and this node fetches and applies it again.
+    // Apply a range tombstone before appending its own record, so that the record comes after its effects in
+    // the file. If the write is torn, the record is then missing too, and this node fetches and applies it
+    // again.
     const rangeTombstone = RangeTombstone.in(record);
     if (rangeTombstone !== undefined) this.#evict(rangeTombstone);
     const before = this.get(record.key);
@@ -196,6 +200,7 @@ export class Batch {
 
 function isSameContent(a: SignedRecord, b: SignedRecord): boolean {
   if (a.value === undefined || b.value === undefined || a.isSealed !== b.isSealed) return false;
-  // Sealed values are salted, so equal plaintexts cannot be detected by comparing the bytes.
+  // Treat encrypted values as different. They are salted, so comparing their bytes cannot show that the
+  // plaintexts are equal.
   return !a.isSealed && a.value.toHex() === b.value.toHex();
 }

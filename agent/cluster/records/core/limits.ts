@@ -28,8 +28,8 @@ export const MAX_ANCESTORS = 8;
 export const MAX_COUNTER_STEP = 4_294_967_296;
 
 /**
- * Fraction of a quota's record limit that tombstones may use. If there are more, old tombstones are replaced
- * by a range tombstone. Tombstones never expire with time.
+ * Fraction of a quota's record limit that tombstones may use. If there are more, the old ones are replaced by
+ * a single summary (a range tombstone). Tombstones never expire with time.
  */
 export const TOMBSTONE_SHARE = 1 / 8;
 
@@ -42,7 +42,10 @@ export const BUCKETS = 256;
 export const PARTS = 32;
 /** Maximum number of tracked members whose records differ from this node's. The oldest entry is evicted. */
 export const MAX_DIFFERING = 4_096;
-/** Maximum number of past digests of its own records that a node remembers. The oldest is evicted. */
+/**
+ * Maximum number of past digests of its own records that a node remembers, in order to recognize members that
+ * merely lag behind. Beyond this, the oldest digest is dropped.
+ */
 export const MAX_FORMER_DIGESTS = 1_024;
 /** Maximum number of concurrent transfers of records from other members. Further transfers wait. */
 export const MAX_PULLS = 4;
@@ -61,7 +64,7 @@ export const PULL_SPREAD_MAX_MS = 3_000;
  */
 export const PULL_RETRY_MS = 500;
 /**
- * Maximum number of consecutive failed transfers from a member. After that, retries stop until the member
- * announces its digest again.
+ * Maximum number of consecutive failed attempts to fetch records from a member. After that, retries stop
+ * until the member announces its records' digest again.
  */
 export const PULL_ATTEMPTS = 4;

@@ -18,8 +18,9 @@ const FILTER_OFFSETS = [8, 12, 16, 20];
 /** Byte offset of the list of kept keys in an encoded range tombstone; see `encode`. */
 const KEPT_OFFSET = FILTER_BYTES + 4;
 /**
- * Wildcard entry in a range tombstone's `horizon`. It applies to all writers, and is used when a full version
- * vector may have omitted some.
+ * Wildcard writer id in a range tombstone's `horizon` (the highest deleted Lamport counter per writer). Its
+ * counter applies to all writers. It is used if a tombstone's version vector was full, and so may have
+ * omitted some writers.
  */
 const ANY_WRITER = "*";
 
@@ -65,8 +66,8 @@ export class RangeTombstone {
       each.horizon.forEach(raise);
       each.removed.forEach((byte, at) => removed[at] |= byte);
     }
-    // Start with the keys that all former range tombstones kept, because this node may be missing some of
-    // those records.
+    // Collect the keys that the new range tombstone must never treat as deleted. Start with those that all
+    // former range tombstones exempted, because this node may be missing some of those records.
     const kept = former.reduce((all, each) => all.intersection(each.kept), new Set(former.at(0)?.kept));
     for (const { key } of others) kept.add(hashesOf(key).id);
     for (const tombstone of tombstones) {
@@ -117,11 +118,12 @@ export class RangeTombstone {
   }
 
   /**
-   * Returns whether a revision is one of the summarized tombstones, or was deleted by one of them.
+   * Returns whether a revision is one of the tombstones that this range tombstone summarizes, or was deleted
+   * by one of them.
    *
    * A revision does not count as deleted merely because the node that created the range tombstone lacked it.
-   * The horizon protects records that were written while that node was offline, and the Bloom filter protects
-   * older records that the node missed or lost.
+   * A record that was written while that node was offline has a counter beyond `horizon`. An older record
+   * that the node missed or lost is not in the Bloom filter of removed keys.
    */
   covers({ key, version: { counter, writer } }: Revision): boolean {
     const { kind, horizon, removed, kept } = this;
@@ -145,8 +147,8 @@ export function tombstonesToCompact(records: readonly SignedRecord[], limit: num
 }
 
 /**
- * Returns whether the tombstone with this key may be replaced by a range tombstone. The excluded kinds have
- * few tombstones: some per node, and one per deleted range tombstone.
+ * Returns whether the tombstone with this key may be replaced by a range tombstone. The kinds that may not
+ * have few tombstones anyway: some per node, and one per deleted range tombstone.
  */
 function isCompactable(key: string): boolean {
   return !isMemberKey(key) && !key.startsWith(RANGE_TOMBSTONE_PREFIX);

@@ -77,7 +77,8 @@ export const REQUEST_PREFIX = "request/";
 /** Compares two revisions of a record: positive if `a` wins, negative if `b` wins, 0 if they are the same. */
 export function compareRecords(a: SignedRecord, b: SignedRecord): number {
   return a.version.counter - b.version.counter || compareTexts(a.version.writer, b.version.writer) ||
-    // If a node's disk is rolled back to an older state, the node can assign the same version to two revisions.
+    // Break a tie by the signatures. If a node's disk is rolled back to an older state, the node can assign
+    // the same version to two different revisions.
     compareTexts(a.signature.toHex(), b.signature.toHex());
 }
 

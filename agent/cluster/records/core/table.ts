@@ -40,8 +40,9 @@ export class RecordTable {
   #counter = 0;
   #hasSynced = false;
   /**
-   * Range tombstones by record key. A deleted range tombstone stays in effect until its replacement arrives,
-   * because the replacement takes longer to replicate than the deletion.
+   * Range tombstones (summaries of many old tombstones) by record key. One that was deleted stays in effect
+   * until the one that replaces it arrives, because that large record takes longer to replicate than the
+   * deletion.
    */
   readonly #rangeTombstones = new Map<string, RangeTombstone>();
 
@@ -136,7 +137,10 @@ export class RecordTable {
     for (const record of this.records) yield { kind: "record", record };
   }
 
-  /** Re-encrypts the records in the history with `reseal`. Returns whether any of them changed. */
+  /**
+   * Re-encrypts the records in the history of lost revisions with `reseal`. Returns whether any of them
+   * changed.
+   */
   resealHistory(reseal: (record: SignedRecord) => SignedRecord): boolean {
     const before = this.#history;
     this.#history = before.map((lost) => ({ ...lost, record: reseal(lost.record) }));

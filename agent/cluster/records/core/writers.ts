@@ -89,8 +89,8 @@ export class Writers {
   /** Returns what happens to a record if the node that signed it is revoked. */
   treatmentOf({ key, version: { writer } }: SignedRecord): Treatment {
     if (!key.startsWith(REQUEST_PREFIX)) return treatmentOfKind(key);
-    // A node legitimately stores the spawn requests of its own workloads and of the workloads of lost nodes.
-    // Any other request has never run, so it is quarantined.
+    // A record with a spawn request stays in force only if its revoked writer had a reason to store it: the
+    // workload was its own, or that of a lost node. Any other request has never run, so it is quarantined.
     const [, nodeId] = key.split("/");
     return nodeId === writer || this.isRevoked(nodeId) ? "kept" : "suspended";
   }
