@@ -7,7 +7,10 @@ import type { Log } from "../lib/log.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { readMountTable } from "../volumes/mount_table.ts";
 
-/** Maximum number of open connections of one container. A log viewer needs two for each listed container. */
+/**
+ * Maximum number of open connections from one container to its emulated Docker socket. The limit is high
+ * because a log viewer opens two connections for each container that it shows.
+ */
 export const MAX_SOCKET_CONNECTIONS = 512;
 /** Maximum size of a request's URL and headers, in bytes. */
 const MAX_HEADER_BYTES = 16 << 10;
@@ -36,7 +39,10 @@ export class DockerSockets implements AsyncDisposable {
     this.#calls = calls;
   }
 
-  /** Starts to answer requests. Requests that arrived earlier have waited for this call. */
+  /**
+   * Starts to answer requests on the sockets. Requests that arrived before this call were held, and are
+   * answered now.
+   */
   serve(handler: SocketHandler): void {
     this.#handler.resolve(handler);
   }
@@ -58,7 +64,8 @@ export class DockerSockets implements AsyncDisposable {
     const path = this.path(id);
     await this.#listen(id, path);
     this.#calls.bind(path, path);
-    // Leave the peer group of the parent mount first, so that later mounts propagate only to the container.
+    // Make the socket's mount private first, which detaches it from the propagation of its parent mount.
+    // Sockets that are mounted on top of it later then propagate only to the container.
     this.#calls.makePrivate(path);
     this.#calls.share(path);
   }
@@ -82,7 +89,8 @@ export class DockerSockets implements AsyncDisposable {
   /** Closes and deletes a container's socket. Idempotent. */
   async release(id: string): Promise<void> {
     await this.#close(id);
-    // There are up to two mounts: the first socket, and the replacement on top of it.
+    // Unmount up to twice: the container's original socket, and the socket that a restarted agent may have
+    // mounted on top of it.
     this.#calls.unmount(this.path(id));
     this.#calls.unmount(this.path(id));
     await Deno.remove(`${this.#dir}/${id}`, { recursive: true }).catch(ignoreMissing);
@@ -102,7 +110,10 @@ export class DockerSockets implements AsyncDisposable {
     return `${this.#dir}/${id}/later`;
   }
 
-  /** Removes the socket that an earlier agent process has mounted over the first socket, if there is one. */
+  /**
+   * Unmounts the socket that an earlier, restarted agent has mounted over the container's original socket, if
+   * there is one.
+   */
   async #removeReplacement(id: string): Promise<void> {
     const mounts = readMountTable().filter(({ path }) => path.endsWith(`/sockets/${id}/first`));
     if (mounts.some(({ root }) => !root.endsWith("/first"))) this.#calls.unmount(this.path(id));
@@ -117,7 +128,8 @@ export class DockerSockets implements AsyncDisposable {
       requestTimeout: REQUEST_TIMEOUT_MS,
     }, async (request, response) => (await listener)(request, response));
     server.maxConnections = MAX_SOCKET_CONNECTIONS;
-    // Docker's clients keep idle connections open, and some do not retry a request on a closed connection.
+    // Never time out idle connections. Docker's clients keep them open, and some do not retry a request if
+    // the connection was closed.
     server.keepAliveTimeout = 0;
     await once(server.listen(path), "listening");
     this.#servers.set(id, server);

@@ -5,14 +5,15 @@ import { Daemon } from "./daemon.ts";
 import type { Image } from "./image.ts";
 
 /**
- * Bash script that stops an export when its image grows on a nearly full disk. The arguments are the image,
- * the export's pid, and the fraction of the disk that must stay free, in millionths.
+ * Bash script that stops a mirror's NBD daemon when the mirror's disk image grows on a nearly full disk. The
+ * arguments are the image, the daemon's pid, and the fraction of the disk that must stay free, in millionths.
  *
- * - A line in the export's pipe `errors` stops that daemon, exactly as its own ENOSPC would.
- * - A copy that does not grow is left alone, however full the disk is.
+ * - The script writes a line to the daemon's pipe `errors`. That stops the daemon, exactly as its own ENOSPC
+ *   would.
+ * - An image that does not grow is left alone, however full the disk is.
  * - The polling interval is the time that a writer of 1 GB/s needs to reach the limit, from 0.1 to 5 s.
  *   Beyond the limit it is 0.2 s.
- * - A measurement starts two processes, so it is made only every 5 s while the export writes less than 1 MiB.
+ * - A measurement starts two processes, so it is made only every 5 s while the daemon writes less than 1 MiB.
  */
 const SCRIPT = /* bash */ `
 exec 2>/dev/null 3<>../errors 4<>errors
@@ -50,7 +51,10 @@ export class SpaceGuard {
     this.#floor = MIRROR_FLOOR * (context.diskReserve ?? 0);
   }
 
-  /** Starts a process that stops an export as soon as its image grows on a disk that is too full. Throws `failed`. */
+  /**
+   * Starts a process that stops a mirror's NBD daemon as soon as the mirror's disk image grows on a disk that
+   * is too full. Throws `failed`.
+   */
   async watch(exported: Daemon): Promise<void> {
     const running = await exported.process();
     if (this.#floor === 0 || running === undefined) return;

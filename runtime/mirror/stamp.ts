@@ -14,33 +14,42 @@ const FORMAT = /^hypercore-stamp (complete|incomplete) ([\w-]{1,36}) (\d{1,9}) (
 export interface Stamp {
   /** Random id of the mount that wrote the stamp, `[\w-]{1,36}`. */
   mountId: string;
-  /** Epoch of the volume's register at the start of the mount that wrote the stamp. */
+  /**
+   * The volume's epoch at the start of the mount that wrote this version stamp. The epoch numbers the
+   * cluster's successive decisions about which node is the primary and which copies are in sync.
+   */
   epoch: number;
   /** Sequence number, which increases by one with each stamp and continues across mounts. */
   counter: number;
-  /** Time at which the stamp was written, in milliseconds since 1970. Used only for messages. */
+  /** Time at which this version stamp was written, in milliseconds since 1970. Used only for messages. */
   atMs: number;
   /** Set while a resync overwrites the copy, which then has no usable file system. */
   isIncomplete?: boolean;
 }
 
-/** What all stamps of one mount have in common. */
+/**
+ * The fields that identify one mount of a volume. They are the same in all version stamps that are written to
+ * the copies during that mount.
+ */
 export type MountIdentity = Pick<Stamp, "mountId" | "epoch">;
 
 /** What a node knows about how recent its copy of a volume is. */
 export interface CopyAge {
-  /** The copy's stamp. Absent for a blank copy, and for an image without a trailer. */
+  /**
+   * The stamp that records the version of the copy's data. Absent for a blank copy, and for a disk image that
+   * has no space for a stamp after its file system.
+   */
   stamp?: Stamp;
   /**
-   * Whether the machine has run continuously since the copy received a stamp, so that the machine cannot have
-   * been restored from a snapshot.
+   * Whether the machine has run continuously since the primary wrote a version stamp to the copy. If so, the
+   * machine cannot have been restored from a snapshot since.
    */
   isUninterrupted: boolean;
 }
 
 /**
- * Returns the stamp for a copy that a resync is overwriting. The random `id` identifies this stage of the
- * resync.
+ * Returns the version stamp that marks a copy as incomplete while a resync overwrites it. The random `id`
+ * identifies this stage of the resync.
  */
 export function incompleteStamp(id: string): Stamp {
   return { mountId: id, epoch: 0, counter: 0, atMs: 0, isIncomplete: true };

@@ -16,13 +16,13 @@ import {
 } from "./stamp.ts";
 
 /**
- * The starting point of a dirty bitmap. A copy that has this size and has reached this stamp differs from the
- * primary's copy only in the dirty blocks.
+ * The point in a volume's history at which a mirror's dirty bitmap starts. If the mirror's copy has this
+ * size, and this version stamp or a later one, it differs from the primary's copy only in the dirty blocks.
  */
 interface Baseline {
   /**
-   * Name of the dirty bitmap. A new bitmap is stored before its baseline, so a mismatch means that the
-   * baseline is outdated.
+   * Name of the dirty bitmap that starts at this point. A new bitmap is stored before this record is updated,
+   * so if the name differs from the mirror's current bitmap, this record is outdated.
    */
   bitmap: string | undefined;
   stamp: Stamp;
@@ -32,20 +32,21 @@ interface Baseline {
 }
 
 /**
- * Writes stamps to the copies of a mounted volume, and tracks the stamp at which each dirty bitmap starts. An
- * image without a stamp gets none while it is mounted, and each resync then compares all blocks.
+ * Writes version stamps to the copies of a mounted volume, and tracks the stamp at which each mirror's dirty
+ * bitmap starts. A disk image that had no stamp when it was mounted gets none, and each resync then compares
+ * all blocks.
  */
 export class Stamper {
   readonly #image: Image;
   readonly #front: FrontEnd;
   /**
-   * Serializes stamp writes. Each stamp reaches all served copies before the next one is written, so the
-   * copies' counters differ by at most one.
+   * Serializes the writes of version stamps. Each stamp reaches all in-sync copies before the next one is
+   * written, so the copies' counters differ by at most one.
    */
   readonly #turn = new Semaphore(1);
   /**
-   * The latest stamp that was written, and the device's size at that time. Undefined if that write or a later
-   * {@linkcode advance} has failed.
+   * The latest version stamp that was written to the copies, and the volume's size at that time. Undefined if
+   * that write or a later {@linkcode advance} has failed.
    */
   #written: { stamp: Stamp; sizeBytes: number } | undefined;
 
@@ -62,9 +63,11 @@ export class Stamper {
   }
 
   /**
-   * Starts the stamps and dirty bitmaps of a new mount, before anything else is written. Increases the
-   * counter twice, so that a copy with any acknowledged write of this mount is more than one ahead of the
-   * previous mount.
+   * Writes the first version stamps of a new mount and starts the mirrors' dirty bitmaps, before anything
+   * else is written.
+   *
+   * The stamp's counter is increased twice. In-sync copies can differ by one count, so only a lead of two
+   * proves that a copy has writes of this mount which a copy from the previous mount lacks.
    */
   async begin(
     mount: MountIdentity | undefined,
@@ -79,16 +82,16 @@ export class Stamper {
   }
 
   /**
-   * Flushes the served copies, writes the next stamp to them, and returns that stamp. Can block like any
-   * write of the workload.
+   * Flushes all in-sync copies, writes the next version stamp to them, and returns that stamp. Can block like
+   * any write of the workload.
    */
   advance(signal: AbortSignal): Promise<Stamp | undefined> {
     return this.#turn.run(() => this.#advance(signal), signal);
   }
 
   /**
-   * Like {@linkcode advance}, but without the flush. Use it only if the volume has had no request and no
-   * change of its back end since the last stamp.
+   * Writes the next version stamp to the copies, like {@linkcode advance}, but without flushing them first.
+   * Use it only if the volume has had no I/O request and no change of its mirrors since the last stamp.
    */
   async advanceIdle(signal: AbortSignal): Promise<void> {
     await this.#turn.run(() => {
@@ -99,8 +102,9 @@ export class Stamper {
   }
 
   /**
-   * Advances the stamp, and restarts a peer's dirty bitmap if `isStillServed` reports afterwards that the
-   * peer is still served.
+   * Writes the next version stamp to the copies, and starts a new dirty bitmap for a mirror. The new bitmap
+   * replaces the old one only if `isStillServed` reports afterwards that the mirror still receives all
+   * writes.
    */
   async checkpoint(
     peerId: string,
@@ -117,15 +121,16 @@ export class Stamper {
   }
 
   /**
-   * Returns the blocks in which a peer may differ, in addition to the blocks in its dirty bitmap. If the
-   * peer's copy has not reached the bitmap's baseline, starts a new bitmap and calls `compare`. Does not
-   * modify the peer's copy.
+   * Returns the blocks in which an outdated mirror may differ, in addition to the blocks in its dirty bitmap.
+   * The bitmap is usable only if the mirror has the version stamp at which the bitmap starts. Otherwise,
+   * starts a new bitmap and calls `compare` to find the differences. Does not modify the mirror's copy.
    */
   async beginResync(
     peer: Peer,
     { compare, signal }: { compare: () => Promise<BlockRange[]>; signal: AbortSignal },
   ): Promise<BlockRange[]> {
-    // This fails while the volume grows, when the back end may be smaller than the image.
+    // Throws while the volume is being grown, because its block device may then still be smaller than the
+    // disk image.
     await this.#front.requireSize(await this.#image.sizeBytes(), signal);
     const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), { signal });
     const { stamp: first, pending = [] } = await this.#baseline(peer.id) ?? {};
@@ -135,8 +140,9 @@ export class Stamper {
   }
 
   /**
-   * Marks a peer's copy as incomplete, and records that mark as the baseline of the peer's dirty bitmap, with
-   * the `pending` blocks. An interrupted resync continues from this baseline.
+   * Marks a mirror's copy as incomplete at the start of a resync. Records that mark as the starting point of
+   * the mirror's dirty bitmap, together with the `pending` blocks that are still to be sent. An interrupted
+   * resync continues from this record.
    */
   async markIncomplete(
     peerId: string,
@@ -149,8 +155,9 @@ export class Stamper {
   }
 
   /**
-   * Records the progress of a resync, by restarting the peer's dirty bitmap. The peer must receive each write
-   * through `channel`, and lack only the `pending` blocks.
+   * Records the progress of a resync, so that it can continue here after an interruption. This starts a new
+   * dirty bitmap for the mirror. The mirror must be receiving each new write through `channel`, and must lack
+   * only the `pending` blocks.
    */
   async recordResync(
     peerId: string,
@@ -164,8 +171,8 @@ export class Stamper {
 
   async #advance(signal: AbortSignal): Promise<Stamp | undefined> {
     this.#written = undefined;
-    // Read the stamp before the flush. The flush also completes any stamp write that an earlier agent has
-    // started.
+    // Read the current version stamp before the flush. An earlier agent may have left a stamp write in
+    // flight, and the flush then ensures that whatever was read here has reached all copies.
     const last = await this.#image.stamp();
     const sizeBytes = await this.#image.sizeBytes();
     await this.#front.flush(signal);
@@ -183,8 +190,8 @@ export class Stamper {
   }
 
   /**
-   * Returns the baseline of a peer's dirty bitmap. Returns undefined if the baseline is unknown, or if the
-   * image's size has changed since.
+   * Returns the version stamp at which a mirror's dirty bitmap starts, with the related details. Returns
+   * undefined if that is unknown, or if the image's size has changed since.
    */
   async #baseline(peerId: string): Promise<Baseline | undefined> {
     const text = await readIfExists(this.#record(peerId));

@@ -23,8 +23,8 @@ const STATE_ERRORS = 2;
 const SPARE_BLOCKS = 53;
 
 /**
- * Reads the superblock of a device. For a mounted file system, pass the loop device, because only there the
- * kernel's cached superblock is current.
+ * Reads the superblock of a device. For a mounted file system, pass the loop device and not its backing file,
+ * because only the loop device shows the kernel's cached, current superblock.
  */
 export async function readSuperblock(device: string): Promise<Superblock> {
   const bytes = new Uint8Array(START + LENGTH);

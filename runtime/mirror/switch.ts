@@ -15,8 +15,9 @@ interface Parts extends Required<CallLimits> {
 }
 
 /**
- * Replaces the back end of a mounted volume with one that serves these peers. Returns the links to the newly
- * added peers, whose copies are now identical except for the stamp. Throws {@linkcode PeerError}.
+ * Changes the mirrors of a mounted volume to `peers`, by replacing the QEMU daemon that replicates its
+ * writes. Returns the connection details of the newly added mirrors, whose copies are now identical except
+ * for the version stamp. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<PeerLink[]> {
   const { image, front, backs, resyncs, signal, timeoutMs } = parts;
@@ -24,8 +25,9 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   const layout = await image.layout();
   const served = (await backs.current())?.peers ?? [];
   const wantsOneTrip = await front.isOneTrip();
-  // Require that a joining peer still has the export of its resync. If the peer has restarted, its disk may
-  // have been restored from a snapshot.
+  // Has mirrors open new NBD exports. `isContinued` makes this fail for a mirror whose previous export has
+  // exited. A mirror that has just been resynced may then have restarted, and its disk may have been restored
+  // from a snapshot.
   const open = (some: readonly Peer[]) =>
     allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true, wantsOneTrip }, limits)));
   const { staying = [], added = [] } = Object.groupBy(
@@ -39,14 +41,15 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   });
   let joining: PeerLink[];
   try {
-    // Writes are blocked from the call of `open` on, so first check that the agents of the joining peers
-    // respond.
+    // First check that the agents of the newly added mirrors respond. The workload's writes are blocked from
+    // the call of `open` on, so waiting for an unresponsive agent there would stall the workload.
     await allDone(added.map((peer) => callPeer(peer, (signal) => peer.inspect(signal), limits)));
     await resyncs.suspend(added);
     for (const relay of relays) relay.stopProbing();
     joining = await open(added);
-    // If a relay has outlived the previous back end, its peer has every write that was answered. The front
-    // end resends the unanswered writes.
+    // Once the old replication daemon has stopped, check that each new mirror's relay daemon, which forwarded
+    // the writes during its resync, is still alive. If so, the mirror has every write that was acknowledged.
+    // Unacknowledged writes are resent to the new daemon.
     const whilePaused = () => allDone(relays.map((relay) => relay.requireAlive()));
     await backs.replace([...await open(staying), ...joining], { ...limits, whilePaused });
   } finally {

@@ -36,8 +36,8 @@ export interface CniResult {
 }
 
 /**
- * Replaces the path of the container's network namespace in the result of an ADD. Necessary for prepared networks, whose namespace
- * is renamed after the ADD.
+ * Replaces the path of the container's network namespace in the result of a CNI ADD. This is needed for
+ * networks that were created in advance, whose namespace is renamed when a container takes it.
  */
 export function inNetns(result: CniResult, netnsPath: string): CniResult {
   const interfaces = result.interfaces?.map((each) => each.sandbox ? { ...each, sandbox: netnsPath } : each);

@@ -76,7 +76,7 @@ export class ConnectionGuard implements AsyncDisposable {
   constructor(options: ConnectionGuardOptions) {
     this.#options = options;
     this.#ticks = everyTick(POLL_MS, () => {
-      // Only containers are limited, so there is nothing to do without any.
+      // Only containers' connections are limited, so there is nothing to do if this node has no containers.
       if (options.isolation.isEmpty && this.#refused.size === 0) return;
       this.#checking ??= this.#check()
         .catch((error) =>

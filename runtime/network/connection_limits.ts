@@ -13,8 +13,8 @@ const REFUSED_S = 60;
 /** A container with its limit of open connections. */
 export interface LimitedContainer extends Pick<VethLink, "hostInterface"> {
   /**
-   * Maximum number of open connections over IPv4 and IPv6 together; none by default. A limit costs CPU time, because the kernel compares new connections of the
-   * container with all its open ones.
+   * Maximum number of open connections over IPv4 and IPv6 together. If absent, there is no limit. A limit
+   * costs CPU time, because the kernel compares new connections of the container with all its open ones.
    */
   connectionsLimit?: number;
 }
@@ -49,7 +49,10 @@ export function connectionLimitBlocks(containers: readonly LimitedContainer[]): 
 `;
 }
 
-/** Returns a container's element of the nft set `connections`; none if it has no limit. */
+/**
+ * Returns a container's element of the nft set `connections`, as a list. The list is empty if the container
+ * has no connection limit.
+ */
 export function connectionElements({ hostInterface, connectionsLimit }: LimitedContainer): string[] {
   return connectionsLimit === undefined ? [] : [`"${hostInterface}" ct count over ${connectionsLimit}`];
 }

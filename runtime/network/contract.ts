@@ -3,8 +3,8 @@ import type { HostAccess } from "./ruleset.ts";
 
 /**
  * Id of the test container with which a node checks that it can run containers. No workload can have this id.
- * The container's network does not affect the pool of prepared networks, and gets no address if the subnets
- * are nearly full.
+ * The test container does not take one of the networks that are created in advance for workloads, and it gets
+ * no IP address if the subnets are nearly full.
  */
 export const TRIAL_ID = "runtime_trial";
 
@@ -31,18 +31,19 @@ export interface NetworkAttachOptions {
   isLoopbackOnly?: boolean;
   /** Network rules that restrict the container's connections from the first packet on. If absent, there are no restrictions. */
   rules?: NetworkRules;
-  /** Maximum number of open connections; absent for no limit. */
+  /** Maximum number of open connections. If absent, there is no limit. */
   connectionsLimit?: number;
   /** Whether to create a user namespace that owns the network namespace and has its own id range. */
   hasUserNamespace?: boolean;
   /**
-   * Name of the group of containers that share the same range of host ids. By default, the range is not
-   * shared.
+   * Name of a group of containers whose user namespaces map to the same range of host user ids. By default,
+   * the container gets a range of its own.
    */
   idGroup?: string;
   /**
-   * Whether the range of host ids must come from the pool for containers with the setuid filter. An existing
-   * network with a range from the other pool is replaced.
+   * Whether the container has the seccomp filter that forbids creating setuid files. Such containers get
+   * their range of host user ids from a separate pool. If the container's existing network has a range from
+   * the wrong pool, the network is replaced.
    */
   isFiltered?: boolean;
   signal?: AbortSignal;
@@ -80,8 +81,8 @@ export interface Network {
    */
   attach(id: string, options?: NetworkAttachOptions): Promise<ContainerNetwork>;
   /**
-   * Pauses filling the pool of prepared networks until the result is disposed. Call it while other work on containers is in
-   * progress.
+   * Pauses the background creation of spare networks for future containers, until the result is disposed.
+   * Call it while other work on containers is in progress.
    */
   pause(): Disposable;
   /**

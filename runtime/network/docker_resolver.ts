@@ -3,8 +3,9 @@ import { CONTAINER_INTERFACE } from "./interface_names.ts";
 
 /**
  * Address of Docker's embedded name server, which configurations of nginx and HAProxy often hardcode. A
- * container routes this address to its node, which translates it to the gateway's address. So the container
- * needs no firewall rules of its own, and its port 53 stays free. See also runtime/vm/guest/init.sh.
+ * container routes this address to its node, which redirects the queries to its own name server at the
+ * container's gateway address. Unlike in Docker, the container thus needs no firewall rules of its own, and
+ * its port 53 stays free. See also runtime/vm/guest/init.sh.
  */
 export const DOCKER_RESOLVER = "127.0.0.11";
 

@@ -56,8 +56,9 @@ export class Forwarding {
           `-s ${cidr} -j ACCEPT`,
         ]),
         ...isIpv6 ? [] : [fromTunnel],
-        // Accept connections to published ports. The chain INPUT has already accepted their first packet
-        // (published_ports.ts).
+        // Accept the forwarding of connections to published ports, which carry this connection mark. Such a
+        // connection is marked only after the machine's INPUT chain has accepted its first packet; see
+        // published_ports.ts.
         `-m connmark --mark ${published}/${published} -j ACCEPT`,
       ],
       OUTPUT: [`-o ${portLoopNames(subnet).entry} -j ACCEPT`, ...isIpv6 ? [`-o ${icmp}`] : []],

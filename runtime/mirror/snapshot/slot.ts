@@ -1,5 +1,12 @@
 /**
- * The part of a snapshot that is in the front end, where it survives changes of the back end.
+ * The part of a volume snapshot that lives in the front end, the QEMU daemon behind the volume's loop device.
+ * That daemon lasts as long as the mount, so a snapshot survives changes of the mirrors.
+ *
+ * A slot is a place in the daemon's block graph at which a snapshot's copy-before-write filter can be
+ * inserted. It is a `raw` block node, because QEMU can replace the child of such a node while it is in use.
+ * For that, QEMU 7.2 needs the graph below the node to be a tree.
+ *
+ * @module
  *
  * ```text
  * slot → copy-before-write ─┬─ next slot, or the volume
@@ -8,24 +15,28 @@
  *
  * A slot is a `raw` block node, because QEMU can replace the child of such a node while it is in use. For
  * that, QEMU 7.2 needs the graph below the node to be a tree.
- *
- * @module
  */
 import { MAX_SNAPSHOTS } from "../contract.ts";
 import type { DaemonOption } from "../daemon.ts";
 import { deleteExports, type Monitor } from "../qmp.ts";
 
-/** Name of the front end's NBD client, which is below all slots. */
+/**
+ * Name of the QEMU block node that represents the volume itself: the NBD client at the bottom of the
+ * front-end daemon's block graph, below all snapshot filters.
+ */
 export const VOLUME_NODE = "volume";
 /** Name prefix of all block nodes, exports and directories of snapshots. */
 export const SNAPSHOT_PREFIX = "snapshot";
 
-/** A place for one snapshot in the front end's block graph. Its methods throw `failed`. */
+/**
+ * A place in the block graph of a volume's front-end QEMU daemon at which the copy-before-write filter of one
+ * snapshot can be inserted. Its methods throw `failed`.
+ */
 export class Slot {
   readonly name: string;
   /**
-   * Name of an export for checking the snapshot: reading it fails once a block was overwritten without being
-   * saved.
+   * Name of an NBD export that is read to check the snapshot. Reading it fails once a block was overwritten
+   * without its old content being saved.
    */
   readonly probe: string;
   readonly #below: string;
@@ -39,8 +50,8 @@ export class Slot {
   }
 
   /**
-   * The daemon option that adds this slot, empty, to the front end. It must come after the option of the node
-   * below.
+   * The QEMU option that adds this slot's block node, without a snapshot filter, to the daemon. It must come
+   * after the option of the block node below it.
    */
   get option(): DaemonOption {
     return ["blockdev", this.#leadingTo(this.#below)];
@@ -66,7 +77,11 @@ export class Slot {
     await monitor.execute("blockdev-reopen", { options: [this.#leadingTo(this.#filter)] });
   }
 
-  /** Adds the {@linkcode probe}. No data is read through `snapshot-access`, which reports the holes of the live disk in QEMU 7.2. */
+  /**
+   * Adds the NBD export ({@linkcode probe}) that is read to check whether the snapshot is intact. It uses
+   * QEMU's `snapshot-access` driver. The snapshot's data is not read through that driver, because in QEMU 7.2
+   * it reports the holes of the live disk instead of the snapshot's.
+   */
   async addProbe(monitor: Monitor): Promise<void> {
     await monitor.execute("blockdev-add", {
       driver: "snapshot-access",
@@ -76,7 +91,10 @@ export class Slot {
     await monitor.execute("block-export-add", { type: "nbd", id: this.probe, "node-name": this.probe });
   }
 
-  /** Empties the slot, by undoing whichever setup steps were completed. */
+  /**
+   * Removes the snapshot's filter and its export from this slot, by undoing whichever setup steps were
+   * completed.
+   */
   async clear(monitor: Monitor): Promise<void> {
     await deleteExports(monitor, (id) => id === this.probe);
     const nodes = await monitor.execute<{ "node-name": string }[]>("query-named-block-nodes", { flat: true });
@@ -94,5 +112,5 @@ export class Slot {
   }
 }
 
-/** The snapshot slots of each front end, topmost first. */
+/** The places for snapshot filters in the block graph of a volume's front-end QEMU daemon, topmost first. */
 export const SLOTS: readonly Slot[] = Array.from({ length: MAX_SNAPSHOTS }, (_, index) => new Slot(index));

@@ -15,7 +15,10 @@ import { type Flushable, WriteBack } from "./write_back.ts";
 
 /** Interval at which a snapshot's health is checked, in milliseconds. */
 const WATCH_MS = 1_000;
-/** Timeout of a snapshot's probe. It is long because the probe may have to wait for a new back end. */
+/**
+ * Timeout of the read that checks whether a snapshot is intact. It is long because the read may have to wait
+ * while a failed mirror is being dropped.
+ */
 const PROBE_LIMITS = { timeoutMs: 120_000, ignoresStalls: true };
 const DISK_FULL =
   "the disk of its node has too little free space to keep the blocks that are overwritten while the snapshot exists; free space there";
@@ -28,13 +31,13 @@ export interface VolumeParts {
 }
 
 /**
- * A snapshot that occupies one slot of the front end. When it ends for any reason, its parts are removed at
- * once, without waiting for disposal.
+ * A snapshot of a mounted volume. It occupies one of the volume's fixed number of snapshot slots. When it
+ * ends for any reason, its daemon, mount and filter are removed at once, without waiting for disposal.
  */
 export class QemuSnapshot implements Snapshot {
   /**
-   * Resolves after the snapshot has ended and its parts are removed. If the removal fails, the slot's
-   * directory remains.
+   * Resolves after the snapshot has ended and its daemon, mount and filter are removed. If the removal fails,
+   * the snapshot's directory remains, so that a later sweep finds it.
    */
   readonly removed: Promise<void>;
   readonly #context: CopyContext;
@@ -65,7 +68,10 @@ export class QemuSnapshot implements Snapshot {
     return this.#ended.signal;
   }
 
-  /** Does the slow part of the snapshot while the workload runs. The slot must be empty. */
+  /**
+   * Does the slow part of taking the snapshot while the workload runs. No other snapshot may occupy this
+   * snapshot's slot.
+   */
   async prepare(signal: AbortSignal): Promise<void> {
     await this.#step(async (signal) => {
       const { image, front } = this.#parts;
@@ -163,8 +169,8 @@ export class QemuSnapshot implements Snapshot {
   }
 
   /**
-   * Removes the snapshot's parts. The front end comes last, because it does not respond while a write waits
-   * for a mirror. Never throws.
+   * Removes the snapshot's mount, daemon and filter. The filter comes last, because the volume's QEMU daemon,
+   * which holds it, does not respond while a write waits for a mirror. Never throws.
    */
   async #remove(): Promise<void> {
     const { front } = this.#parts;

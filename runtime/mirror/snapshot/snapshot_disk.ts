@@ -10,9 +10,15 @@ import { formatOverlay } from "../overlay.ts";
 import { createFuseFile, removeFuseFile } from "../path/fuse_file.ts";
 import { Monitor, MONITOR_OPTIONS } from "../qmp.ts";
 
-/** The daemon's file descriptors for the two overlay files. */
+/**
+ * File descriptors of the snapshot daemon's two overlay files: one for the saved old blocks, and one for the
+ * writes of the journal replay.
+ */
 const [OLD_FD, REPLAYED_FD] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
-/** Name of the block node and export to which the front end saves old blocks. */
+/**
+ * Name of the block node and NBD export in the snapshot's daemon that receives the old content of blocks
+ * before the volume overwrites them.
+ */
 const TARGET = "target";
 /**
  * A snapshot is killed when the free space comes this close to the disk's reserve, in bytes. The margin
@@ -81,16 +87,16 @@ export class SnapshotDisk {
   }
 
   /**
-   * Description of the block node to which the front end saves old blocks. Requests to the node fail at once
-   * when the daemon has exited.
+   * Description of the QEMU block node to which the volume's daemon saves the old content of blocks before it
+   * overwrites them. Requests to the node fail at once when the snapshot's daemon has exited.
    */
   get target(): object {
     return { driver: "nbd", export: TARGET, server: { type: "unix", path: `../${this.#daemon.name}/nbd` } };
   }
 
   /**
-   * Starts the daemon and its cleanup process. `sizeBytes` is the size of the front end's device. Call
-   * {@linkcode remove} after a failure.
+   * Starts the snapshot's daemon, and the process that kills it if the disk fills up or the agent exits.
+   * `sizeBytes` is the size of the volume's block device. Call {@linkcode remove} after a failure.
    */
   async start(
     image: Pick<Image, "path" | "blockdev">,
@@ -140,12 +146,15 @@ export class SnapshotDisk {
     await monitor.execute("block-export-add", exported);
   }
 
-  /** Throws unless the daemon and its cleanup process are both running. */
+  /** Throws unless both the snapshot's daemon and the process that watches its disk space are running. */
   async check(): Promise<void> {
     await allDone([requirePid(this.#daemon), requirePid(this.#cleanupProcess)]);
   }
 
-  /** Throws if the node's disk has lost a write to an overlay, which only a sync reports. */
+  /**
+   * Syncs the overlay files that hold the snapshot's saved blocks, and throws if the node's disk has lost a
+   * write to them. Only a sync reports such an error.
+   */
   async verify(): Promise<void> {
     const pid = await requirePid(this.#daemon);
     for (const fd of [OLD_FD, REPLAYED_FD]) await syncFile(`/proc/${pid}/fd/${fd}`);

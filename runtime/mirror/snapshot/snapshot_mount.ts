@@ -26,9 +26,12 @@ export class SnapshotMount {
   }
 
   /**
-   * Mounts the file system in a FUSE file read-only. Files that have changed since `unflushedSinceMs`
-   * (milliseconds since the epoch) get a new ctime in the snapshot. They may lack data, so the next backup
-   * must not consider the live files unchanged. Call {@linkcode remove} after a failure.
+   * Mounts the snapshot's file system, which is in a FUSE file, read-only. Call {@linkcode remove} after a
+   * failure.
+   *
+   * If the snapshot was taken without a complete flush, files that have changed since `unflushedSinceMs`
+   * (milliseconds since the epoch) may lack data. They get a new ctime in the snapshot, so that the next
+   * backup sees a difference from the live files and reads them again.
    */
   async mount(
     file: string,

@@ -7,8 +7,8 @@ import { type Slot, SLOTS } from "./slot.ts";
 import { QemuSnapshot, type VolumeParts } from "./snapshot.ts";
 
 /**
- * The snapshots of a volume copy. A slot that has a directory but no snapshot object is a leftover, from an
- * earlier agent or from a failed removal.
+ * The snapshots of a volume copy. Each snapshot has a directory on disk. A directory that has no snapshot
+ * object here is a leftover, from an earlier agent or from a failed removal.
  */
 export class Snapshots {
   readonly #context: CopyContext;

@@ -1,11 +1,16 @@
 import { AbortScope, sleep } from "../../lib/async.ts";
 
 /**
- * A flush that takes at most this long is short enough to run while the workloads are paused, in
- * milliseconds. This is also the interval between further flushes until the pause.
+ * A flush of a volume that takes at most this long is short enough to run while the workloads are paused for
+ * a snapshot, in milliseconds. Once flushes are this short, they are repeated at this interval until the
+ * workloads are paused.
  */
 const SHORT_MS = 200;
-/** If a flush takes at least this fraction of the previous flush's duration, further rounds are useless. */
+/**
+ * Before a snapshot, the volume is flushed repeatedly so that the last flush is short. If a flush takes at
+ * least this fraction of the previous flush's duration, the flushes are no longer getting shorter, and the
+ * repetition stops.
+ */
 const USELESS_SHARE = 0.75;
 /**
  * The final flush, during which the workloads are paused, is abandoned once it has exceeded both this time in

@@ -9,16 +9,16 @@ import type { MemoryImage } from "./memory_image.ts";
 /** Interval between retries for an unreachable or frozen copy, in milliseconds. */
 export const RETRY_MS = 50;
 
-/** The simulated connection from a primary to the exports of its peers. */
+/** The simulated connections from a volume's primary to the NBD exports of its mirrors. */
 export interface Exports {
   /**
-   * Returns the image behind the export that has this key, or undefined if the export is closed or
-   * unreachable.
+   * Returns the disk image behind the mirror's NBD export that has this TLS key, or undefined if the export
+   * is closed or unreachable.
    */
   connect(key: string): MemoryImage | undefined;
   /**
-   * Timeout of a call to a peer during a mount or a change of the back end, in milliseconds. If absent, calls
-   * have a minute, and an unreachable export fails at once.
+   * Timeout of a call to a mirror during a mount or a change of the mirrors, in milliseconds. If absent,
+   * calls time out after a minute, and an unreachable mirror fails at once.
    */
   stepMs?: number;
   /** Awaited before each step of a transfer, so that a test can let time pass or cause a fault there. */
@@ -31,7 +31,10 @@ interface Options extends Exports {
   signal: AbortSignal;
 }
 
-/** An in-memory replacement for a relay and its copy jobs. */
+/**
+ * An in-memory {@linkcode Channel} for tests. It replaces the QEMU daemon and the copy jobs that send blocks
+ * to a mirror during a resync.
+ */
 export class MemoryChannel implements Channel, AsyncDisposable {
   readonly roundTripMs = 0;
   /** Set by the primary when the resync has finished. */
@@ -62,8 +65,9 @@ export class MemoryChannel implements Channel, AsyncDisposable {
       return image;
     }
     this.#silentSinceMs ??= performance.now();
-    // In tests that do not simulate time, wait indefinitely after the resync, so that replacing the export
-    // does not count as a timeout.
+    // How long to wait for an unresponsive mirror. In tests that do not simulate time, wait indefinitely once
+    // the resync has finished, so that the pause while the mirror reopens its NBD export does not count as a
+    // timeout.
     const patienceMs = this.hasResynced ? stepMs || Infinity : stepMs / 2;
     if (performance.now() - this.#silentSinceMs >= patienceMs) this.end();
   }

@@ -25,15 +25,20 @@ interface Bitmap extends TrackRequest {
   start: MemoryImage;
 }
 
-/** The export of an in-memory copy. It opens no socket; a primary finds the export by its key. */
+/**
+ * The mirror's side of an in-memory volume copy, for tests. Its simulated NBD export opens no socket; a
+ * primary finds the export by its key.
+ */
 export class MemoryMirror implements Mirror {
-  /** Key of the open export. Absent while the export is closed. */
+  /**
+   * TLS key of the simulated NBD export, by which the primary finds it. Absent while the export is closed.
+   */
   key: string | undefined;
   recent: RecentWrites | undefined;
   #bitmaps: { started?: Bitmap; settled?: Bitmap } = {};
   readonly #copy: Copy;
   readonly #hasHeartbeat: (key: string) => boolean;
-  /** The stamp that the copy had when its export was last closed. */
+  /** The version stamp that the copy had when its simulated NBD export was last closed. */
   #firstStamp: Stamp | undefined;
 
   /** `hasHeartbeat` reports whether a primary's writes reach the export that has the given key. */
@@ -103,7 +108,7 @@ export class MemoryMirror implements Mirror {
     return Promise.resolve({ kind: this.key === undefined ? "closed" : "open" });
   }
 
-  /** Returns the recent writes, and forgets them. */
+  /** Returns the blocks that the primary wrote last to this mirror, and forgets them. */
   #takeRecent(): RecentWrites | undefined {
     const { recent } = this;
     const { settled } = this.#bitmaps;

@@ -36,13 +36,13 @@ interface Copy {
 }
 
 interface Mount {
-  /** The exports that must acknowledge each write. */
+  /** The mirrors that must acknowledge each write. */
   links: PeerLink[];
-  /** Whether `links` is being replaced. */
+  /** Whether the set of mirrors in `links` is being replaced. */
   isChanging: boolean;
   /**
-   * The channels to resyncing peers, by peer id. These peers receive the writes but do not count as in sync.
-   * Each new back end gets a new map.
+   * The channels to the mirrors that are being resynced, by mirror id. These mirrors receive the writes but
+   * do not count as in sync. The map is replaced whenever the set of in-sync mirrors changes.
    */
   learners: Map<string, MemoryChannel>;
   filledBytes: number;
@@ -77,7 +77,10 @@ export class MemoryPrimary implements Primary {
     return this.#mount !== undefined;
   }
 
-  /** Reports whether writes are answered, and go to the export with this key. */
+  /**
+   * Reports whether this primary's writes are currently being acknowledged, and are sent to the mirror whose
+   * NBD export has this key.
+   */
   writesTo(key: string): boolean {
     const links = this.#mount?.links ?? [];
     return links.some((link) => link.key === key) && this.#stalled(links).length === 0 &&
@@ -119,7 +122,8 @@ export class MemoryPrimary implements Primary {
       await this.#requireReachable(mount.links, signal);
       mount.isChanging = false;
       this.#markErrors(false);
-      // Advance the stamp twice, like `Stamper.begin`.
+      // Advance the copies' version stamp twice at the start of a mount, as the real implementation does in
+      // `Stamper.begin`.
       await this.#advanceStamp(identity);
       await this.#advanceStamp();
     } catch (error) {
@@ -184,8 +188,8 @@ export class MemoryPrimary implements Primary {
     mount.isChanging = true;
     try {
       const links: PeerLink[] = [];
-      // Open the exports of joining peers first, because writes are blocked once a served peer has replaced
-      // its export.
+      // Open the NBD exports of the newly added mirrors first. As soon as an in-sync mirror has replaced its
+      // export, the volume's writes are blocked.
       for (const isServed of [false, true]) {
         const some = peers.filter((peer) => this.#serves(peer) === isServed);
         links.unshift(...await this.#open(some, { isContinued: true, signal, timeoutMs: this.#stepMs }));
@@ -388,7 +392,7 @@ export class MemoryPrimary implements Primary {
   }
 
   /**
-   * Retries a write until all served copies have it. Reachable copies get the write at once, before it is
+   * Retries a write until all in-sync copies have it. Reachable copies get the write at once, before it is
    * acknowledged.
    */
   async #write(apply: (image: MemoryImage) => Promise<void>, { isStamp = false } = {}): Promise<void> {

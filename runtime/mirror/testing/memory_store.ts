@@ -120,7 +120,8 @@ export class MemoryCopy implements BlockCopy {
     if (await exists(this.path)) {
       throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
     }
-    // Keep the previous image under another key, because a file that was set aside may still refer to it.
+    // Keep the previous in-memory image under another key. Its file may have been renamed to preserve
+    // diverged data, and then still refers to it.
     if (this.#images.has(this.#key)) this.#images.set(`${this.#key}-${this.#images.size}`, this.image);
     this.image = new MemoryImage(sizeBytes);
     await writeAtomically(this.path, this.#key);

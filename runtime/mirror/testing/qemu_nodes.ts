@@ -63,7 +63,7 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
     this.store = this.#newStore();
   }
 
-  /** Path of the front end's FUSE file. */
+  /** Path of the FUSE file behind the volume's loop device. */
   get device(): string {
     return `${this.site.dir}/mirrors/${this.id}/device`;
   }

@@ -1,6 +1,6 @@
 import type { BlockCopy, BlockStore, DataMode, PassOptions, Peer } from "../contract.ts";
 
-/** Options of a pass without limits. */
+/** Options for a resync or comparison without a rate limit. */
 export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
 
 /**
@@ -15,8 +15,8 @@ export abstract class StoreNode implements Peer {
   /** Counts the requests that this node has received as a peer. */
   asked = { checksums: 0 };
   /**
-   * Address from which this node's exports accept connections. Defaults to the other end of the node's first
-   * link.
+   * Address from which this node's NBD exports accept connections. Defaults to the other end of the node's
+   * first network link.
    */
   primaryHost: string;
   readonly #address: string;
@@ -32,7 +32,8 @@ export abstract class StoreNode implements Peer {
   }
 
   /**
-   * Saves the image. Returns a function that stops the copy's mount and export, and restores the saved image.
+   * Saves the disk image, like a snapshot of the machine. Returns a function that stops the copy's mount and
+   * NBD export, and restores the saved image.
    */
   abstract snapshot(): Promise<() => Promise<void>>;
 

@@ -1,8 +1,8 @@
 import type { NamedSet } from "./table_script.ts";
 
 /**
- * A group of addresses. A packet belongs to the group if it goes from one of the `sources` to one of the
- * `destinations`.
+ * A group of addresses for an nft rule. A packet belongs to the group if it goes from one of the `sources` to
+ * one of the `destinations`.
  */
 export interface AddressGroup {
   sources: readonly string[];
@@ -13,24 +13,30 @@ export interface AddressGroup {
 export interface GroupLookup {
   sets: NamedSet[];
   /**
-   * A destination can be in several groups, and has one level for each, in the order of the groups. `groups`
-   * maps each destination to the index of its group at this level. The condition `match` is true for a packet
-   * whose source is in that group.
+   * One nft lookup per level. A destination address can be in several groups, but an nft map has only one
+   * value per key. So level 0 handles each destination's first group, level 1 its second, and so on.
+   *
+   * `groups` maps each destination to the index of its group at this level. The nft condition `match` is true
+   * for a packet whose source is in that group.
    */
   levels: { match: string; groups: ReadonlyMap<string, number> }[];
 }
 
 /**
- * Matches packets whose source and destination are in the same group, with nft rules that do not depend on
- * the number of groups.
+ * Matches packets whose source and destination are in the same address group, with a number of nft rules that
+ * does not depend on the number of groups.
  *
- * A set of all address pairs would grow with the square of a group's size. So a map gives the number of the
- * destination's group, and a set has the sources of each number. nft cannot use the result of one lookup in
- * the key of another, so the packet's priority carries the number between the two lookups. Unlike a mark, the
- * priority does not affect routing, and the kernel resets it for each forwarded packet.
+ * A set of all address pairs would grow with the square of a group's size. So two lookups are used: a map
+ * gives the number of the destination's group, and a set has the sources of each group number. nft cannot use
+ * the result of one lookup in the key of another, so the number is stored in the packet's priority field in
+ * between. Unlike a mark, the priority does not affect routing, and the kernel resets it for each forwarded
+ * packet.
  */
 export class AddressGroups {
-  /** The group numbers that the last call of `lookup` assigned, by level and destination. */
+  /**
+   * The numbers by which nft identifies the address groups, as assigned by the last call of `lookup`. Entry N
+   * maps each destination address to the number of its Nth group.
+   */
   #numbers: ReadonlyMap<string, string>[] = [];
   #lastNumber = 0;
 
@@ -83,7 +89,10 @@ export class AddressGroups {
     };
   }
 
-  /** Returns an unused group number, in the `major:minor` notation of a traffic class. */
+  /**
+   * Returns an unused number for an address group. It is written as `major:minor`, because it is stored in a
+   * packet's priority field, which nft formats as a traffic class.
+   */
   #newNumber(): string {
     const number = ++this.#lastNumber;
     return `${(number >>> 16).toString(16)}:${(number & 0xffff).toString(16)}`;

@@ -8,8 +8,8 @@ import { formatAddress, parseAddress } from "../../lib/ip_address.ts";
 import { nat64Of } from "../ipv6/addresses.ts";
 
 /**
- * The networks that are blocked while the cluster's networks are unknown, for example after a boot: all
- * addresses.
+ * The networks that internet-only containers are blocked from while the public networks of the cluster's
+ * machines are still unknown, for example after a boot. To be safe, these are all addresses.
  */
 export const ALL_NETWORKS: readonly string[] = ["0.0.0.0/0", "::/0"];
 

@@ -36,8 +36,9 @@ export function internetOnlyChain({ toDns, toWorkloads }: { toDns: string; toWor
   const rules = [
     `${toDns} return`,
     ...rejected.map((condition) => `${condition} goto rejected`),
-    // Drop instead of reject, so that a client retries. Shortly after a boot, these sets still contain all
-    // addresses.
+    // Block the public networks of the cluster's machines. Shortly after a boot, these networks are not known
+    // yet, and the sets contain all addresses. So drop instead of reject, which makes a client retry until
+    // the sets are correct.
     "ip daddr @cluster_networks drop",
     "ip6 daddr @cluster_networks6 drop",
   ];

@@ -1,7 +1,7 @@
 /**
- * Workloads query the name server on port 53 of their gateway, but the server's sockets use another port. A
- * socket on port 53 would keep every other program from listening on that port at all addresses, as Docker
- * does for Pi-hole.
+ * Workloads query the node's name server on port 53 of their gateway, but the server listens on another port,
+ * and nft rules redirect the queries. If the server bound port 53, no other program could listen on
+ * 0.0.0.0:53, as Docker does when it publishes Pi-hole's port.
  *
  * @module
  */
@@ -10,8 +10,9 @@ import { NAME_SERVER_PORT } from "../../lib/hosts.ts";
 
 /**
  * Returns the nft chains that redirect port 53 of the gateway to {@linkcode NAME_SERVER_PORT}. They rewrite
- * queries after all firewalls, and responses before connection tracking. So the machine's own firewall sees
- * only port 53, which NAT would not achieve.
+ * the port of queries after all firewalls, and the port of responses before connection tracking. So the
+ * machine's own firewall sees only port 53. With ordinary NAT, it would see the other port, and might block
+ * it.
  */
 export function nameServerChains(gateway: string): string {
   const forBoth = (rule: (protocol: string) => string) => ["udp", "tcp"].map(rule).join("\n    ");

@@ -18,8 +18,8 @@ export interface Advice {
   /** The dropped traffic, such as `TCP port 7946 (gossip)`. */
   what: string;
   /**
-   * What the operator must still do after running the commands. Empty if the commands' effect survives a
-   * reboot.
+   * What the operator must still do, after running the suggested commands, to make the change permanent.
+   * Empty if the commands' effect already survives a reboot.
    */
   rest: string;
   /** Shell commands for root that let the traffic through. */
@@ -27,8 +27,9 @@ export interface Advice {
 }
 
 /**
- * Groups the blocking chains, and returns one piece of advice for ufw or firewalld, and one for each other
- * chain. Does not change the firewall.
+ * Returns advice on how to open the firewall chains that drop traffic which the node needs. There is one
+ * piece of advice for all chains of ufw or firewalld together, and one for each other chain. Does not change
+ * the firewall.
  */
 export function adviceFor(blocks: readonly Block[]): Advice[] {
   const isManaged = ({ manager }: Block) => manager === "ufw" || manager === "firewalld";
@@ -82,8 +83,8 @@ function portsText(block: Block): string {
 }
 
 /**
- * Returns the directions in which the workloads' interfaces must be opened to remove a block. Forwarded
- * connections always need both directions.
+ * Returns the directions in which a firewall chain must accept traffic on the workloads' interfaces, so that
+ * it no longer drops a needed connection. Forwarded connections always need both directions.
  */
 function directionsOf({ opening, hook }: Block): ("in" | "out")[] {
   if (!opening.endsWith("-workloads")) return [];
@@ -91,8 +92,9 @@ function directionsOf({ opening, hook }: Block): ("in" | "out")[] {
 }
 
 /**
- * Returns the nft commands that remove the blocks. The rules are inserted at the top of the chain, before any
- * rule that drops. They match interfaces by name, because the interfaces do not exist yet at boot.
+ * Returns the nft commands that make a firewall chain accept the needed connections that it drops. The rules
+ * are inserted at the top of the chain, before any rule that drops. They match interfaces by name, because
+ * the interfaces do not exist yet at boot.
  */
 function nftCommands(blocks: readonly Block[]): string[] {
   if (blocks.length === 0) return [];
@@ -106,8 +108,9 @@ function nftCommands(blocks: readonly Block[]): string[] {
       return `${protocol} dport ${ranges.length === 1 ? ranges[0] : `{ ${ranges.join(", ")} }`}`;
     }),
   ]).map((match) => `'insert rule ${family} ${table} ${chain} ${match} accept'`);
-  // Append the rules to nftables.conf, because a dump of the ruleset would include the agent's tables. The
-  // leading newline handles a file that does not end with one.
+  // The command that makes the new rules permanent, by appending them to nftables.conf. Saving a dump of the
+  // whole ruleset instead would also save the agent's tables. The leading newline handles a file that does
+  // not end with one.
   const saved = manager === "" ? [] : [`printf '\\n%s\\n' ${rules.join(" ")} >>${NFTABLES_CONF}`];
   return [...rules.map((rule) => `nft ${rule}`), ...saved];
 }
@@ -130,8 +133,9 @@ function ufwCommands(blocks: readonly Block[]): string[] {
     const rules = opening === "port"
       ? [`allow ${hook === "output" ? "out " : ""}${rangeOf(block, ":")}/${protocol}`]
       : directionsOf(block).map((direction) => `allow ${direction} on ${INTERFACE_PREFIX}+`);
-    // The rule must precede the user's deny rule. ufw does not prepend a rule if an equivalent rule exists,
-    // whatever its action, so the rule is first added and deleted.
+    // If one of the operator's own ufw rules denies the traffic, the new rule must be prepended. But ufw
+    // skips the prepend if a rule for the same traffic exists, even a deny rule. So first add the allow rule,
+    // which replaces such a rule, then delete it, and then prepend it.
     const steps = zone === "user" ? ["", "delete ", "prepend "] : [""];
     return rules.map((rule) => steps.map((step) => `${ufw} ${step}${rule}`).join(" && "));
   });

@@ -4,8 +4,9 @@ import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type
 import { forwardedVisitOf, visitOf, visitorsOf } from "./visitors.ts";
 
 /**
- * How certain it is that a chain drops a connection, least certain first: possibly, for some actual
- * addresses, or for all.
+ * How certain it is that a firewall chain drops a kind of connection, least certain first. `possible`: the
+ * chain may drop it. `some`: the chain drops it for some of the actual addresses. `all`: the chain drops it
+ * for all addresses.
  */
 export const CERTAINTIES = ["possible", "some", "all"] as const;
 
@@ -33,8 +34,8 @@ export interface Firewall {
   /** Content of /etc/nftables.conf; empty if it is missing. */
   nftablesConf: string;
   /**
-   * Names of the interfaces with an IPv4 default route, through which visitors from the internet arrive. None
-   * if absent.
+   * Names of the interfaces with an IPv4 default route, through which clients from the internet arrive. If
+   * absent, there are no such interfaces.
    */
   uplinks?: readonly string[];
 }
@@ -68,8 +69,9 @@ export function blocksOfClient(connection: Connection, firewall: Firewall): Bloc
 }
 
 /**
- * Returns the chains that certainly drop a visitor's connection while the node forwards it to a workload.
- * Rules meant for Docker, such as those in DOCKER-USER, can match that connection too.
+ * Returns the firewall chains that certainly drop an external client's connection to a published port while
+ * the node forwards it to a workload. Rules meant for Docker, such as those in DOCKER-USER, can match that
+ * connection too.
  */
 export function blocksOfForwarding(
   visit: Connection,
@@ -124,7 +126,10 @@ function mayDrop({ dropsByPolicy, rules }: BaseChain): boolean {
   return dropsByPolicy || rules.values().some((chain) => chain.some(({ verdict }) => verdict === "drop"));
 }
 
-/** Reports whether a client is on another machine. */
+/**
+ * Reports whether this node is the server of a connection, which is the case if the client arrives through a
+ * network interface and is not this machine itself.
+ */
 function isServer({ via }: Connection["client"]): boolean {
   return via !== undefined && !via[0].startsWith(`${INTERFACE_PREFIX}v`);
 }

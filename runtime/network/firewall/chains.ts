@@ -11,8 +11,8 @@ export interface Packet {
   /** Set if the packet goes from the server to the client. */
   isReply?: true;
   /**
-   * Names of the interfaces through which the packet may arrive (`iif`) and leave (`oif`). Only the empty
-   * name if the hook has no such interface.
+   * Names of the interfaces through which the packet may arrive (`iif`) and leave (`oif`). If the netfilter
+   * hook has no such interface, the list contains only the empty string.
    */
   iif: readonly string[];
   oif: readonly string[];
@@ -120,7 +120,10 @@ export function not(truth: Truth): Truth {
   return truth === undefined ? undefined : !truth;
 }
 
-/** Returns the common result of a test for all alternatives, or undefined if the results differ. */
+/**
+ * Combines the results of testing a firewall rule against each value that a packet's field could have.
+ * Returns their common result, or undefined if they differ.
+ */
 export function unanimous(truths: readonly Truth[]): Truth {
   return truths.every((truth) => truth === truths[0]) ? truths[0] : undefined;
 }

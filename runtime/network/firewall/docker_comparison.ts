@@ -18,8 +18,8 @@ export interface DockerLink {
 }
 
 /**
- * Published ports that the migration will open to some visitors, because the firewall blocks these visitors
- * only with rules for the packets that Docker forwards.
+ * Published ports that some external clients cannot reach today, but will reach after the migration from
+ * Docker. The firewall blocks these clients only with rules that apply to packets which Docker forwards.
  */
 export interface OpenedPort extends Ports {
   origin: Visitor["origin"];
@@ -27,23 +27,26 @@ export interface OpenedPort extends Ports {
 
 /** Ports that are published both before and after a migration from Docker. */
 interface MigratedPorts extends Ports {
-  /** The host address on which the ports are published; absent for all addresses. */
+  /** The host address on which the ports are published. If absent, they are published on all addresses. */
   hostAddress?: string;
   /**
-   * The container and port to which Docker forwards the first of the ports. Absent if no container is
-   * running, in which case the ports count as open in Docker.
+   * The Docker container and container port to which the first of these ports is forwarded. Absent if the
+   * container is not running. In that case, the firewall is assumed to let all clients through to Docker.
    */
   target?: DockerLink & { port: number };
 }
 
 /**
- * Predicts how the migration changes who can reach published ports. `closed` has the chains that will drop
- * visitors whom Docker serves today. `opened` has the visitors who are dropped only on Docker's path.
- * `workload` is an IPv4 address that a workload could have.
+ * Predicts how a migration from Docker changes which external clients can reach published ports. `workload`
+ * is an IPv4 address that a workload could have.
  *
- * Docker's packets pass only the hook `forward`, with chains such as DOCKER-USER. A workload's packets pass
- * the hook `input` first. Whether they then pass DOCKER-USER depends on which program last inserted rules, so
- * a port that only such a chain closes counts as opened.
+ * In the result, `closed` has the firewall chains that will drop clients who reach the Docker container
+ * today. `opened` has the clients who are dropped today, but may reach the workload.
+ *
+ * The difference arises because packets to a Docker container pass only the netfilter hook `forward`, with
+ * chains such as DOCKER-USER, while packets to a workload pass the hook `input` first. Whether they then also
+ * pass DOCKER-USER depends on which program last inserted rules. So a port that only such a chain closes
+ * counts as opened.
  */
 export function comparePublishedPort(
   ports: MigratedPorts,
@@ -71,9 +74,10 @@ export function comparePublishedPort(
 }
 
 /**
- * Returns whether a Docker container can connect to a port of a program on the host, and the chains that
- * would drop the same connection from the IPv4 address `workload`. Without `link`, no container is running,
- * and the port counts as open in Docker.
+ * Compares access to a port of a program on the host before and after a migration from Docker. Returns
+ * whether the Docker container can connect to the port, and the firewall chains that would drop the same
+ * connection from the IPv4 address `workload`. `link` is absent if the container is not running; it is then
+ * assumed to be able to connect.
  */
 export function compareHostPort(
   { protocol, port, address }: { protocol: string; port: number; address?: string },

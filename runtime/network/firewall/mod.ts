@@ -34,14 +34,15 @@ const TIMEOUT_MS = 30_000;
 
 export interface ReadOptions {
   /**
-   * Whether to skip the elements of named sets if all of these sets contain addresses. Listing a set of
-   * banned addresses can take seconds.
+   * Whether to read the firewall without the elements of its named nft sets, provided that all of these sets
+   * contain only IP addresses. This is faster, because listing a large set of banned addresses can take
+   * seconds.
    */
   isQuick?: boolean;
   run?: RunCommand;
   /**
-   * Log for failures of `iptables-save`. After such a failure, the iptables rules are missing from the
-   * result, or lack their extensions.
+   * Log for failures of `iptables-save`. After such a failure, the result lacks the iptables rules, or has
+   * them only as nft shows them, without their match extensions.
    */
   log?: Log;
 }

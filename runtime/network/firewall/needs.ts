@@ -20,7 +20,10 @@ export const WORKLOAD_NEEDS = {
   resolver: "the node's DNS queries",
 } as const;
 
-/** Where the visitors of a published port come from. A firewall can admit one kind and drop the other. */
+/**
+ * Where the external clients of a published port can come from: the internet or the local network. A firewall
+ * can admit one kind and drop the other.
+ */
 export const VISITOR_NEEDS = {
   internet: "published, for visitors from the internet",
   lan: "published, for visitors from the LAN",
@@ -49,7 +52,7 @@ export interface Ports {
 export interface Site {
   /** Addresses of the machine's interfaces. `cidr` is the address with the length of its network's prefix. */
   interfaces: readonly { name: string; address: string; cidr?: string }[];
-  /** The address that the node announces; absent if it is not known yet. */
+  /** The IP address that the node announces to the other nodes; absent if it is not known yet. */
   host?: string;
   /**
    * Gateway address of the node's workloads. `workload` is an address that a workload could have. Both are
@@ -77,10 +80,16 @@ interface End {
    * machine itself.
    */
   via?: readonly string[];
-  /** Interfaces through which replies go to this end, if they differ from `via`. */
+  /**
+   * Interfaces through which replies go to this end of the connection. Set only if they differ from `via`,
+   * the interfaces through which its first packet arrives.
+   */
   replyVia?: readonly string[];
   address?: string;
-  /** Sample ends with actual addresses, if this end stands for many machines. */
+  /**
+   * If this end of the connection stands for many machines, such as all other nodes, some of these machines
+   * with their actual addresses.
+   */
   examples?: readonly End[];
 }
 
@@ -99,7 +108,10 @@ const INNER = new RegExp(`^(lo$|${INTERFACE_PREFIX}|docker\\d|br-[\\da-f]{12}$|v
 const CLIENT_PORT = 50_000;
 const ALL_PORTS = { protocol: "tcp", port: 0, lastPort: 0 }, DNS = { port: 53, lastPort: 53 };
 const BETWEEN_PROBES = { port: PROBE_PORT, lastPort: PROBE_PORT };
-/** The ports that `check` probes for those needs that apply to all ports. */
+/**
+ * For the kinds of traffic that a firewall must allow on all ports: the specific port that `hypercore check`
+ * tests.
+ */
 const PROBES: Partial<Record<Need, Partial<Ports>>> = {
   services: BETWEEN_PROBES,
   remote: BETWEEN_PROBES,
@@ -123,7 +135,8 @@ export function clusterPorts({ gossip, hop = gossip + 1 }: { gossip: number; hop
 /** Returns the connections that the firewall of a node must let through. */
 export function connectionsOf(site: Site): Connection[] {
   const interfaces = outerInterfaces(site.interfaces);
-  // A node that has not chosen its address yet prefers IPv4.
+  // The node's address in the cluster. If the node has not chosen one yet, assume that it will prefer an IPv4
+  // address.
   const host = site.host ?? (interfaces.find(({ address }) => !isIPv6(address)) ? "0.0.0.0" : "::");
   const outward = (["ip", "ip6"] as const).flatMap((family) => {
     const own = interfaces.filter(({ address }) => familyOf(address) === family);
@@ -145,7 +158,7 @@ export function connectionsOf(site: Site): Connection[] {
     ...inward,
     { ...base, need: "remote", client: workload, server: remote },
     { ...base, need: "remote", client: remote, server: workload },
-    // The pings that test the paths through the tunnel.
+    // The pings with which other nodes test whether they reach this node through the WireGuard tunnel.
     { ...echo, client: remote, server: gateway },
     { ...echo, client: gateway, server: remote },
     ...outward,
@@ -244,8 +257,9 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
       sport: port || undefined,
       dport: CLIENT_PORT,
     }),
-    // Add a later packet of the client, which arrives directly. Only the first packet of a connection to a
-    // published port passes through the veth loop.
+    // For a connection to a published port, also test a later packet from the client. The first packet is
+    // detoured through a veth pair on the host, so the firewall sees it arrive on that interface. Later
+    // packets are forwarded directly from the client's interface, and can match other rules.
     ...client.replyVia === undefined ? [] : passing({ ...client, via: client.replyVia }, server, {
       state: "established",
       sport: CLIENT_PORT,

@@ -1,6 +1,6 @@
 /**
- * Sample clients of published ports, which represent all visitors when a firewall's rules are evaluated. No
- * packet is sent to them.
+ * Sample external clients ("visitors") of published ports. They stand for all clients from the internet or
+ * the LAN when a firewall's rules are evaluated. No packet is sent to them.
  */
 
 import { isIPv4 } from "node:net";
@@ -22,13 +22,16 @@ const MAX_LAN_PREFIX = 30;
 export interface Visitor {
   origin: keyof typeof VISITOR_NEEDS;
   address: string;
-  /** Name of the interface by which the visitor's packets arrive. */
+  /** Name of the interface through which this external client's packets arrive. */
   via: string;
-  /** The machine's address to which the visitor connects. */
+  /** The address of this machine to which the external client connects. */
   destination: string;
 }
 
-/** Returns a visitor from the internet for each of the `uplinks`, and a visitor for each private network of the machine. */
+/**
+ * Returns sample external clients for evaluating firewall rules: one from the internet for each interface in
+ * `uplinks`, and one from each private network of the machine.
+ */
 export function visitorsOf(interfaces: Site["interfaces"], uplinks: readonly string[] = []): Visitor[] {
   const own = outerInterfaces(interfaces).filter(({ address }) => isIPv4(address));
   const fromInternet = uplinks.flatMap((via): Visitor[] => {
@@ -46,7 +49,10 @@ export function visitorsOf(interfaces: Site["interfaces"], uplinks: readonly str
   return [...fromInternet, ...fromLan];
 }
 
-/** Returns the connection of a visitor to published ports, as the firewall sees it before they are forwarded. */
+/**
+ * Returns an external client's connection to published ports, as the firewall sees it on arrival, before it
+ * is forwarded to a workload.
+ */
 export function visitOf(
   { origin, address, via, destination }: Visitor,
   { protocol, port, lastPort }: Ports,
@@ -64,8 +70,8 @@ export function visitOf(
 }
 
 /**
- * Returns a visitor's connection as the firewall sees it while the node forwards it to a workload. `port` is
- * the workload's port, or 0 if it is unknown.
+ * Returns an external client's connection to a published port, as the firewall sees it while the node
+ * forwards it to a workload. `port` is the workload's port, or 0 if it is unknown.
  */
 export function forwardedVisitOf(
   visit: Connection,
@@ -82,7 +88,10 @@ export function forwardedVisitOf(
   };
 }
 
-/** Reports whether a block concerns only the visitors from the internet, or only those from the LAN. */
+/**
+ * Reports whether a finding about dropped traffic concerns only one kind of external client of a published
+ * port: those from the internet, or those from the LAN.
+ */
 export function isForVisitors({ need }: { need: string }): boolean {
   return Object.hasOwn(VISITOR_NEEDS, need);
 }

@@ -107,7 +107,7 @@ export class LanAddress implements FloatingAddress {
     try {
       return this.#router?.probe() ?? "none";
     } catch {
-      return "silent"; // a machine that stays short of descriptors or memory cannot serve clients either
+      return "silent"; // the probe failed locally, for lack of descriptors or memory; count that as a failure, because such a machine cannot serve clients either
     }
   }
 
@@ -126,8 +126,9 @@ export class LanAddress implements FloatingAddress {
   }
 
   /**
-   * Returns the names of the interfaces that have the address. With `isFloating`, counts only addresses that
-   * look as if {@linkcode assign} added them, and otherwise only all others.
+   * Returns the names of the interfaces that have the floating address. If `isFloating` is true, considers
+   * only assignments that look as if {@linkcode assign} made them. If it is false, considers only the others,
+   * which come from another program or the machine's configuration.
    */
   async #holdingInterfaces({ isFloating }: { isFloating: boolean }): Promise<string[]> {
     const listed: ListedInterface[] = JSON.parse(
