@@ -54,7 +54,10 @@ export interface Io {
   onConnect?(close: () => void): void;
   /** Starts this program with other arguments, so that it outlives this process and its terminal. Absent in tests. */
   startDetached?(args: readonly string[]): Promise<void>;
-  /** Called when the agent is ready. A bundle then stores its compiled code. */
+  /**
+   * Called when the agent is ready. The bundled program then caches its compiled code, so that later starts
+   * are faster.
+   */
   onReady?(): Promise<void>;
 }
 
@@ -86,7 +89,7 @@ export function denoIo(): Io {
         const { columns, rows } = Deno.consoleSize();
         return columns > 0 && rows > 0 ? { columns, rows } : undefined;
       } catch {
-        return undefined; // not a terminal
+        return undefined; // There is no terminal.
       }
     },
     setRaw: (raw) => Deno.stdin.setRaw(raw),

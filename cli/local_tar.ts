@@ -34,7 +34,7 @@ export async function extract(
     // BrokenPipe means that tar exited before it read all input. The reason is on its standard error.
     if (!(error instanceof Deno.errors.BrokenPipe)) {
       kill(child);
-      await Promise.all([child.status, errors, writer.abort().catch(() => {})]); // abort fails if tar has already exited
+      await Promise.all([child.status, errors, writer.abort().catch(() => {})]); // Ignore errors of `abort`, which fails if tar has already exited.
       throw error;
     }
   }

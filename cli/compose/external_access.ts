@@ -53,11 +53,11 @@ export class AccessCollector {
     this.#given = directory;
     const resolved = STREAM_DIRECTORY.test(directory) ? undefined : this.source(directory);
     this.folder = resolved?.realPath ?? directory;
-    // Keep the project path as a source only if it contains a symbolic link. Such a link decides which files
-    // belong to the project, so the consent check must see it.
+    // Keep the project's own path among the paths that determine the deployment only if it contains a
+    // symbolic link. Such a link decides which files belong to the project, so the consent check must see it.
     if (resolved?.links.length === 0) this.sourcePaths.delete(directory);
-    // A Compose file that was downloaded to a shared directory, such as /tmp or the home directory, does not
-    // own the files around it.
+    // If the Compose file is in a shared directory, such as /tmp or the home directory, the other files there
+    // do not count as part of the project.
     const isShared = /^\/($|(dev|proc)(\/|$))/.test(this.folder) ||
       ((statOf(this.folder)?.mode ?? 0) & STICKY) !== 0 ||
       (home !== undefined && isWithin(realPath(resolve(home)), this.folder));
@@ -72,7 +72,7 @@ export class AccessCollector {
     try {
       return this.#isProject && isWithin(resolvePath(path).realPath, this.folder);
     } catch {
-      return false; // a loop of links, or a path into /proc
+      return false; // The path has a loop of symbolic links, or leads into /proc.
     }
   }
 
@@ -161,6 +161,6 @@ export function realPath(path: string): string {
   try {
     return Deno.realPathSync(path);
   } catch {
-    return join(realPath(dirname(path)), basename(path)); // the error is reported later, when the path is opened
+    return join(realPath(dirname(path)), basename(path)); // The error is reported later, when the path is opened.
   }
 }

@@ -6,8 +6,8 @@ import { positionOf, type Value } from "./value.ts";
 const MAX_LENGTH = 1_000;
 
 /**
- * The text of a note about a value. If several values have the same plain string as their note, it is printed
- * once, after a list of their keys.
+ * The text of a note for the user about a value in a Compose file. If several values have the same plain
+ * string as their note, it is printed once, after a list of their keys.
  */
 export type Wording = string | Merging & Pick<Note, "text">;
 

@@ -23,7 +23,10 @@ export interface ResolvedPath {
   readonly path: string;
   /** The path with all symbolic links resolved. The last components may not exist. */
   readonly realPath: string;
-  /** Locations of the symbolic links that were followed. They show who could have created the links. */
+  /**
+   * Locations of the symbolic links that were followed. The consent check uses them to find out whether a
+   * workload could have created the links.
+   */
   readonly links: readonly string[];
   /** Set for a pipe that the user has passed to the command, such as /dev/stdin. */
   readonly isStream?: boolean;
@@ -63,14 +66,14 @@ export function openPath({ realPath, isStream }: Pick<ResolvedPath, "realPath" |
     if (!(error instanceof PathError)) throw error;
     if (error.errno === ENOSYS || error.errno === EPERM) return openUnpinned(realPath);
     if (error.errno === ELOOP) throw replacedByLink(realPath);
-    Deno.lstatSync(realPath); // throws the matching Deno error class, such as NotFound
+    Deno.lstatSync(realPath); // This throws the matching Deno error class, such as NotFound.
     throw error;
   }
 }
 
 /**
- * Fallback for systems without openat2(2). A racy check is enough there: the agent requires that system call,
- * so no workloads can run on such a system.
+ * Opens a path on systems without openat2(2), with a check for symbolic links that is open to races. That is
+ * safe enough: the agent requires openat2, so no workload that could exploit the race runs on such a system.
  */
 function openUnpinned(realPath: string): OpenedPath {
   if (resolvePath(realPath).links.length > 0) throw replacedByLink(realPath);
@@ -132,9 +135,9 @@ class OpenedPath implements Disposable {
   }
 
   /**
-   * Opens the file for reading. Rejects device files outside /dev, because a workload without a user
-   * namespace can create a device file for any of the node's devices, even though it cannot open the file
-   * itself.
+   * Opens the file for reading. Rejects device files outside /dev. A workload without a user namespace can
+   * create a device file for any of the node's devices, and could so make this command read a device that the
+   * workload itself cannot open.
    */
   #open(): Deno.FsFile {
     const { isBlockDevice, isCharDevice } = this.stat;

@@ -8,12 +8,12 @@ import type { ExternalAccess } from "./types.ts";
 import { isPublicPath } from "../../agent/spec/mounts.ts";
 
 /**
- * Records the cluster and node resources that services use outside their application. Looks only at the spawn
- * requests, so it does not matter which Compose keys caused the access.
+ * Records which resources of the cluster and of nodes the services use outside their application. Looks only
+ * at the spawn requests, so it does not matter which Compose keys caused the access.
  *
- * Volumes, networks and secrets belong to the application if their names begin with the application's name.
- * That proves nothing if the Compose files chose the name. So this function returns the application and all
- * resources that count as its own only because of the name.
+ * A volume, network or secret counts as the application's own if its name begins with the application's name.
+ * An untrusted Compose file could choose the name of another application, though. So this function also
+ * returns the application and these resources, for a separate consent check.
  */
 export function addServiceAccesses(
   services: readonly ReadService[],

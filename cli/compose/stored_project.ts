@@ -103,6 +103,6 @@ function isFile(path: string): boolean {
   try {
     return Deno.statSync(path).isFile;
   } catch {
-    return false; // a directory that is missing, or whose volume is unavailable
+    return false; // The directory is missing, or its volume is unavailable.
   }
 }

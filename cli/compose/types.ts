@@ -75,13 +75,14 @@ export interface ComposeApplication {
   /** Everything that the Compose files access outside the project or application. */
   reaches: readonly ExternalAccess[];
   /**
-   * The application with its volumes and networks, if the Compose files chose the application's name. Any of
-   * these that already exist need consent too.
+   * The application and its volumes and networks, if the Compose files chose the application's name. If any
+   * of them already exists, it may belong to someone else, so using it needs the user's consent.
    */
   ownIfNew: readonly ExternalAccess[];
   /**
-   * The application with its volumes, networks and secrets, if the application is named after the project
-   * directory. These need consent only if a workload could have renamed the directory.
+   * The application and its volumes, networks and secrets, if the application is named after the project
+   * directory. Using them needs the user's consent only if a workload could have renamed the directory, and
+   * so chosen the name.
    */
   ownByDirectory: readonly ExternalAccess[];
   /**
@@ -99,12 +100,14 @@ export interface ComposeApplication {
 export interface ExternalAccess {
   /**
    * What is accessed:
-   * - on this machine: a `file` or directory, a `variable` of the user's environment, an option of a `build`
-   * - in the cluster: an `application`, `secret`, `volume` or `network`
-   * - on a node: a directory (`folder`), a `device`, or a `privilege` that weakens isolation
-   * - only for root: a `grant` that the application does not have yet; see agent/spec/grants.ts
-   * - only if a workload could have written the Compose files: a symbolic `link` out of a writable path, or a
-   *   new `mount` of a host path
+   * - on this machine: a `file` or directory, a `variable` of the user's environment, or an option of a
+   *   `build`;
+   * - in the cluster: an `application`, `secret`, `volume` or `network`;
+   * - on a node: a directory (`folder`), a `device`, or a `privilege` that weakens isolation;
+   * - if root deploys: a `grant` (a permission such as the host network) that the application does not have
+   *   yet, see agent/spec/grants.ts;
+   * - if a workload could have written the Compose files: a symbolic `link` out of a writable path, or a new
+   *   `mount` of a host path.
    */
   kind:
     | "file"
@@ -169,7 +172,9 @@ export interface BuildInput {
   resolved: ResolvedPath;
   /** The argument of the builder that names the path. */
   argument?: string;
-  /** The path at the end of `argument`, if the argument contains more than the path. */
+  /**
+   * The path as written at the end of the builder's argument, if that argument contains more than the path.
+   */
   text?: string;
 }
 

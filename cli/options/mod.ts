@@ -105,8 +105,8 @@ export interface ProjectOptions {
   profile?: string[];
   envFile?: string[];
   /**
-   * Not a flag. The directory that `~` expands to, set once a command has read the project. See
-   * `ComposeApplication.userHome`.
+   * The directory that `~` expands to. No flag sets this field; a command sets it once it has read the
+   * project. See `ComposeApplication.userHome`.
    */
   userHome?: string;
 }

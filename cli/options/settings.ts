@@ -26,8 +26,8 @@ export async function applySettings(
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
   const { config, stopWorkloads, releaseFolders, guardFolders } = command.opts();
-  // With these flags, read the installed agent's settings. An operator runs them by hand, without the
-  // environment of the systemd service.
+  // For `--stop-workloads` and `--release-folders`, read the installed agent's settings file. An operator
+  // runs these by hand, without the environment of the systemd service.
   const ofService = stopWorkloads || releaseFolders ? installedSettings(io) : {};
   const env = (name: string) => io.env(name) ?? ofService[name];
   const path = typeof config === "string" ? config : env(envName("config"));
@@ -37,8 +37,9 @@ export async function applySettings(
   for (const option of command.options) {
     const flag = option.name();
     if (!isSetting(option) || command.getOptionValueSource(option.attributeName()) === "cli") continue;
-    // `--guard-folders` reads only the data directory, so that a mistake in another setting cannot leave
-    // managed directories unprotected.
+    // `--guard-folders` blocks access to managed directories at boot, until their volumes are mounted. Apply
+    // only the setting `data-dir` for it, so that a mistake in another setting cannot leave these directories
+    // unprotected.
     if (guardFolders && flag !== "data-dir") continue;
     const fromEnv = env(envName(flag));
     if (fromEnv !== undefined && fromEnv !== "") {

@@ -204,7 +204,7 @@ export class ModelReader {
     const given = isLong ? entryOf(include, "project_directory") : undefined;
     const own = given === undefined ? dirname(files[0]) : resolve(folder, textOf(given));
     const envFiles = isLong ? entryOf(include, "env_file") : undefined;
-    if (envFiles === undefined) this.options.reaches.source(resolve(own, ".env")); // recorded even if the file is missing
+    if (envFiles === undefined) this.options.reaches.source(resolve(own, ".env")); // Record the included project's `.env` as an input of the deployment even if it is missing, because creating it would change the deployment.
     const envPaths = envFiles !== undefined
       ? textsOf(envFiles).map((path) => resolve(folder, path))
       : [resolve(own, ".env")].filter((path) => statOf(path)?.isFile);

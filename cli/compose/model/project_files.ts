@@ -48,13 +48,13 @@ export function findProjectFiles(
     home: environment.HOME || undefined,
     managed: managedDirectories(),
   });
-  // Record the missing Compose file as a source: anyone who can delete it makes the search fall back to a
-  // parent directory's file.
+  // Record the missing Compose file in the starting directory as an input of the deployment. Whoever could
+  // delete that file has made the search fall back to a parent directory's file.
   if (files.length === 0 && directoryOf(found) !== start) reaches.source(resolve(start, FILE_NAMES[0]));
   for (const path of envFiles) reaches.chosenFile(resolve(cwd, path), "--env-file");
   const own = envFiles.length > 0 ? undefined : existing(directoryOf(found), [".env"]);
-  // If `.env` is a symbolic link, record it as a source: anyone who can delete the target resets the
-  // variables to their defaults.
+  // If `.env` is a symbolic link, record it as an input of the deployment. Whoever can delete the link's
+  // target can reset the variables to their defaults.
   const variableFile = resolve(directoryOf(found), ".env");
   if (envFiles.length === 0 && isLink(variableFile)) reaches.source(variableFile);
   const given = own === undefined ? envFiles : [relative(cwd, reaches.file(own, ".env"))];

@@ -179,9 +179,11 @@ function messageOf({ cors, ...rule }: PathRule): HttpRoute {
 }
 
 /**
- * Completes the routes of an application. A service that shares a domain with another service's routes gets
- * routes too, so that a node without support for routes does not send it the other service's requests. Throws
- * if two services claim the same path, if a service reserves port 80 or 443, or if a redirect loops.
+ * Completes the HTTP routes of an application. If a service shares a domain with another service's routes, it
+ * is converted to routes too. Otherwise an older node that ignores routes would send it all requests for the
+ * domain, including the other service's.
+ *
+ * Throws if two services claim the same path, if a service reserves port 80 or 443, or if a redirect loops.
  */
 export function completeRoutes(services: readonly ReadService[], notes: Notes): void {
   const routed = services.filter(({ service }) => service.template!.routing);

@@ -6,7 +6,8 @@ import type { ServiceDraft } from "./service_draft.ts";
 
 /**
  * Records the names that Docker would give to a service, its container and its networks, if they differ from
- * the names in the cluster. Docker's socket shows these names. `key` is the service's key in the Compose file.
+ * the names in the cluster. The agent's Docker-compatible API socket shows these names. `key` is the
+ * service's key in the Compose file.
  */
 export function addDockerNames({ project, section, service }: ServiceDraft, key: string): void {
   const labels = service.privateLabels;

@@ -450,7 +450,7 @@ function readFile(
     throw invalid(format, "the format must be raw, or omitted");
   }
   const file = variables.localPath(textOf(path), item);
-  if (file !== "/dev/stdin") reaches.source(file); // recorded even if missing, because creating the file changes the deployment
+  if (file !== "/dev/stdin") reaches.source(file); // Record the env file as an input of the deployment even if it is missing, because creating it would change the deployment.
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;
   try {

@@ -11,8 +11,9 @@ const NAMED_CREDENTIALS = /[._-][a-z]*(passw(or)?d|secret|token|key|credentials?
 const CREDENTIAL_VALUES = /:\/\/[^/\s]*:[^/\s]*@|\b(Bearer|Basic) \S|\$(2[aby]|apr1)\$/;
 
 /**
- * Reads `labels`. The template, which every client can read, gets the labels without credentials that fit its
- * limits. The others are stored encrypted, and only the Docker socket shows them.
+ * Reads a service's `labels`. Labels without credentials go into the spawn request template, which every
+ * client can read, as far as they fit its limits. The others are stored encrypted, and only the agent's
+ * Docker-compatible API socket shows them.
  */
 export function readLabels(value: Value, { project, service, template }: ServiceDraft): void {
   for (const [name, entry] of entriesOf(value)) {
@@ -27,7 +28,10 @@ export function readLabels(value: Value, { project, service, template }: Service
   }
 }
 
-/** Reads `deploy.labels`, which only the Docker socket shows. A label with the same name in `labels` wins. */
+/**
+ * Reads `deploy.labels`, which only the agent's Docker-compatible API socket shows. A label with the same
+ * name in `labels` wins.
+ */
 export function readDeployLabels(value: Value, { project, service }: ServiceDraft): void {
   for (const [name, entry] of entriesOf(value)) service.privateLabels[name] ??= labelText(entry);
   project.notes.detail(value, "policies ignore deploy.labels; they match the service's labels");
@@ -42,6 +46,6 @@ function areValid(labels: Readonly<Record<string, string>>): boolean {
     parseLabels(labels);
     return true;
   } catch {
-    return false; // too many labels, or one that is too long or has unusual characters
+    return false; // There are too many labels, or one is too long or has unusual characters.
   }
 }

@@ -39,10 +39,10 @@ export const SERVICE_KEYS: KeyReaders = {
   ...OTHER_KEYS,
   healthcheck: readHealthCheck,
   volumes: readVolumes,
-  volumes_from() {}, // read later, by `inheritVolumes`
+  volumes_from() {}, // `inheritVolumes` reads this key later.
   tmpfs: readTmpfs,
   depends_on: readDependencies,
-  build() {}, // read later, by `readApplication`
+  build() {}, // `readApplication` reads this key later.
   profiles() {},
 };
 
@@ -103,8 +103,8 @@ const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
  * field.
  */
 function checkTemplate({ section, template }: ServiceDraft): void {
-  // Skip read-only bind mounts that may still be replaced with copies of the files. The agent rejects any
-  // that remain.
+  // Leave read-only bind mounts out of this validation if they may still be replaced with copies of the
+  // files. If an invalid one remains a bind mount, the agent rejects it later.
   const mounts = template.mounts.filter(({ type, readOnly }) =>
     !(type === "bind" && readOnly && takesOnlyCopies(template))
   );

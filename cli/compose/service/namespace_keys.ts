@@ -84,8 +84,8 @@ export function completeNamespaces(draft: ServiceDraft): void {
 }
 
 /**
- * Drops the capabilities in {@linkcode LEFT_TO_NODE} if they are the only reason why the service would get
- * control of its node.
+ * Drops capabilities that Compose files request only as a precaution ({@linkcode LEFT_TO_NODE}), if they are
+ * the only reason why the service would get control of its node.
  */
 function leaveToNode({ section, project: { notes }, template }: ServiceDraft): void {
   const nameOf = (text: string) => text.toUpperCase().replace(/^CAP_/, "");

@@ -10,8 +10,9 @@ import { addMount, type VolumeEntry } from "./volume_entry.ts";
 export type DriverOptions = Partial<Record<"type" | "device" | "o", string>>;
 
 /**
- * Adds the mount of a share. The mount options can contain a password, so they are sent as an encrypted file
- * that has the mount's target. `definition` is the volume's top-level definition.
+ * Adds the mount of an NFS or CIFS share. The mount options can contain a password, so they are sent
+ * separately, as an encrypted file with the same target path as the mount. `definition` is the volume's
+ * top-level definition.
  */
 export function mountShare(
   entry: VolumeEntry,
@@ -42,7 +43,8 @@ export function mountShare(
       'credentials= has no effect, as in Docker; put username= and password= in "o"',
     );
   }
-  // Network file systems cannot translate the owners of files for a user namespace.
+  // Run the service without a user namespace, because network file systems do not support the ID-mapped
+  // mounts that it would need.
   template.userns = "host";
   project.notes.exposure(
     entry.item,
