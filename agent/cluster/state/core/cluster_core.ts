@@ -76,8 +76,8 @@ export class ClusterCore {
   #selfMember: ClusterMember | undefined;
   #members: KnownMembers | undefined;
   /**
-   * The active member ids from the records when the majority was last checked. Undefined until the first
-   * member list arrives.
+   * The list of active member ids that was used when this node last checked whether it reaches a majority.
+   * Undefined until the first member list arrives.
    */
   #counted: Iterable<string> | undefined;
 
@@ -244,9 +244,9 @@ export class ClusterCore {
   fetched(nowMs: number, nodeId: string, answer: StateUpdate | Error): ClusterEffect[] {
     return this.#input(nowMs, () => {
       this.#sync.fetched(nodeId, answer);
-      // If the node's state is still unknown, check whether the node is alive. Its watchers may have reported
-      // it silent before the local node joined, and heartbeat summaries do not help for a node without a
-      // known state.
+      // If the fetch failed and this node has no state of that node at all, check directly whether it is
+      // alive. Its failure may have been announced before this node joined, and the comparison of heartbeats
+      // with other nodes covers only nodes whose state is known.
       const view = this.#context.table.get(nodeId);
       if (answer instanceof Error && view !== undefined && view.state === undefined) {
         this.#detector.check(view);
@@ -255,10 +255,11 @@ export class ClusterCore {
   }
 
   /**
-   * Handles a member's report of the incarnation number that it has stored for this node. A number higher
-   * than this node's own came from a clone, and the member would keep the clone's state forever, so this node
-   * raises its incarnation above it. The report is not signed, so it may raise the incarnation no further
-   * than a restart would.
+   * Handles a member's report of the incarnation number that it has stored for this node.
+   *
+   * A number higher than this node's own came from a clone of this machine, and the member would keep the
+   * clone's state forever. So this node raises its incarnation above it. The report is not signed, so a
+   * number beyond the current time, which is what a restart would use, is ignored.
    */
   knownAs(nowMs: number, incarnation: bigint): ClusterEffect[] {
     const { own } = this.#context;
@@ -319,8 +320,9 @@ export class ClusterCore {
   }
 
   /**
-   * Presumes that the mirrored workloads of nodes with unknown state are still running; see
-   * `AbsentNodes.presume`. Must be called before this node first applies its published ports.
+   * Presumes that the mirrored workloads of nodes with unknown state are still running, so that their
+   * published ports stay open; see `AbsentNodes.presume`. Must be called before this node first applies its
+   * published ports.
    */
   beginServing(nowMs: number): ClusterEffect[] {
     return this.#input(nowMs, () => this.#context.absent.presume());
@@ -328,8 +330,8 @@ export class ClusterCore {
 
   /** Handles the result of the effect `ask-witness`. */
   witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
-    // Ignore a witness that counts as failed because its link drops large packets. A small response can pass
-    // such a link, and does not prove that the node can serve.
+    // Ignore a witness (a node asked to confirm a failure) that itself counts as failed because its link
+    // drops large packets. Its small response can pass such a link, and does not prove that the node works.
     const view = this.#context.table.get(question.nodeId);
     if (view?.hasBadLink && view.life !== "live") return [];
     return this.#input(nowMs, () => this.#failover.witnesses.answered(question, unreachable));
@@ -490,8 +492,8 @@ export class ClusterCore {
   }
 
   /**
-   * Returns whether an instance on another node replaces the local instance of a workload; see {@linkcode
-   * DuplicateWatch.isReplaced}.
+   * Returns whether the local instance of a workload is about to be stopped in favor of an instance on
+   * another node; see {@linkcode DuplicateWatch.isReplaced}.
    */
   isReplaced(id: string): boolean {
     return this.#duplicates.isReplaced(id);
@@ -599,8 +601,8 @@ export class ClusterCore {
   }
 
   /**
-   * Ids of the members that, if this agent stops now, its next run will presume stopped rather than failed
-   * until it sees them again.
+   * Ids of the members that are live now or already presumed stopped. If this agent stops now, its next run
+   * presumes that they were stopped too, rather than having failed, until it sees them again.
    */
   get leftBehind(): string[] {
     return this.#context.absent.leftBehind;

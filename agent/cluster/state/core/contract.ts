@@ -103,7 +103,10 @@ export type ClusterEffect =
     createdAtMs: bigint;
     restarts: number;
   }
-  /** Asks the witness `nodeId` which of the nodes in `about` it cannot reach. Result: `witnessed`. */
+  /**
+   * Asks the node `nodeId`, as a witness of a failure, which of the nodes in `about` it cannot reach. The
+   * result goes to `ClusterCore.witnessed`.
+   */
   | { kind: "ask-witness"; nodeId: string; about: readonly string[] }
   /**
    * Asks the mirror nodes of an unreachable node's workloads whether that node is still writing to them.
@@ -179,14 +182,17 @@ export interface PrimaryReport {
 export interface MirrorReport {
   id: string;
   /**
-   * Longest time for which an in-sync mirror has received no write, in milliseconds. Infinity if the primary
-   * has unmounted or lost a volume. `unknown` if no reachable node has this information, and `unanswered` if
-   * a node that has it did not respond this time.
+   * Longest time for which an in-sync mirror has received no write from the primary, in milliseconds. Special
+   * values:
+   *
+   * - Infinity: the primary has unmounted or lost a volume
+   * - `unknown`: no reachable node has this information
+   * - `unanswered`: a node that has it did not respond this time
    */
   idleMs: number | "unknown" | "unanswered";
   /**
-   * Whether a majority of each volume's voting nodes is reachable. Unlike a `Headcount`, this counts stopped
-   * agents as missing.
+   * Whether a majority of each volume's voting nodes is reachable. A node whose agent was stopped on purpose
+   * counts as unreachable here, whereas the cluster-wide `Headcount` leaves it out.
    */
   hasMajority: boolean;
 }

@@ -74,8 +74,9 @@ export interface OtherInstance {
 }
 
 /**
- * Returns an instance's priority among duplicates, from 1 (best) to 4, based on the instance's rank and its
- * node's rank. See rule 3c in docs/development/rules.md.
+ * Returns an instance's priority among duplicates of a workload, from 1 (best) to 4. An instance is worse if
+ * its node is in a minority (2), if it was started in a minority (3), or if its node restarted it after being
+ * down (4). See rule 3c in docs/development/rules.md.
  */
 function placeOf(instance: Rank, node: Rank): number {
   if (instance === Rank.RESUMED) return 4;
@@ -97,7 +98,8 @@ export interface InstanceLookups {
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void;
   /**
-   * Returns a node's published rank, which applies to all of its instances that have no rank of their own.
+   * Returns whether a node has published that it is in a majority or a minority. This rank applies to all of
+   * its instances that have no rank of their own.
    */
   rank(nodeId: string): Rank;
 }

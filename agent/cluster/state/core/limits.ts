@@ -3,13 +3,13 @@
 /** Heartbeat interval, in milliseconds. Jitter shortens it by up to 10%. */
 export const HEARTBEAT_MS = 5_000;
 /**
- * Number of watchers per node. A watcher receives each of the node's heartbeats, and notices if one is
- * missing.
+ * Number of watchers per node. A watcher is another node that receives each of the node's heartbeats
+ * directly, and notices if one is missing.
  */
 export const WATCHERS = 3;
 /**
- * Number of nodes that a node monitors if all of its usual targets are silent. In that case, the node may be
- * cut off from most of the cluster.
+ * Number of other nodes whose heartbeats a node monitors if all nodes that it usually monitors are silent. In
+ * that case, it may itself be cut off from most of the cluster.
  */
 export const MAX_WATCHED = 64;
 /**
@@ -42,8 +42,8 @@ export const HEARTBEAT_LATE_MS = 500;
  */
 export const MACHINE_PROBE_MS = 2_000;
 /**
- * How long a watcher probes a silent machine before it gossips a doubt, in milliseconds. All nodes then probe
- * the machine for the rest of {@linkcode MACHINE_PROBE_MS}.
+ * How long a node that has missed another node's heartbeat probes that machine before it tells all nodes by
+ * gossip, in milliseconds. All nodes then probe the machine for the rest of {@linkcode MACHINE_PROBE_MS}.
  */
 export const DOUBT_AFTER_MS = 700;
 /** Maximum number of machines that a node probes concurrently. Further probes wait. */
@@ -60,8 +60,8 @@ export const MAX_DOUBTS = 32;
  */
 export const REFUTE_MS = 1_000;
 /**
- * How long a watcher stops expecting heartbeats from a node whose messages arrive only through gossip, in
- * milliseconds. The node's other watchers monitor it in the meantime.
+ * How long a node stops monitoring the heartbeats of another node whose direct messages do not arrive,
+ * although its gossip does, in milliseconds. The other nodes that monitor it continue in the meantime.
  */
 export const BROKEN_LINK_MS = 60_000;
 /**
@@ -85,13 +85,13 @@ export const WAN_PROXY_PROBE_MS = 10_000;
  */
 export const PROXY_MISSES = 8;
 /**
- * Maximum number of nodes that are asked for a heartbeat in one round of a roll call. The limit ensures that
- * the replies fit into a socket's buffer.
+ * Maximum number of nodes that are asked at once for a heartbeat, when a node checks which members it can
+ * still reach (a roll call). The limit ensures that the replies fit into a socket's buffer.
  */
 export const ROLL_CALL_BATCH = 256;
 /**
- * Maximum cluster size, in nodes, up to which a roll call also fetches the state of each node that does not
- * reply to packets.
+ * Maximum cluster size, in nodes, up to which a check of which members are reachable (a roll call) also tries
+ * to fetch the state of each node that does not reply to packets.
  */
 export const MAX_ROLL_CALL_FETCHES = 16;
 /**
@@ -155,7 +155,8 @@ export const HISTORY_VERSIONS = 1_024;
 export const MAX_CACHED_UPDATES = 16;
 /**
  * Minimum interval between quiet changes, in milliseconds. A quiet change is a state version that updates
- * only beacon data, observations or proofs, all of which change frequently.
+ * only data that changes frequently: the node's load metrics (beacon data), its observations of other nodes,
+ * or its workloads' usage reports (proofs).
  */
 export const QUIET_CHANGE_MS = 60_000;
 /**
@@ -164,9 +165,9 @@ export const QUIET_CHANGE_MS = 60_000;
  */
 export const QUIET_CHANGE_PER_NODE_MS = 60_000;
 /**
- * Maximum number of proofs in one state change, in clusters with more than {@linkcode MANY_NODES} nodes. The
- * change then fits into a gossip event, so that the other nodes need not all connect to fetch it. Further
- * proofs are published later.
+ * Maximum number of proofs (signed reports of a workload's resource use) in one state change, in clusters
+ * with more than {@linkcode MANY_NODES} nodes. The change then fits into a gossip event, so that the other
+ * nodes need not all connect to fetch it. Further proofs are published later.
  */
 export const MAX_QUIET_PROOFS = 4;
 export const MANY_NODES = 50;
@@ -303,8 +304,8 @@ export const RESCHEDULE_RETRY_MAX_MS = 60_000;
 /**
  * How often the stored spawn requests are reconciled with the workloads and the members, in milliseconds.
  *
- * Also a grace period after the agent starts: without a majority, no node counts as absent during this time,
- * because gossip has not reported the members yet.
+ * It is also a grace period after the agent starts. During it, a node without a majority does not treat
+ * unseen members as failed, because gossip has not reported the members yet.
  */
 export const REQUEST_SWEEP_MS = 5_000;
 

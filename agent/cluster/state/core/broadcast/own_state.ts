@@ -45,8 +45,9 @@ export interface OwnStateOptions {
   /** Signs the states; without a signer they are unsigned. */
   signer?: StateSigner;
   /**
-   * Returns the rate limits for publishing changes of beacon data, observations and proofs. Defaults to the
-   * limits for a single-node cluster.
+   * Returns the rate limits for publishing low-priority changes: the node's load metrics (beacon data), its
+   * observations of other nodes, and its workloads' signed usage reports (proofs). Defaults to the limits for
+   * a single-node cluster.
    */
   quietPace?: () => QuietPace;
 }
@@ -57,17 +58,21 @@ export interface OwnStateOptions {
  */
 const DRAINED_MESSAGES = 16;
 
-/** Rate limits for state versions that change only beacon data, observations or proofs. */
+/**
+ * Rate limits for state versions that change only low-priority data: the node's load metrics (beacon data),
+ * its observations of other nodes, or its workloads' signed usage reports (proofs).
+ */
 export interface QuietPace {
   /** Minimum interval between two such versions, in milliseconds. */
   intervalMs: number;
-  /** Maximum number of new proofs per state version. */
+  /** Maximum number of new proofs (signed reports of a workload's resource use) per state version. */
   proofs: number;
 }
 
 /**
- * Returns the rate limits for publishing beacon data, observations and proofs in a cluster with `nodes`
- * nodes. The interval also depends on the node id, so that nodes do not all publish at the same time.
+ * Returns the rate limits for publishing low-priority state changes (load metrics, observations of other
+ * nodes, and usage reports) in a cluster with `nodes` nodes. The interval also depends on the node id, so
+ * that nodes do not all publish at the same time.
  */
 export function quietPaceOf(nodeId: string, nodes: number): QuietPace {
   const perNodeMs = QUIET_CHANGE_PER_NODE_MS * (0.5 + (hashText(nodeId)[0] >>> 0) / 2 ** 32);
@@ -87,11 +92,14 @@ type Step =
 /** A published workload, with the local state (`given`) from which it was derived. */
 interface Own extends PublishedWorkload {
   given: WorkloadState;
-  /** Digest of the published workload without its proof and `changedAtMs`, to detect changes. */
+  /**
+   * Digest of the published workload, to detect changes. It leaves out `changedAtMs` and the workload's proof
+   * (its signed report of resource use).
+   */
   content: string;
   /**
-   * A newer local state of the workload that differs only in its proof. Its publication is deferred by the
-   * rate limit.
+   * A newer local state of the workload that differs only in its proof (its signed report of resource use).
+   * Its publication is deferred by the rate limit.
    */
   deferred?: WorkloadState;
 }
@@ -111,7 +119,7 @@ const TOMBSTONE_BYTES = 32;
 /**
  * The published state of this node, with its version and recent history.
  *
- * {@linkcode update} and {@linkcode bury} return the deltas to announce, in order. If a change needs more than
+ * {@linkcode update} and {@linkcode bury} return the deltas to gossip, in order. If a change needs more than
  * {@linkcode MAX_DELTAS} deltas, the result is empty, and the other nodes must fetch the state.
  */
 export class OwnState {
@@ -125,7 +133,10 @@ export class OwnState {
   #history: Change[] = [];
   #quietSinceMs = -Infinity;
   #isQuietPending = false;
-  /** Depth of the gossip queue in the latest beacon, which may not be published yet. */
+  /**
+   * Length of this node's gossip queue according to its latest load metrics (beacon), which may not be
+   * published yet.
+   */
   #queueDepth = 0;
   /**
    * Cache of the responses to nodes that fetch this state, because hundreds of nodes may request the same response after a change.
@@ -161,18 +172,20 @@ export class OwnState {
   }
 
   /**
-   * Time at which {@linkcode update} must be called next, to publish deferred changes of beacon data, observations or proofs.
-   * Undefined if no changes are deferred.
+   * Time at which {@linkcode update} must be called next, to publish deferred low-priority changes, such as
+   * load metrics and usage reports. Undefined if no changes are deferred.
    */
   get quietDueMs(): number | undefined {
     return this.#isQuietPending ? this.#quietSinceMs + this.#quietIntervalMs : undefined;
   }
 
   /**
-   * The current minimum interval between publications of beacon data, in milliseconds. A drained gossip queue
-   * is published at the base interval even in a large cluster, because placement policies reject nodes by
-   * their published queue depth. A growing queue waits for the full interval, because publishing it would
-   * lengthen the queues of all nodes.
+   * The current minimum interval between publications of this node's load metrics (beacon data), in
+   * milliseconds. The interval normally grows with the cluster's size.
+   *
+   * If the gossip queue has drained, the shortest interval applies instead, because placement policies reject
+   * nodes by their published queue length. A growing queue waits for the full interval, because publishing it
+   * would lengthen the queues of all nodes.
    */
   get #quietIntervalMs(): number {
     const hasDrained = (this.#header.beacon?.queueDepth ?? 0) - this.#queueDepth >= DRAINED_MESSAGES;
@@ -396,8 +409,8 @@ export class OwnState {
   }
 
   /**
-   * Selects the workloads whose new proofs are published now, starting with the workloads whose published
-   * proofs are oldest.
+   * Selects the workloads whose new proofs (signed reports of resource use) are published now, starting with
+   * the workloads whose published proofs are oldest.
    */
   #dueProofs(workloads: readonly WorkloadState[]): Set<WorkloadState> {
     // Read the proof from the local state, because the published form omits the proof if the workload is too
@@ -412,8 +425,8 @@ export class OwnState {
   #changed(given: WorkloadState, options: { isQuietChangeDue: boolean; wallMs: number }): Own | undefined {
     const old = this.#workloads.get(given.id);
     if (old?.given === given) return undefined;
-    // Skip a workload whose new proof is already deferred. Otherwise, every change of any workload would
-    // re-encode and rehash all such workloads.
+    // Skip a workload whose only change is a new usage report (proof) that is already waiting for the rate
+    // limit. Otherwise, every change of any workload would re-encode and rehash all such workloads.
     if (old?.deferred === given && !options.isQuietChangeDue) {
       this.#isQuietPending = true;
       return undefined;
@@ -443,9 +456,10 @@ export class OwnState {
   }
 
   /**
-   * Returns whether a change of the header must be published now. If only beacon data and observations have
-   * changed, the change is deferred until one interval after they were last published. `isQuietChangeDue` means that
-   * this interval has passed.
+   * Returns whether a change of the state's header (its fields other than workloads and tombstones) must be
+   * published now. If only load metrics (beacon data) and observations of other nodes have changed, the
+   * change is deferred until one interval after they were last published. `isQuietChangeDue` means that this
+   * interval has passed.
    */
   #changedHeader(local: LocalState, isQuietChangeDue: boolean): boolean {
     const next = this.#newHeader(local);
@@ -455,12 +469,12 @@ export class OwnState {
     return !isRestSame || (!isBeaconSame && isQuietChangeDue);
   }
 
-  /** Returns the parts of a header that change frequently and may be published later. */
+  /** Returns the fields of a node's state that change frequently, and whose publication may be deferred. */
   #quiet({ beacon, observations }: NodeStateResponse): NodeStateResponse {
     return create(NodeStateResponseSchema, { beacon, observations });
   }
 
-  /** Returns the parts of a header that change rarely and are published immediately. */
+  /** Returns the fields of a node's state that change rarely, and are published immediately. */
   #static(header: NodeStateResponse): NodeStateResponse {
     const { node, policy, tags, agentVersion, publicKey, beacon, rank } = header;
     const { nodeCapabilities, pricePerGb } = beacon ?? {};

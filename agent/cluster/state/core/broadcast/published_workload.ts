@@ -112,12 +112,14 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
         options: { provider: providerOf(source), ...needsKvm(source) && { accelerator: "kvm" } },
       },
     },
-    // Included, so that every node can refuse to remove a secret that the workload uses.
+    // Include the record keys of the files, so that every node can refuse to remove a secret that the
+    // workload uses.
     files: files.map(({ record }) => ({ record })),
     secretEnv,
-    // Keep at most three mounts. One volume, one pinned directory and one share are enough to keep the workload on the
-    // node with its data. Prefer a managed directory and include a host path, because either one tells other
-    // nodes that API tokens may not enter the workload.
+    // To save space, publish at most three mounts: one volume, one bind mount and one exclusive network
+    // share. These are enough for other nodes to keep the workload on the node with its data. Prefer the
+    // volume of a managed directory, and include a host path even if it has no data. Either one tells other
+    // nodes that API tokens may not access the workload's container.
     mounts: [
       volumes.find(({ source }) => isOfManagedDirectory(source)) ?? volumes.at(0),
       mounts.find(isPinned) ?? mounts.find(({ type, source }) => type === "bind" && !isPublicPath(source)),

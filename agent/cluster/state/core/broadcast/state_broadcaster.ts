@@ -98,8 +98,8 @@ export class StateBroadcaster {
    */
   recordWritten(payload: Uint8Array, nowMs: number): Event[] {
     this.#refill(nowMs);
-    // Sent as a Serf query, because Serf's push/pull syncs would resend a user event. Nodes that miss the record find it by
-    // comparing digests, at lower cost.
+    // Send the record as a Serf query rather than a user event, because Serf's periodic push/pull syncs would
+    // send a user event again. Nodes that miss the record find it more cheaply by comparing digests.
     const event = this.#event(GOSSIP.record, payload, true);
     if (event === undefined || this.#tokens < 1 - ROUNDING) {
       this.#hasNewRecords = true;

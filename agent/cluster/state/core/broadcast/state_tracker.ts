@@ -184,8 +184,8 @@ export class StateTracker {
   learned(update: StateUpdate, from: string): void {
     const outcome = this.#take(update, "relay");
     this.#compareRecords(update.state?.node?.id ?? "", update.records);
-    // A relayed state contains only the tombstones of its last version. The others arrive with the relaying peer's own state, which
-    // contains all tombstones that the peer knows.
+    // A state that a peer has relayed contains only the workload tombstones added in its last version. The
+    // others arrive with that peer's own state, which contains all tombstones that the peer knows.
     if (outcome.kind !== "refused") this.#onTombstones(update.knownTombstones, from);
   }
 
@@ -258,8 +258,8 @@ export class StateTracker {
     if (known === undefined || isOlder(known, version)) this.#missed.set(nodeId, versionOf(version));
     const before = known ?? this.#context.table.get(nodeId)?.state;
     if (before && version.incarnation > before.incarnation && this.#fetches.failures(nodeId) > 0) {
-      // The node's agent has restarted, so reset the backoff. Otherwise, the new run might end before the
-      // next fetch, and the restart would go unnoticed.
+      // The node's agent has restarted, so reset the backoff for fetching its state. Otherwise, the new agent
+      // might exit again before the next fetch, and its restart would go unnoticed.
       this.#fetches.satisfied(nodeId);
       this.#need(nodeId, false);
     }

@@ -146,8 +146,8 @@ function uuid(bytes: Uint8Array): string {
 /** Maximum number of workloads per fragment of a state broadcast. */
 export const FRAGMENT_WORKLOADS = 10;
 /**
- * Maximum number of workloads in a broadcast that includes proofs. Larger broadcasts omit all proofs, because a single proof takes
- * up half a fragment.
+ * Maximum number of workloads in a state broadcast that includes their proofs (signed reports of resource
+ * use). Larger broadcasts omit all proofs, because a single proof takes up half of a gossip message.
  */
 export const MAX_PROVEN_WORKLOADS = 64;
 /** Maximum size of a fragment's payload, in bytes. */

@@ -57,8 +57,8 @@ export class AbsentNodes {
   }
 
   /**
-   * Ids of the members that, if this agent stops now, its next run will presume stopped rather than failed;
-   * see {@linkcode AbsentNode.isAwaited}.
+   * Ids of the members that are live now or already presumed stopped. If this agent stops now, its next run
+   * presumes that they were stopped too, rather than having failed; see {@linkcode AbsentNode.isAwaited}.
    */
   get leftBehind(): string[] {
     const { table, awaited } = this.#context;
@@ -67,9 +67,11 @@ export class AbsentNodes {
   }
 
   /**
-   * Presumes that mirrored workloads are running at their stored addresses until their nodes' states arrive,
-   * so that published ports stay open. The presumption also holds while such a node does not count as absent:
-   * before the first sweep, and just after the node reconnects.
+   * After this agent starts, presumes that other nodes' mirrored workloads are running at their stored
+   * addresses until those nodes' states arrive, so that published ports stay open.
+   *
+   * This also covers the times when such a node is not yet, or no longer, tracked as absent: before the first
+   * periodic check, and just after the node reconnects.
    */
   presume(): void {
     const { requests, selfId, table, touched } = this.#context;
@@ -111,9 +113,9 @@ export class AbsentNodes {
   }
 
   /**
-   * Restarts the failure timers of all absent nodes. Called when this node regains a majority, because the
-   * remaining machines may be about to come back too. All nodes then count from the same time, so that they
-   * take turns in rescheduling as planned.
+   * Restarts the failure timers of all absent nodes (unreachable nodes whose state is unknown). Called when
+   * this node regains a majority, because the remaining machines may be about to come back too. All nodes
+   * then count from the same time, so that they take turns in rescheduling as planned.
    */
   restartTimers(): void {
     const { nowMs } = this.#context;
@@ -122,7 +124,7 @@ export class AbsentNodes {
     this.touch();
   }
 
-  /** Marks the workloads of all absent nodes for re-evaluation. */
+  /** Marks the workloads of all absent nodes (unreachable nodes whose state is unknown) for re-evaluation. */
   touch(): void {
     for (const { instances } of this.#nodes.values()) {
       for (const id of instances.keys()) this.#context.touched.add(id);
@@ -130,8 +132,9 @@ export class AbsentNodes {
   }
 
   /**
-   * Re-evaluates whether a node is absent, and updates its instances in the index. `failedMs` is the time at
-   * which gossip reported the node's failure, if it did.
+   * Re-evaluates whether a node is absent (unreachable, and known only from its stored spawn requests), and
+   * updates its instances in the index. `failedMs` is the time at which gossip reported the node's failure,
+   * if it did.
    */
   #update(nodeId: string, failedMs?: number): void {
     const { nowMs, instances, touched, tombstones, selfId, table, requests, awaited } = this.#context;

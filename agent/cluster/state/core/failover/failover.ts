@@ -120,9 +120,9 @@ export class Failover implements RescheduleView {
   }
 
   /**
-   * Publishes tombstones for the expired workloads of unreachable nodes, which frees their names and stored
-   * requests. This needs the same confirmation as a failover, because the other side of a partition may
-   * extend their time to live.
+   * Publishes tombstones for the workloads of unreachable nodes whose time to live has expired, which frees
+   * their names and stored requests. Like a failover, this needs witnesses and a quorum to confirm that the
+   * node has failed. A node that is merely on the other side of a partition may extend the time to live.
    */
   #buryExpired(): void {
     const { absent, table, selfId } = this.#context;
@@ -281,26 +281,28 @@ export class Failover implements RescheduleView {
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
     if (best === undefined || this.#overdueMs(id) >= 0) return undefined;
-    // Do not reschedule a replica whose newer instance was stopped by an update. The failed node's state
-    // still lists the older instance from before the failover.
+    // Do not reschedule a replica if an update has already stopped a later instance of it. That happens if
+    // the replica failed over and was then updated, while the failed node's last state still lists the old
+    // instance.
     if (this.#context.instances.of(id).every(({ state }) => this.#serving.hasHaltedLater(state))) {
       return undefined;
     }
-    // The workloads of an absent node are known only from the records.
+    // The workloads of a node that failed before this agent learned its state (an absent node) are known only
+    // from their stored spawn requests.
     const absent = this.#context.absent.get(best.nodeId);
     const view = this.#context.table.get(best.nodeId);
     const isEvicted = this.#isEvicted(best);
     const failedMs = isEvicted ? 0 : (absent ?? view)?.deadMs;
-    // Assume that writes have ceased, which gives the earliest possible failover. `isAllowed` delays the
-    // failover while the node is still writing to its mirrors.
+    // Assume that the failed node no longer writes to its mirrors, which gives the earliest possible
+    // failover. `isAllowed` delays the failover while it still does.
     const failover = this.#decide(best.state, {
       agent: failedMs === undefined ? "stopped" : "failed",
       writes: "ceased",
     });
     if (!failover.failsOver) return undefined;
     const deadMs = failedMs ?? view?.heardMs ?? 0;
-    // Wait longer for an absent node. Nobody may have seen it fail, and it may simply be the last node to
-    // start.
+    // Wait longer for a node that this agent has never seen alive (an absent node). Nobody may have seen it
+    // fail, and it may simply be the last node to start after an outage.
     const waitMs = absent === undefined ? 0 : QUORUM_REGAINED_MS;
     const generations = this.#context.instances.of(id).map(({ state }) => state.generation);
     const generation = generations.reduce((a, b) => a > b ? a : b);
@@ -360,7 +362,8 @@ export class Failover implements RescheduleView {
     if (this.#isEvicted(this.#best(lost.id)!)) {
       return probes.inDoubt.length === 0 && (this.#quorum === "none" || rank.isSteady(nowMs));
     }
-    // Avoid short-circuit evaluation, so that mirrors and witnesses are asked at the same time.
+    // Evaluate this separately rather than in a short-circuit expression. The call starts polling the
+    // mirrors, which should happen while the witnesses are being asked, not afterwards.
     const isDue = this.unattended.isDue(this.#best(lost.id)!);
     return this.#isConfirmed(lost) && isDue;
   }
@@ -387,8 +390,8 @@ export class Failover implements RescheduleView {
     if (!rank.isSteady(nowMs)) return false;
     const hasQuorum = isMajority(count);
     if (!hasQuorum) this.#context.callRoll(deadMs);
-    // Evaluate `agree` first, so that witnesses are asked while this node is still collecting heartbeats for
-    // the quorum.
+    // Call `agree` before checking the quorum, because the call starts asking the witnesses to confirm the
+    // failure. They then respond while this node is still collecting heartbeats for the quorum.
     return this.witnesses.agree(from, { deadMs, nowMs, known: count.known }) && hasQuorum;
   }
 
@@ -459,7 +462,8 @@ export class Failover implements RescheduleView {
       .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined
       );
-    // A replica that has just started may have no stored request yet.
+    // Prefer the template in the application's revision where it suffices, because a replica that has just
+    // started may have no stored spawn request yet.
     const preferred = isInRevision(best.state) ? template : undefined;
     const request = preferred ?? stored ?? completeRequest(best.state) ?? template;
     return request &&
@@ -561,11 +565,11 @@ function hasVolumes({ sourceRequest }: WorkloadState): boolean {
 
 /**
  * Returns whether a workload needs no stored spawn request, because its application's revision contains the
- * request. If the workload's node becomes absent, the application's controller starts the workload as a
- * missing replica.
+ * request. If its node fails unnoticed, the application's controller starts the workload as a missing
+ * replica.
  *
- * This does not apply to a replica with volumes. The controller cannot ask the mirrors whether the primary is
- * still writing, and the revision lacks the volumes that the image declares.
+ * A replica with volumes does need a stored request. The controller cannot ask the mirrors whether the
+ * primary is still writing, and the revision lacks the volumes that the image declares.
  */
 function isInRevision(state: WorkloadState): boolean {
   return state.sourceRequest?.replica !== undefined && !hasVolumes(state);

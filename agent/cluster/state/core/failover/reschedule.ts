@@ -116,10 +116,12 @@ export interface ReschedulerOptions {
 }
 
 /**
- * Decides which lost workloads this node reschedules, and when. All nodes rank the candidate nodes for a
- * workload identically. The k-th candidate, counted from 0, starts the workload if there is no live instance
- * after k takeover delays. The delays restart whenever other nodes make progress, because a slow node has not
- * failed.
+ * Decides which lost workloads this node reschedules, and when.
+ *
+ * For each workload, all nodes compute the same order of the nodes that may reschedule it. The first does so
+ * at once. The second steps in if there is still no live instance after {@linkcode TAKEOVER_MS}, the third
+ * after twice that time, and so on. These delays restart whenever other nodes make progress, because a slow
+ * node has not failed.
  */
 export class Rescheduler {
   readonly #options: ReschedulerOptions;
@@ -276,8 +278,9 @@ export class Rescheduler {
   }
 
   /**
-   * Returns when {@linkcode due} must handle a lost workload next. While rescheduling is not allowed, this is the time of the next
-   * check. Once it is allowed, this node starts the workload after one takeover delay for each higher-ranked node.
+   * Returns when {@linkcode due} must handle a lost workload next. While rescheduling is not allowed, this is
+   * the time of the next check. Once it is allowed, this node first gives each node that ranks higher for the
+   * workload a fixed time to reschedule it.
    */
   #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
     const fromMs = Math.max(settledMs, allowedMs ?? 0);
@@ -292,7 +295,8 @@ export class Rescheduler {
     const ranking = view.ranking(id);
     const position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
     if (position >= MAX_RESCHEDULERS) return -1;
-    // Skip the node that evicted the workload, which is still live but does not take a turn.
+    // Do not count the node that has evicted the workload among the higher-ranked nodes. It is still live,
+    // but does not reschedule that workload.
     return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;
   }
 
@@ -315,8 +319,8 @@ export class Rescheduler {
 }
 
 /**
- * Schedules another check of a workload that may not start yet. The candidate nodes' turns begin only once
- * the workload may start.
+ * Schedules another check of a lost workload that may not be rescheduled yet. The delays after which
+ * lower-ranked nodes step in begin only once it may.
  */
 function postpone(each: Case, nowMs: number): void {
   each.allowedMs = undefined;
@@ -344,7 +348,10 @@ interface Evacuation {
   /** Time of the next attempt. Infinity while an attempt is in progress. */
   dueMs: number;
   failures: number;
-  /** Whether the effect is held back until the old node has removed its instance. */
+  /**
+   * Whether the `reschedule` effect is only kept for a possible retry, and held back until the old node has
+   * removed its instance.
+   */
   isStandingBy: boolean;
   /** Time at which the workload began to wait for its dependencies; absent if it has not. */
   waitingMs?: number;
@@ -394,10 +401,12 @@ export class Evacuations {
   }
 
   /**
-   * Remembers the effect of an ordinary failover that has just been emitted, so that it can be retried. A
-   * failover can take over the volumes and then fail, for example while `min_copies` cannot be met without
-   * the failed node. When that node comes back, it removes its instance, and the workload would no longer
-   * count as lost.
+   * Remembers the `reschedule` effect of an ordinary failover that has just been emitted, so that it can be
+   * retried.
+   *
+   * A failover can take over the volumes and then fail to start the workload, for example while `min_copies`
+   * cannot be met without the failed node. When that node comes back, it removes its instance. No node would
+   * then list the workload, so nothing else would restart it.
    */
   standBy(effect: Reschedule): void {
     if (this.#pending.get(effect.id)?.isStandingBy === false) return;

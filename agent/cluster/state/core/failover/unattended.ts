@@ -162,10 +162,10 @@ export class UnattendedWorkloads {
   }
 
   /**
-   * Monitors a workload whose agent is reachable again. Stops tracking the workload once the agent has stayed
-   * up, or if the workload does not depend on the agent or never fails over.
+   * Monitors a mirrored workload whose node's agent is reachable again. Stops tracking the workload once the
+   * agent has stayed up, or if the workload does not depend on the agent or never fails over.
    *
-   * Otherwise, evacuates the workload if the agent is crash-looping. An agent that restarts faster than
+   * Otherwise, fails the workload over if the agent is crash-looping. An agent that restarts faster than
    * gossip detects failures always looks reachable, so no ordinary failover would happen.
    */
   #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
