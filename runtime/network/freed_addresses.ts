@@ -16,8 +16,8 @@ export interface AddressRange {
 }
 
 /**
- * Tracks the recently freed addresses of a node's subnets, which new containers should not get. At most half
- * of all addresses are held back.
+ * Tracks the recently freed addresses of a node's subnets. New containers should not get them, because other
+ * nodes may still route connections to them. At most half of all addresses are held back.
  */
 export class RecentlyFreedAddresses {
   /** The recently freed addresses, oldest first. */

@@ -6,8 +6,8 @@ import { type RuleEvent, RuleEvents } from "./rule_events.ts";
 /** Interval for reading the kernel's change events, in milliseconds. */
 const POLL_MS = 500;
 /**
- * Maximum backoff between two repairs of the containers' links, in milliseconds. It is short because a
- * network manager may damage one link after another.
+ * Maximum backoff between two repairs of the containers' veth interfaces, in milliseconds. It is short
+ * because a network manager may damage one interface after another, and each needs a prompt repair.
  */
 const MAX_LINK_PAUSE_MS = 1_500;
 /** Maximum number of restored objects that one log line names. */
@@ -28,8 +28,8 @@ export interface HostWatchOptions {
   /** Reports whether an event may have damaged what `restoreLinks` restores. */
   harmsLinks: (event: LinkEvent) => boolean;
   /**
-   * Returns whether containers have IPv6. While they do not, `ensure` is called for each new route to the
-   * IPv6 internet.
+   * Returns whether containers have IPv6. While they do not, `ensure` is called whenever the machine gets a
+   * route to the IPv6 internet, so that it can enable IPv6 for them.
    */
   hasIpv6: () => boolean;
   /** Called at every poll, unless the previous call is still running. */
@@ -45,7 +45,10 @@ export class HostWatch implements AsyncDisposable {
   readonly #options: HostWatchOptions;
   readonly #ruleEvents: RuleEvents | undefined;
   readonly #linkEvents: LinkEvents | undefined;
-  /** A separate socket for events about IP forwarding, because reading an event consumes it. */
+  /**
+   * A second netlink subscription, used only to notice changes of IP forwarding. The first one cannot be
+   * shared, because reading an event consumes it.
+   */
   readonly #forwardingEvents: LinkEvents | undefined;
   readonly #rules: CheckSchedule;
   readonly #links: CheckSchedule;
@@ -167,7 +170,10 @@ export class CheckSchedule {
   #restoredMs = -Infinity;
   #pauseMs = 0;
 
-  /** `conflictPauseMs` is the maximum backoff after a successful restoration. */
+  /**
+   * `conflictPauseMs` is the maximum backoff in milliseconds for the case that restoring succeeds, but
+   * another program keeps undoing it.
+   */
   constructor(nowMs: number, readonly intervalMs: number, readonly conflictPauseMs = MAX_PAUSE_MS) {
     this.#dueMs = nowMs + intervalMs;
   }

@@ -17,10 +17,17 @@ export function newVethName(): string {
 /** Name of the interface that leads to the subnets of other nodes. */
 export const TUNNEL_INTERFACE = `${INTERFACE_PREFIX}tunnel`;
 
-/** Name prefix of the veth pairs through which the first packets to published ports pass (published_ports.ts). */
+/**
+ * Name prefix of the veth pair through which the first packet of each connection to a published port is
+ * detoured, so that the host's firewall sees it before it is forwarded; see published_ports.ts.
+ */
 export const PORT_LOOP_PREFIX = `${INTERFACE_PREFIX}p`;
 
-/** Returns the names of both ends of a subnet's veth loop for published ports, such as `hc-pc0a87f01a`. */
+/**
+ * Returns the names of both ends of the veth pair through which a node detours the first packet of each
+ * connection to a published port, such as `hc-pc0a87f01a`. The names are derived from the subnet's gateway
+ * address.
+ */
 export function portLoopNames({ gateway }: { gateway: string }): { entry: string; exit: string } {
   const name = PORT_LOOP_PREFIX + Uint8Array.from(ipv4Bytes(gateway)!).toHex();
   return { entry: `${name}a`, exit: `${name}b` };

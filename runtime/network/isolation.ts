@@ -38,7 +38,7 @@ export class Isolation {
   /** The containers in the table, by address. */
   #containers = new Map<string, IsolatedContainer>();
   #routed: Routed = [];
-  /** The rules that all containers share, as nft listed them after the last {@linkcode apply}. */
+  /** The nft rules that all containers share, as nft listed them after the last {@linkcode apply}. */
   #rules?: string;
   /** Bodies of the chains that contain the rules of a single container, by chain name, as nft listed them. */
   #chains = new Map<string, string>();
@@ -53,8 +53,8 @@ export class Isolation {
   }
 
   /**
-   * Replaces the nft table if it is damaged, or if the set of routed interfaces has changed. Returns whether
-   * the table was damaged.
+   * Replaces the nft table if it is damaged, or if the set of interfaces whose packets the machine may route
+   * for others has changed. Returns whether the table was damaged.
    */
   async ensure(
     containers: readonly IsolatedContainer[],
@@ -73,8 +73,9 @@ export class Isolation {
     routed = this.#routed,
   ): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
-      // Keep the previous agent's port settings in effect until this agent has received the cluster's
-      // members.
+      // Read from the existing nft table which ports the previous agent had opened and closed to containers,
+      // and keep these settings. This agent can compute its own only after it has learned about the cluster's
+      // nodes.
       const earlier = parseListing(await this.#nft.list({ signal }) ?? "");
       this.#access = earlier.access;
     }
@@ -130,7 +131,8 @@ export class Isolation {
     this.#containers.set(container.address, container);
     const hadRules = this.#mayHaveRules(container.address);
     const names = containerChains(container.address, container.rules).map(({ name }) => name);
-    // Record the chains before the change, because they may exist even if the change fails.
+    // Record the container's nft chains before the change, because they may exist even if the change fails,
+    // and must be removed later.
     for (const name of names) this.#chains.set(name, UNKNOWN_BODY);
     await this.#changes.change(elementChange(this.#subnet, container, { verb: "add", hadRules }), signal);
     for (const name of chainNames(container.address)) if (!names.includes(name)) this.#chains.delete(name);

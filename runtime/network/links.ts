@@ -12,8 +12,9 @@ import { DATA_TAP, REDIRECT_COMMANDS, TAP_USER, tapCommands } from "./taps.ts";
 
 const TIMEOUT_MS = 30_000;
 /**
- * MTU of a container's default route, which equals WireGuard's MTU on Ethernet. runtime/vm/guest/init.sh uses
- * the same value. With a larger MTU, the first large datagram to each workload on another node would be lost.
+ * MTU of a container's default route. It equals the MTU of the WireGuard tunnel between nodes on Ethernet.
+ * With a larger MTU, the first large datagram to each workload on another node would be lost, before path MTU
+ * discovery takes effect. runtime/vm/guest/init.sh uses the same value.
  */
 const ROUTE_MTU = 1_420;
 const LOOPBACK = "lo";
@@ -102,8 +103,8 @@ export class VethLinks {
       commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link, hasIpv6)],
       signal,
     }).catch((error) => {
-      // The machine's owner has just turned IPv6 off. The IPv6 commands come last, so the IPv4 setup has
-      // succeeded.
+      // Ignore the error if it says that IPv6 is disabled, which the machine's owner must have just done. The
+      // IPv6 commands come last, so the IPv4 setup has succeeded.
       if (!hasIpv6 || !NO_IPV6.test(String(error))) throw error;
       hasIpv6 = this.hasIpv6 = false;
     });
@@ -202,13 +203,15 @@ export class VethLinks {
     }
     if (listing.interfaces.length > 0) {
       if (hasIpv6) await this.#writeSysctl(`ipv6/conf/${hostInterface}/disable_ipv6`, "0");
-      // Configure the container's end first, because the next agent checks only the host's end to see whether
-      // the link is complete. A virtual machine configures its own end.
+      // Configure the container's end of the veth pair first. If the agent is killed in between, the next
+      // agent checks only the host's end, and must find the link incomplete. A virtual machine configures its
+      // own end.
       if (hasIpv6 && !tap) await this.#addContainerIpv6(link, netnsPath);
       const commands = [`link set ${hostInterface} nomaster`, ...hostCommands(link, hasIpv6)];
       await this.#ip(`restore interface "${hostInterface}"`, { commands });
     } else {
-      // Remove the container's end first, which still exists if the host's end was only renamed.
+      // Before recreating the veth pair, remove the container's end. It still exists if another program has
+      // only renamed the host's end.
       await this.remove(netnsPath);
       await this.create(link, { netnsPath, tap });
     }

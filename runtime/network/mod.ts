@@ -81,7 +81,10 @@ export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
 
-/** If fewer addresses than this are unused, the node assigns none to test containers or probes. */
+/**
+ * If fewer IP addresses than this are unused, the node keeps them for workloads, and assigns none to its own
+ * test containers or connectivity probes.
+ */
 const SPARE_ADDRESSES = 9;
 const NO_LINK = { address: "", gateway: "127.0.0.1" };
 
@@ -91,11 +94,14 @@ export interface ContainerNetworksOptions {
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
   /**
-   * The additional subnets that {@linkcode ContainerNetworks.claimSubnet} has given to earlier agents on this
-   * node, as IPv4 CIDRs.
+   * The additional container subnets that this node had claimed before the agent's start, as IPv4 CIDRs; see
+   * {@linkcode ContainerNetworks.claimSubnet}.
    */
   furtherSubnets?: readonly string[];
-  /** Network of the virtual addresses, IPv4 CIDR; {@linkcode DEFAULT_VIRTUAL_NETWORK} if absent. */
+  /**
+   * Network of the virtual addresses at which workloads reach services, as an IPv4 CIDR; {@linkcode
+   * DEFAULT_VIRTUAL_NETWORK} if absent.
+   */
   virtualNetwork?: string;
   /** Directories with CNI plugins. */
   cniPath: readonly string[];
@@ -117,7 +123,7 @@ type CniContext = { cniId: string; netnsPath: string; signal?: AbortSignal };
 export class ContainerNetworks implements Network {
   /** Gateway address of all containers, at which they reach the host. */
   readonly gateway: string;
-  /** Network of the virtual addresses, IPv4 CIDR. */
+  /** Network of the virtual addresses at which workloads reach services, as an IPv4 CIDR. */
   readonly virtualNetwork: string;
   readonly sleepGates: SleepGates;
   readonly ports: Pick<PortForwarding, "set" | "foreignSockets" | "followListeners" | "ipv4OnlyPorts">;
@@ -149,7 +155,10 @@ export class ContainerNetworks implements Network {
   readonly #tables = new Map<string, ManagedTable>();
   readonly #privateChains = new PrivateChains();
   #privateRules?: PrivateNetworkRules;
-  /** Writes the latest rules of the private networks again, for the current subnets. */
+  /**
+   * Reinstalls the latest nft rules of the applications' private networks, for the node's current subnets.
+   * Called after a subnet was added.
+   */
   #writePrivate?: () => Promise<void>;
   readonly #containers = new KeyedLock();
   readonly #resets = new Mutex();
@@ -158,7 +167,7 @@ export class ContainerNetworks implements Network {
   /** Lock of the isolation table. Changes for individual containers take it in shared mode. */
   readonly #tableLock = new SharedLock();
   #prepared: PreparedNetworks | undefined;
-  /** Id of the probe network that is in use. */
+  /** Id of the temporary network from which connectivity probes are being sent, if one exists. */
   #probeId: string | undefined;
   readonly #log: Log;
   readonly #run: RunCommand;
@@ -201,7 +210,8 @@ export class ContainerNetworks implements Network {
       writeSysctl: write,
       log: options.log,
     });
-    // The table has the family `ip`, because `inet` lacks the statement `dup`.
+    // The nft table for published ports. It has the family `ip`, because `inet` lacks the statement `dup`,
+    // which its rules need.
     const table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip", run });
     const uplinks = new ManagedTable({ table: `${tableName(this.#subnet)}_uplinks`, family: "ip", run });
     this.#tables.set("ports", table).set("uplinks", uplinks);
@@ -295,9 +305,9 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Maintains a pool of prepared networks for future containers, until disposal. If `hasUserNamespace` is true, the pool is for
-   * containers with user namespaces; otherwise, for those without. Containers with a tap device or their own connection limit
-   * cannot use the pool.
+   * Maintains a pool of networks that are created in advance for future containers, until disposal. If
+   * `hasUserNamespace` is true, the pool is for containers with user namespaces; otherwise, for those
+   * without. Containers with a tap device or their own connection limit cannot use the pool.
    */
   prepare({ hasUserNamespace }: { hasUserNamespace: boolean }): AsyncDisposable {
     return this.#prepared = new PreparedNetworks({
@@ -446,8 +456,8 @@ export class ContainerNetworks implements Network {
         return existing;
       }
       this.#cni.find(this.#plugin.type);
-      // Remove leftovers of an earlier network. Without a record and a namespace, only a lease can be left,
-      // and garbage collection removes that.
+      // Remove leftovers of an earlier network of this container. If it has neither a record nor a namespace,
+      // only its IP address lease can be left, and garbage collection removes that.
       if (this.#netns.exists(id) || await this.#records.read(id)) await this.#detach(id);
       const prepared = options.isLoopbackOnly ? undefined : await this.#takePrepared(id, options);
       if (prepared !== undefined) return prepared;
@@ -655,15 +665,20 @@ export class ContainerNetworks implements Network {
     }
   }
 
-  /** Assigns a suitable prepared network to a container; returns undefined if there is none. */
+  /**
+   * Gives a container a suitable network from the pool of networks that were created in advance. Returns
+   * undefined if there is none.
+   */
   async #takePrepared(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork | undefined> {
     const preparedId = this.#prepared?.take(options);
     if (preparedId === undefined) return undefined;
-    // Without this lock, a concurrent garbage collection that has already listed the network as unused could remove it.
+    // Lock the pooled network while it is handed to the container. Otherwise, a concurrent garbage collection
+    // that has already listed it as unused could remove it.
     return await this.#containers.run(preparedId, async () => {
       try {
-        // Rename under the table lock. Otherwise, a check that lists the records before the rename and reads
-        // them afterwards would remove the container from the table.
+        // Rename the network's record under the lock of the nft table. The periodic check of that table lists
+        // the records and then reads them. If the rename happened in between, the check would miss this
+        // container and remove its rules.
         await this.#tableLock.share(() => this.#records.rename(preparedId, id));
         (await this.#records.knownRanges)?.rename(preparedId, id);
         await this.#netns.rename(preparedId, id);
@@ -682,8 +697,8 @@ export class ContainerNetworks implements Network {
     const { signal } = options;
     await this.#records.write(record);
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
-    // Create the tap devices even for a loopback-only network. Without a link, the guest's packets then lead
-    // nowhere.
+    // A virtual machine needs its tap devices even if its network has only loopback. There is no veth pair
+    // then, so the guest's packets lead nowhere.
     if (record.tap) await this.#links.addTaps(netnsPath, { firstHostId: record.firstHostId, signal });
     if (options.isLoopbackOnly) {
       await this.#records.write({ ...record, isLoopbackOnly: true, complete: true });
@@ -740,7 +755,8 @@ export class ContainerNetworks implements Network {
    */
   async #addContainer(record: NetworkRecord, signal?: AbortSignal): Promise<void> {
     const container = isolatedContainer(record)!;
-    // Change the record and the rules under one lock, so that no check sees them disagree.
+    // Change the network's stored record and its nft rules under one lock, so that the periodic check of the
+    // rules never sees them disagree.
     const failure = await this.#tableLock.share(async () => {
       await this.#records.write(record);
       return await this.#isolation.add(container, signal).then(() => undefined, (error) => ({ error }));
@@ -762,7 +778,8 @@ export class ContainerNetworks implements Network {
     const record = await this.#records.read(id);
     const isProbe = id.startsWith(PROBE_ID_PREFIX);
     if (isProbe && (this.#probeId ?? id) === id) await this.table("probe").set([]);
-    // A container may have taken the network since garbage collection listed it as prepared.
+    // Check whether a container has taken this network from the pool of spare networks since garbage
+    // collection listed it.
     const isTaken = !record && isPreparedId(id) && (await this.#records.owners()).has(id);
     const cniId = record?.cniId ?? id;
     const link = record && isolatedContainer(record);
@@ -778,8 +795,8 @@ export class ContainerNetworks implements Network {
     const call = this.#caller({ cniId, netnsPath: isUsable ? this.#netns.path(id) : "" });
     if (link) this.#links.forget(link);
     if (isUsable) await this.#links.remove(this.#netns.path(id));
-    // Delete the conntrack entries before freeing the address, or the next container with that address would
-    // inherit the admitted connections.
+    // Delete the conntrack entries before freeing the address. Otherwise, the next container with that
+    // address would inherit connections that the firewall had allowed for this one.
     if (link && !isPreparedId(id)) {
       if (!isProbe) this.#resting.add(link.address, performance.now());
       const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
@@ -787,7 +804,8 @@ export class ContainerNetworks implements Network {
     }
     await call({ verb: "DEL", prevResult: result });
     for (const name of new Set([id, cniId])) if (await this.#netns.remove(name)) removed.netns = 1;
-    // Change the record and the rules under one lock, so that no check sees them disagree.
+    // Change the network's stored record and its nft rules under one lock, so that the periodic check of the
+    // rules never sees them disagree.
     await this.#tableLock.share(async () => {
       await (link && this.#isolation.remove(link))?.catch((error) =>
         // A failure is harmless: the remaining rules refer to a missing interface, and the next check
@@ -799,8 +817,9 @@ export class ContainerNetworks implements Network {
       );
       await this.#records.remove(id);
     });
-    // A missing namespace may mean a power cut, which can leave empty lease files. The plugin finds a lease
-    // only by its content, so remove these files here.
+    // If the network namespace is missing, the machine may have lost power, which can leave the IPAM plugin's
+    // lease files empty. The plugin finds a lease only by the container id in the file, so it cannot free
+    // these. Remove them here.
     if (link && !isUsable) await this.#removeEmptyLeases();
     if (link) removed.veths = 1;
     if (result) removed.rules = 1;

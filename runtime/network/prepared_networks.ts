@@ -3,16 +3,22 @@ import type { Log } from "../lib/log.ts";
 import { reasonOf } from "../lib/errors.ts";
 import type { NetworkAttachOptions } from "./contract.ts";
 
-/** Maximum number of networks that are created in advance. Additional networks are created on demand. */
+/**
+ * Maximum number of container networks that are created in advance. Additional networks are created on
+ * demand.
+ */
 export const MAX_PREPARED = 4;
 
 /**
- * Delay before the next network is prepared, in milliseconds. The delay restarts with each change of a
- * container's network.
+ * Delay before the next spare container network is created in advance, in milliseconds. The delay restarts
+ * with each change of a container's network.
  */
 const IDLE_MS = 100;
 
-/** Prefix of the ids of prepared networks. No container id has two hyphens in a row. */
+/**
+ * Prefix of the ids of spare networks that are created in advance for future containers. It cannot collide
+ * with a container id, which never has two hyphens in a row.
+ */
 const PREFIX = "ready--";
 
 export interface PreparedNetworksOptions {
@@ -24,14 +30,17 @@ export interface PreparedNetworksOptions {
   log: Log;
 }
 
-/** Reports whether an id belongs to a prepared network instead of a container. */
+/**
+ * Reports whether an id belongs to a spare network that was created in advance, instead of to a container.
+ */
 export function isPreparedId(id: string): boolean {
   return id.startsWith(PREFIX);
 }
 
 /**
- * Pool of prepared networks for future containers. Without it, a third of the time to create a container is spent on its network.
- * The pool is filled while the node is idle, but only after the first {@linkcode PreparedNetworks.pause} has ended.
+ * Pool of networks that are created in advance for future containers. Without it, a third of the time to
+ * create a container is spent on its network. The pool is filled while the node is idle. Filling starts only
+ * after the first container operation, that is, once the first {@linkcode PreparedNetworks.pause} has ended.
  *
  * Disposal removes the networks in the pool. If the agent is killed, garbage collection removes them later.
  */

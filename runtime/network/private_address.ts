@@ -21,8 +21,9 @@ const isPrivateIpv6 = matcher("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe
 
 /**
  * The SNAT address: the source address that a workload sees for a public client whose own address cannot be
- * preserved. It is in the former anycast prefix of 6to4 (RFC 7526), so no client has it, and yet allowlists
- * count it as public. See docs/explanations/network.md#the-clients-address.
+ * preserved. It is in the former anycast prefix of 6to4 (RFC 7526), so no real client has it. It still counts
+ * as a public address, so applications that trust private addresses do not trust these clients. See
+ * docs/explanations/network.md#the-clients-address.
  */
 export const SNAT_ADDRESS = "192.88.99.104";
 

@@ -29,18 +29,24 @@ import { PROXY_USER } from "../lib/processes.ts";
 
 const TIMEOUT_MS = 30_000;
 /**
- * MAC address of both ends of the loop, the veth pair for published ports. With the same address, the ends
- * need no ARP.
+ * MAC address of both ends of the veth pair through which the first packet of each connection to a published
+ * port is detoured. With the same address, the ends need no ARP.
  */
 const LOOP_MAC = "02:68:63:70:00:00";
 /**
- * IP address of the loop's exit. The exit needs one, because reverse path filtering drops everything on an
- * interface without an address.
+ * IP address of the receiving end of the veth pair through which packets to published ports are detoured.
+ * That end needs an address, because reverse path filtering drops everything on an interface without one.
  */
 const LOOP_ADDRESS = "127.104.99.1";
-/** Next hop of packets that enter the loop: the dummy address of RFC 7600. */
+/**
+ * Next hop for the packets to published ports that are detoured through a veth pair. It is the dummy address
+ * of RFC 7600.
+ */
 const LOOP_HOP = "192.0.0.8";
-/** Next hop of IPv6 packets that enter the loop: an address in the discard prefix of RFC 6666. */
+/**
+ * Next hop for the IPv6 packets to published ports that are detoured through a veth pair. It is an address in
+ * the discard prefix of RFC 6666.
+ */
 const LOOP_HOP_IPV6 = "100::6863";
 /** Largest packet size that passes every tunnel, in bytes. */
 const MIN_MTU = 576;
@@ -67,15 +73,15 @@ interface ContainerPorts {
 export interface ForwardedPort extends ContainerPorts {
   hostPort: number;
   /**
-   * The node's addresses on which the ports are forwarded: at least one, or absent for all addresses.
-   * Loopback addresses are never forwarded.
+   * The node's addresses on which the ports are forwarded. The list is never empty. If it is absent, the
+   * ports are forwarded on all addresses. Loopback addresses are never forwarded.
    */
   hosts?: readonly string[];
   /** Host ports within the range that are left to other programs. */
   except: readonly number[];
   /**
-   * IPv4 addresses of the target containers on any node, which are used round-robin. If there are none,
-   * connections reach the node's own socket.
+   * IPv4 addresses of the target containers on any node, which are used round-robin. If the list is empty,
+   * connections are not forwarded, and reach the proxy's socket on this node.
    */
   targets: readonly string[];
 }
@@ -86,8 +92,8 @@ export interface ForwardedPort extends ContainerPorts {
  */
 export interface Ipv6Port extends ForwardedPort {
   /**
-   * Whether the node has no relay socket on this port. In that case, all targets are used, even if they are
-   * not known to listen on IPv6.
+   * Whether the proxy has no socket on this port with which it could relay IPv6 clients to IPv4. In that
+   * case, connections are forwarded to all targets, even if these are not known to listen on IPv6.
    */
   hasNoRelay?: boolean;
 }
@@ -98,7 +104,7 @@ export interface PortRules {
   forwardedIpv6?: readonly Ipv6Port[];
   /** Ports of this node's containers to which other nodes may forward. */
   exposed: readonly (ContainerPorts & { address: string })[];
-  /** Subnets of the nodes that may forward to the `exposed` ports, as IPv4 CIDRs; none if absent. */
+  /** Subnets of the nodes that may forward to the `exposed` ports, as IPv4 CIDRs. If absent, no node may. */
   nodeSubnets?: readonly string[];
   waits?: readonly Wait[];
 }
@@ -107,7 +113,10 @@ interface PortForwardingOptions {
   subnet: Subnet;
   table: Table;
   gates: Pick<SleepGates, "setWaits">;
-  /** An nft table of the family `netdev`. */
+  /**
+   * The nft table, of the family `netdev`, whose rules let large UDP datagrams be fragmented for the tunnel
+   * between nodes.
+   */
   fragmenting: Pick<ManagedTable, "set" | "restore">;
   /** Returns the name of the host's end of each container's link, by the container's address. */
   interfaces: () => ReadonlyMap<string, string>;
@@ -122,16 +131,20 @@ interface PortForwardingOptions {
  * Forwards published ports with DNAT (docs/explanations/network.md).
  *
  * Host firewalls filter in the hook `input`, which forwarded packets do not pass. So the first packet of an
- * outside client is not translated at once. If it reaches the end of that hook, it is sent through "the
- * loop", a veth pair, and translated when it arrives again.
+ * outside client is not translated at once, but passes `input` first. If it is accepted there, it is sent
+ * through a veth pair (called "the loop"), and translated when it arrives again at the other end.
  *
- * Connections on loopback are left to the proxy. DNAT for them would need `route_localnet` on the host's end
- * of every link, which would leave only a firewall rule between containers and the host's loopback services.
+ * Connections to loopback addresses are not forwarded; the proxy relays them. DNAT for them would need
+ * `route_localnet` on the host's end of every container's veth pair. Then only a firewall rule would keep
+ * containers from the host's loopback services.
  */
 export class PortForwarding {
   readonly #lock = new Mutex();
   #rules?: PortRules;
-  /** Interface index of the loop's entry; absent unless the loop is known to be ready. */
+  /**
+   * Interface index of the sending end of the veth pair through which packets to published ports are
+   * detoured. Absent unless that pair is known to be ready.
+   */
   #loopIndex?: number;
   /** The UDP port rules, as JSON, for which stale conntrack entries were last removed, by IP version. */
   readonly #flushed: { 4?: string; 6?: string } = {};
@@ -166,15 +179,16 @@ export class PortForwarding {
    * nothing until a server is due for a check. Throws `failed`.
    */
   async followListeners(): Promise<void> {
-    // Check without the lock, because each container costs a process, and a failover must not wait for
-    // hundreds of them.
+    // Check which containers listen on IPv6 without holding the lock of the port rules. The check can start a
+    // process per container, and a failover that needs the lock must not wait for hundreds of them.
     if (!await this.#listeners.check(performance.now())) return;
     await this.#lock.runExclusive(() => this.#writeIpv6(this.#rules!));
   }
 
   /**
-   * Returns the ports whose IPv6 clients go through the proxy's relay although a target is on this node,
-   * because no target is known to listen on IPv6.
+   * Returns the published ports whose IPv6 clients are relayed by the proxy instead of being forwarded by the
+   * kernel, although a target container is on this node. This happens if no target is known to listen on
+   * IPv6.
    */
   ipv4OnlyPorts(): Ipv6Port[] {
     return (this.#rules?.forwardedIpv6 ?? []).filter((port) =>
@@ -184,7 +198,8 @@ export class PortForwarding {
   }
 
   /**
-   * Restores the veth loop for published ports if another program has removed or changed it. Throws `failed`.
+   * Restores the veth pair through which the first packets to published ports are detoured, if another
+   * program has removed or changed it. Throws `failed`.
    */
   restore(): Promise<void> {
     return this.#lock.runExclusive(async () => {
@@ -244,7 +259,8 @@ export class PortForwarding {
     const loopIndex = ports.length === 0 ? undefined : this.#loopIndex ??= await this.#ensureLoop();
     await ipv6.table.set(loopIndex === undefined ? [] : ipv6Chains(ports, { subnet, loopIndex })).catch(
       async (error) => {
-        // Only warn. Some kernels lack `dup` for IPv6, and the proxy's sockets can serve the clients instead.
+        // If the IPv6 forwarding rules cannot be installed, clear them and only warn. Some kernels lack nft's
+        // `dup` for IPv6, and the proxy's sockets can serve the clients instead.
         await ipv6.table.set([]);
         this.options.log.warn(
           "cannot forward IPv6 in the kernel, so the proxy relays IPv6 connections to published ports",
@@ -256,8 +272,9 @@ export class PortForwarding {
   }
 
   async #restoreFragmenting(): Promise<boolean> {
-    // Rewrite the chains before restoring. A netdev chain disappears with its interface, and cannot be
-    // restored for a container that is gone.
+    // Regenerate the chains for the current containers before restoring the table. A netdev chain disappears
+    // with its interface, so the old content may have chains that cannot be restored because their container
+    // is gone.
     if (this.#rules === undefined || !await this.#writeFragmenting(this.#rules)) return false;
     return await this.options.fragmenting.restore().catch((error) => this.#warnOfFragmenting(error));
   }
@@ -270,8 +287,9 @@ export class PortForwarding {
   }
 
   /**
-   * Logs a failure to write the fragmenting table. This is only a warning, because the ports work without
-   * that table, and some kernels lack the family `netdev`.
+   * Logs a failure to write the nft table that lets large UDP datagrams be fragmented. This is only a
+   * warning, because published ports otherwise work without that table, and some kernels lack the family
+   * `netdev`.
    */
   #warnOfFragmenting(error: unknown): false {
     this.options.log.warn("published ports may lose large datagrams", { error: reasonOf(error) });
@@ -279,8 +297,8 @@ export class PortForwarding {
   }
 
   /**
-   * Creates the veth loop unless it exists, and configures it. Returns the interface index of the loop's
-   * entry.
+   * Creates the veth pair through which the first packets to published ports are detoured, unless it exists,
+   * and configures it. Returns the interface index of its sending end.
    */
   async #ensureLoop(): Promise<number> {
     const { subnet, run, writeSysctl } = this.options;
@@ -295,17 +313,19 @@ export class PortForwarding {
       );
     }
     for (const [name, value] of [entry, exit].flatMap((name) => vethSettings(name, { hasIpv6 }))) {
-      // Use loose reverse path filtering, because the packets in the loop come from all networks.
+      // Use loose reverse path filtering on this veth pair, because the packets that are detoured through it
+      // have source addresses from all networks.
       await writeSysctl(name, name.endsWith("rp_filter") ? "2" : value);
     }
-    // Let reverse path filtering see the mark, because the route back to a client may exist only in the
-    // routing table of an uplink (policy/rules.ts).
+    // Let reverse path filtering see the packet mark. On a machine with several uplinks, the route back to a
+    // client may exist only in the routing table that the mark selects (policy/rules.ts).
     await writeSysctl(`ipv4/conf/${exit}/src_valid_mark`, "1");
     const commands = [
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
-      // This route lets the proxy send from the SNAT address, without the address being listed as one of the
-      // machine's. Each agent uses its own metric.
+      // This route lets the proxy send packets from `SNAT_ADDRESS`, the source address for relayed public
+      // clients, without that address being listed as one of the machine's. Each agent on the machine uses
+      // its own metric.
       `route replace local ${SNAT_ADDRESS} dev ${exit} metric ${ipv4Number(subnet.gateway)}`,
       ...hasIpv6
         ? [
@@ -325,7 +345,8 @@ export class PortForwarding {
    */
   async #forgetAttempts(former: ReadonlySet<string>): Promise<void> {
     const { run, interfaces } = this.options;
-    // Only remote targets matter. A container on this node responds for as long as it has conntrack entries.
+    // Only former targets on other nodes matter. The conntrack entries of a container on this node are
+    // deleted when it is removed, so no connection attempt can get stuck on it.
     const remote = former.difference(interfaces());
     if (remote.size === 0) return;
     const attempts = `-p tcp --state SYN_SENT --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}`.split(" ");
@@ -374,15 +395,19 @@ function needsLoop({ forwarded, forwardedIpv6 = [] }: PortRules): boolean {
   return forwarded.length + forwardedIpv6.length > 0;
 }
 
-/** Removes a subnet's veth loop for published ports, if it exists. */
+/**
+ * Removes the veth pair through which a subnet's node detours the first packets to published ports, if it
+ * exists.
+ */
 async function removePortLoop(subnet: Subnet, run: RunCommand): Promise<void> {
   await run({ program: "ip", args: ["link", "delete", portLoopNames(subnet).entry], timeoutMs: TIMEOUT_MS });
 }
 
 /**
- * Returns the chains that clear the flag "don't fragment" on datagrams that may not fit into the tunnel.
- * `dup` sets that flag on a client's first datagram, and Linux sets it on replies that fit the container's
- * route. Recent kernels let only the family `netdev` change the flag.
+ * Returns the nft chains that clear the flag "don't fragment" on UDP datagrams of published ports that may
+ * not fit into the tunnel between nodes. The flag gets set in two ways: by nft's `dup` on a client's first
+ * datagram, and by Linux on replies that fit the container's route. Recent kernels let only the family
+ * `netdev` change the flag.
  */
 function fragmentingChains(
   { forwarded, exposed }: PortRules,
@@ -408,18 +433,22 @@ function fragmentingChains(
 }
 
 /**
- * Returns the source address with which the node that has the subnet `cidr` forwards public clients through
- * the tunnel. This is the subnet's network address, which is routed back to that node and belongs to no
- * container. Private clients get the next address, the gateway's.
+ * Returns the source address that the node with the subnet `cidr` uses when it forwards a client with a
+ * public address to another node, through the tunnel. This is the subnet's network address, which is routed
+ * back to that node and belongs to no container. For clients with a private address, the node uses the next
+ * address, which is the gateway's.
  */
 function transitAddress(cidr: string): string {
   return cidr.split("/")[0];
 }
 
 /**
- * Returns the chains for clients that other nodes forward to this node. The same nft set admits a node and
- * gives its public clients the SNAT address. So the public clients of a node that is not known yet cannot
- * arrive with a private source address.
+ * Returns the nft chains that accept the clients of published ports whom other nodes forward to containers on
+ * this node.
+ *
+ * Public clients must not appear to a container with a private source address, so their source is rewritten
+ * to `SNAT_ADDRESS`. A single nft set of known nodes controls both accepting and rewriting. A node that is
+ * not known yet therefore cannot get its clients accepted without the rewrite.
  */
 function exposingChains({ exposed, nodeSubnets = [] }: PortRules): Chain[] {
   return [{
@@ -515,7 +544,9 @@ function forwardingChains(
       `${IS_PUBLISHED} ip saddr ${nftNetworks(subnet)} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} oifname ${tunnel} ip saddr ${setOf(PRIVATE_IPV4_NETWORKS)} snat to ${subnet.gateway}`,
       `${IS_PUBLISHED} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
-      // Packets from the SNAT address belong to public clients that the proxy relays.
+      // The proxy sends from `SNAT_ADDRESS` when it relays a public client. If such a packet goes through the
+      // tunnel to another node, give it this node's transit address as its source, so that replies are routed
+      // back here.
       `ip saddr ${SNAT_ADDRESS} oifname ${tunnel} snat to ${transitAddress(subnet.cidr)}`,
       `ip saddr ${SNAT_ADDRESS} oifname != ${ours} drop`,
       `ip saddr != ${nftNetworks(subnet)} return`,
@@ -527,8 +558,9 @@ function forwardingChains(
 }
 
 /**
- * Like {@linkcode forwardingChains}, but for IPv6 `hosts` and `targets`. Two kinds of clients reach the
- * node's own socket instead: containers, and clients with a link-local address, which cannot be routed.
+ * Like {@linkcode forwardingChains}, returns the nft chains that forward published ports, but for IPv6
+ * `hosts` and `targets`. Two kinds of clients are not forwarded, and reach the proxy's socket on this node
+ * instead: containers, and clients with a link-local address, which cannot be routed.
  */
 function ipv6Chains(
   ports: readonly Ipv6Port[],
@@ -593,13 +625,16 @@ function ipv6Chains(
 /** The parts of the nft chains that depend on the published ports. */
 interface PortMatches {
   sets: NamedSet[];
-  /** nft conditions that match the ports on which the node has a socket. */
+  /** nft conditions that match the published ports on which this node's proxy has a listening socket. */
   admitted: string[];
-  /** nft conditions that match the ports that have targets. */
+  /** nft conditions that match the published ports that have containers to forward to. */
   served: string[];
-  /** DNAT rules for the ports that have targets. */
+  /** DNAT rules for the published ports that have containers to forward to. */
   translations: string[];
-  /** Rules of {@linkcode reserveSourcePorts}. */
+  /**
+   * nft rules that keep other containers from using the published ports as source ports; see {@linkcode
+   * reserveSourcePorts}.
+   */
   reservations: string[];
 }
 
@@ -652,8 +687,9 @@ function portMatches(ports: readonly Ipv6Port[], ip: "ip" | "ip6"): PortMatches 
 }
 
 /**
- * Returns the rule that keeps other containers from using a published port of the node as their source port.
- * Otherwise, packets from that port's clients would count as replies to such a container.
+ * Returns the nft rule that keeps other containers from using a published port of the node as the source port
+ * of their masqueraded connections. Otherwise, conntrack could mistake packets from that port's clients for
+ * replies to such a container, and deliver them there.
  */
 function reserveSourcePorts({ protocol, hostPort, count, targets }: ForwardedPort, ip: "ip" | "ip6"): string {
   const others = targets.length === 0 ? "" : `${ip} saddr != ${setOf(targets)} `;

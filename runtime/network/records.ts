@@ -11,8 +11,8 @@ import type { IsolatedContainer } from "./ruleset.ts";
 export interface NetworkRecord {
   id: string;
   /**
-   * Container id that was passed to the CNI plugins; `id` by default. It differs from `id` if the container uses a prepared
-   * network.
+   * Container id that was passed to the CNI plugins; `id` by default. It differs from `id` if the network was
+   * created in advance, under a placeholder id.
    */
   cniId?: string;
   tap: boolean;
@@ -24,11 +24,11 @@ export interface NetworkRecord {
   rules?: NetworkRules;
   /** Whether the namespace has only its loopback interface. */
   isLoopbackOnly?: boolean;
-  /** Maximum number of open connections; absent for no limit. */
+  /** Maximum number of open connections. If absent, there is no limit. */
   connectionsLimit?: number;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;
-  /** Name of the group of containers that share this range of host ids. */
+  /** Name of the group of containers whose user namespaces share this range of host user ids. */
   idGroup?: string;
 }
 
@@ -92,8 +92,8 @@ export class NetworkRecords {
   }
 
   /**
-   * Returns the current container id of each network, keyed by the container id that was passed to the CNI plugins. The ids differ
-   * if the container uses a prepared network.
+   * Returns the current container id of each network, keyed by the container id that was passed to the CNI
+   * plugins. The two ids differ if the network was created in advance, under a placeholder id.
    */
   async owners(): Promise<Map<string, string>> {
     return new Map((await this.#all()).map(({ id, cniId }) => [cniId ?? id, id]));

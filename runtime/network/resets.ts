@@ -35,14 +35,14 @@ interface Tuple {
 }
 
 /**
- * Resets the connections with addresses in `cidr`, whose machine is gone, at their remaining ends:
- * containers, virtual machines and clients of published ports. Calls with the same `table` must not overlap.
- * Throws `failed`.
+ * Resets the TCP connections with addresses in `cidr`, the subnet of a machine that is gone. The resets go to
+ * the surviving ends: containers, virtual machines and clients of published ports. Calls with the same
+ * `table` must not overlap. Throws `failed`.
  *
- * A reset is accepted only with the right sequence number, which an end that is waiting for a response does
- * not reveal. So each end is sent an out-of-window acknowledgment with its peer's address, which it must
- * answer (RFC 9293 §3.10.7.4). By then the connection is no longer tracked, and the firewall rejects that
- * answer with a reset.
+ * A reset is accepted only with the right sequence number, and an end that is waiting for a response sends
+ * nothing that would reveal it. So each end is sent an out-of-window acknowledgment in the name of its peer,
+ * which it must answer (RFC 9293 §3.10.7.4). By then the conntrack entry is deleted, so our firewall rejects
+ * that answer with a reset that has the right number.
  */
 export async function resetConnections(
   cidr: string,
@@ -61,13 +61,16 @@ export async function resetConnections(
 }
 
 /**
- * Resets the connections that this machine has forwarded from clients of the IPv4 `address`, which has moved
- * to another machine. Otherwise, a database would keep the locks of an idle client. Does nothing for IPv6.
- * Calls with the same `table` must not overlap. Throws `failed`.
+ * Resets the TCP connections that clients opened to the IPv4 `address` and that this machine forwarded to
+ * workloads. Call it after the address has moved to another machine. Without a reset, a database would keep
+ * the locks of an idle client. Does nothing for IPv6. Calls with the same `table` must not overlap. Throws
+ * `failed`.
  *
- * Each client is sent a probe segment, and answers it to the new machine, which resets the connection. Each
- * server is sent a SYN, because the firewall of the server's node would drop an out-of-window segment. The
- * server answers with an acknowledgment (RFC 5961 §4.2), which this machine rejects with a reset.
+ * Each client is sent a probe segment. Its answer goes to the machine that now has the address, which resets
+ * the connection.
+ *
+ * Each server is sent a SYN, because the firewall of the server's node would drop an out-of-window segment.
+ * The server answers with an acknowledgment (RFC 5961 §4.2), which this machine rejects with a reset.
  */
 export async function resetClients(
   address: string,
@@ -93,8 +96,8 @@ export async function resetClients(
 }
 
 /**
- * Returns the addresses in `cidr` that are the server of a tracked connection. The whole table is listed,
- * because conntrack cannot filter reply sources by prefix.
+ * Returns the addresses in `cidr` that are the server of a tracked connection. The whole conntrack table is
+ * listed, because conntrack cannot filter by the network of the replying address.
  */
 async function serversIn(run: RunCommand, cidr: string): Promise<string[]> {
   const [base, prefix] = cidr.split("/");

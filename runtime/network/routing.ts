@@ -60,8 +60,9 @@ export class Routing {
   }
 
   /**
-   * Enables forwarding on all interfaces where it is off. First calls `guard`, which must install {@linkcode
-   * routingChain}, and returns the result of `guard`.
+   * Enables IP forwarding on all interfaces where it is off. First calls `guard`, which must install the nft
+   * chain that keeps the machine from routing for others ({@linkcode routingChain}). Returns the result of
+   * `guard`.
    */
   async enable<T>(guard: (routed: Routed) => Promise<T>): Promise<T> {
     const { on, off } = await this.#list();
@@ -72,8 +73,9 @@ export class Routing {
       else if (existsSync(this.#file)) await Deno.remove(this.#file);
     }
     const result = await guard(isRouter ? "all" : await this.#routed());
-    // Set the default first. If the agent is interrupted, the next agent then does not assume that the
-    // machine's owner enabled the other interfaces.
+    // Enable the default for new interfaces first. An agent that finds this default off assumes that the
+    // machine's owner enabled all forwarding interfaces, which would be wrong if this agent were interrupted
+    // halfway.
     const missing = isRouter
       ? []
       : off.filter((name) => name !== ALL).sort((a, b) => +(b === DEFAULT) - +(a === DEFAULT));

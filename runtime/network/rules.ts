@@ -13,17 +13,26 @@ export interface EgressRule {
   /** IPv4 or IPv6 network in canonical form. */
   cidr: string;
   protocol: "tcp" | "udp" | "icmp" | "any";
-  /** Permitted ports for tcp and udp; absent means all. */
+  /** Permitted TCP and UDP ports. If absent, all ports are permitted. */
   ports?: readonly PortRange[];
 }
 
 /** Restrictions of a container's connections, in addition to the isolation that applies to all containers. */
 export interface NetworkRules {
-  /** IPv4 connections that the container may open; empty means none. If absent, it may open all, also over IPv6. */
+  /**
+   * IPv4 destinations to which the container may connect. If the list is empty, it may connect to none. If
+   * the field is absent, it may connect to all destinations, also over IPv6.
+   */
   egress?: readonly EgressRule[];
-  /** IPv6 connections that the container may open if `egress` is set; absent means none. */
+  /**
+   * IPv6 destinations to which the container may connect. Applies only if `egress` is set. If absent in that
+   * case, the container may connect to no IPv6 destination.
+   */
   egressIpv6?: readonly EgressRule[];
-  /** Ports at which the container can be reached; absent means all, empty none. */
+  /**
+   * Ports at which the container can be reached. If absent, all ports are reachable. If the list is empty,
+   * none is.
+   */
   ingressPorts?: readonly PortRange[];
   /** Whether the container may connect only to the members of its private networks, and to the node's name server. */
   isInternal?: boolean;
@@ -34,7 +43,10 @@ export interface NetworkRules {
   isInternetOnly?: boolean;
 }
 
-/** Maximum number of egress rules per container, and of ingress port ranges. Beyond the limit, a spawn is refused. */
+/**
+ * Maximum number of egress rules per container, and of ingress port ranges. A request to start a workload
+ * with more is refused.
+ */
 export const MAX_NETWORK_RULES = 256;
 
 /** An IPv4 network in numeric form. */

@@ -71,11 +71,14 @@ export function tableName(subnet: Subnet): string {
 
 export interface RulesetOptions {
   subnet: Subnet;
-  /** Network of the virtual addresses, IPv4 CIDR. */
+  /** Network of the virtual addresses at which workloads reach services, as an IPv4 CIDR. */
   virtualNetwork?: string;
   containers: readonly IsolatedContainer[];
   access?: HostAccess;
-  /** Interfaces for which the machine is a router; none by default. */
+  /**
+   * Interfaces whose packets the machine's owner lets it route for other machines. By default, there are
+   * none.
+   */
   routed?: Routed;
   /**
    * Host addresses at which containers can reach the proxy. If absent, or if one is `::` or `0.0.0.0`, they can reach it at all
@@ -347,7 +350,8 @@ function sourceElement({ hostInterface, address }: VethLink, { addressOf }: Fami
 function hostCondition(hosts: readonly string[] = ["::"]): string {
   if (hosts.some((host) => host === "::" || host === "0.0.0.0")) return "";
   const addresses = hosts.filter((host) => /^\d+\.\d+\.\d+\.\d+$/.test(host));
-  // 127.0.0.1 keeps the set from being empty; containers' packets never have this destination.
+  // Add 127.0.0.1 so that the nft set is never empty, which nft would reject. It matches nothing, because
+  // containers' packets never have this destination.
   return `ip daddr { ${[...new Set(["127.0.0.1", ...addresses])].join(", ")} } `;
 }
 

@@ -19,7 +19,7 @@ import { Ipv6Routing, ipv6RoutingChains } from "./routing.ts";
 export interface HostIpv6Options {
   dataDir: string;
   subnet: Subnet;
-  /** The manager of the containers' links. Its flag `hasIpv6` is set once IPv6 is available. */
+  /** The object that manages the containers' veth pairs. Its flag `hasIpv6` is set once IPv6 is available. */
   links: { hasIpv6: boolean };
   /** Adds IPv6 to the existing links and published ports. */
   onEnabled: () => Promise<unknown>;
@@ -52,8 +52,10 @@ export class HostIpv6 {
 
   /**
    * Enables IPv6 for all containers if the machine has it, and restores missing rules. Returns whether
-   * firewall rules were missing. Throws `failed`, but only after containers have had IPv6, so that a machine
-   * that cannot provide IPv6 still runs containers.
+   * firewall rules were missing.
+   *
+   * A failure is thrown as `failed` only if containers have had IPv6 before. Otherwise it is ignored, so that
+   * a machine that cannot provide IPv6 still runs containers.
    */
   ensure(signal?: AbortSignal): Promise<boolean> {
     const { links, onEnabled, log } = this.options;

@@ -59,8 +59,10 @@ export class Ipv6Routing {
 
   /**
    * Returns whether containers can have IPv6. Once true, that stays so until the next boot, even if the
-   * machine loses its route. If true, first calls `guard`, which must install {@linkcode ipv6RoutingChains},
-   * and then enables forwarding.
+   * machine loses its route.
+   *
+   * If they can, this also enables IPv6 forwarding. Before that, it calls `guard`, which must install the nft
+   * chains that keep the machine from routing for others ({@linkcode ipv6RoutingChains}).
    */
   async enable(guard: (routed: Routed) => Promise<void>): Promise<boolean> {
     const lines = await this.#shell(READ);
@@ -68,15 +70,17 @@ export class Ipv6Routing {
     const isAllowed = lines.includes("default/disable_ipv6:0");
     if (before === undefined && !(isAllowed && lines.includes("route"))) return false;
     const isOff = lines.includes("all/forwarding:0");
-    // Forwarding is ours if the default for new interfaces is still off. Any other program that turns
-    // forwarding on also changes that default.
+    // Decide whether the agent is the only reason for IPv6 forwarding on this machine. That is so if
+    // forwarding is off now, or if an agent has turned it on and the default for new interfaces is still off.
+    // The agent leaves that default off, whereas any other program that enables forwarding turns it on.
     const isOwn = isOff ||
       lines.includes("default/forwarding:0") && (before?.isOwn ?? await this.#isGuarded());
     if (isOwn !== before?.isOwn) {
       await writeAtomically(this.#file, JSON.stringify({ bootId: bootId(), isOwn }), { isVolatile: true });
     }
-    // Keep routing for interfaces with `force_forwarding`, with which Linux 6.17 and later forward for
-    // individual interfaces.
+    // Find the interfaces for which the machine's owner has set `force_forwarding`, with which Linux 6.17 and
+    // later forward for individual interfaces. Our firewall rules must keep allowing their packets to be
+    // routed.
     const forced = lines.flatMap((line) => /^(.+)\/force_forwarding:1$/.exec(line)?.[1] ?? []);
     await guard(isOwn ? forced : "all");
     if (isOff) await this.#shell(`echo 0 >${SETTINGS}/default/forwarding\n${WRITE}`, "1");

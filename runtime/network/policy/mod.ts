@@ -76,8 +76,8 @@ export class PolicyRouting {
   }
 
   /**
-   * Makes reverse path filtering consider packet marks on the uplinks' interfaces. Setting this for all
-   * interfaces would break transparent proxies.
+   * Makes reverse path filtering consider packet marks, on the interfaces that have their own source-based
+   * routing rules (the uplinks). Setting this for all interfaces would break transparent proxies.
    */
   async #filterByMark(uplinks: readonly Uplink[]): Promise<void> {
     const { subnet, writeSysctl } = this.options;

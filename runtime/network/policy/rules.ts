@@ -15,13 +15,13 @@ import { type Chain, PUBLISHED_BIT } from "../tables.ts";
 import { ROUTE_PROTOCOL } from "../tunnel/routes.ts";
 
 /**
- * Default priority of our routing rules for subnets. If another program's rule has this or a lower number,
- * our rules go before it.
+ * Default priority number of our policy routing rules for the workloads' subnets. If another program's rule
+ * has this or a lower number, and would thus be tried first, our rules get a number below that rule's.
  */
 const USUAL_PRIORITY = 900;
 /**
- * Lowest priority number that our rules use. wg-quick adds two rules without a priority, which need the two
- * numbers below the first existing rule.
+ * Lowest priority number that our policy routing rules use. The numbers 0 and 1 are left for wg-quick: it
+ * adds two rules without a priority, and the kernel gives them the two numbers below the first existing rule.
  */
 const LOWEST_PRIORITY = 2;
 /**
@@ -30,8 +30,9 @@ const LOWEST_PRIORITY = 2;
  */
 export const MAX_PEER_RULES = 8;
 /**
- * Bits of the packet mark that hold the number of the uplink. Conntrack marks must not use these bits,
- * because wg-quick copies conntrack marks to the packets.
+ * Bits of the packet mark that say which of the machine's uplinks a connection arrived on, so that replies
+ * are routed the same way. Conntrack marks must not use these bits, because wg-quick copies conntrack marks
+ * to the packets.
  */
 const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
 /**
@@ -40,9 +41,9 @@ const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
  */
 export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
 /**
- * Packet mark of the IPv6 packets in the loop of published ports, and the routing table whose only route
- * leads to that loop. Without these, firewalld would drop the packets, because the route back to their source
- * uses another interface.
+ * Packet mark and routing table for IPv6 packets to published ports while they are detoured through the
+ * agent's veth pair. The table's only route leads to that pair. Without it, firewalld's reverse path filter
+ * would drop the packets, because the route back to their source uses another interface.
  */
 export const LOOP_MARK = 0x0400_0000, LOOP_TABLE = "26723";
 const MAIN_TABLE = "254", MAIN_PRIORITY = 32_766;
@@ -85,8 +86,9 @@ export interface RoutedSubnets {
 }
 
 /**
- * Returns the `ip` commands that bring the agent's routing rules up to date. Also returns the uplinks, with
- * the most specific source first.
+ * Returns the `ip` commands that bring the agent's policy routing rules up to date. Also returns the uplinks,
+ * which are the source address ranges for which the machine has separate routing rules, with the most
+ * specific range first.
  */
 export function planRules(
   listed: readonly ListedRule[],
@@ -113,8 +115,8 @@ export function planRules(
         table: LOOP_TABLE,
       }]
       : [],
-    // The rules for marks must come after the rules for subnets, because packets to a container also carry
-    // the mark, for reverse path filtering.
+    // The rules that route by packet mark must come after the rules for the workloads' subnets. Packets to a
+    // container carry the mark too, for reverse path filtering, and must not be routed to the uplink.
     ...copies.map((rule) => ({ ...rule, priority: Math.max(rule.priority, priority + 1) })),
   ].map(ruleText));
   const texts = present.map(ruleText);
@@ -160,7 +162,10 @@ export function ruleText(
   ].join(" ");
 }
 
-/** Returns the nft chains that mark the packets of published ports while they are routed; none without uplinks. */
+/**
+ * Returns the nft chains that mark the packets of published ports with their uplink while they are routed.
+ * Returns an empty list if the machine has no source-based routing rules.
+ */
 export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
   if (uplinks.length === 0) return [];
   const isPublished = `ct mark & ${PUBLISHED_BIT} != 0`;
@@ -195,8 +200,9 @@ export function contains(outer: string, inner: string): boolean {
 }
 
 /**
- * Returns routing rules for a few wider networks that together cover the subnets. The rules use only routes
- * that are at least as specific as a subnet.
+ * Returns policy routing rules for a few wider networks that together cover the other nodes' subnets. The
+ * rules ignore routes that are less specific than a subnet, so other addresses in these wider networks are
+ * routed as before.
  */
 function peerRules(subnets: readonly string[]): ListedRule[] {
   for (let prefix = 32;; prefix--) {

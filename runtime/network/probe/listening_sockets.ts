@@ -1,7 +1,7 @@
 /** A listening TCP socket or an unconnected UDP socket. */
 export interface ListeningSocket {
   protocol: "tcp" | "udp";
-  /** IP address; absent for all addresses. */
+  /** IP address to which the socket is bound. If absent, the socket is bound to all addresses. */
   address?: string;
   port: number;
   /** Name of the process; absent if unknown. */

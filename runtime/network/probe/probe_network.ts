@@ -5,9 +5,15 @@ import type { Subnet } from "../subnet.ts";
 import { ADMIT_PRIVATE, type Chain } from "../tables.ts";
 import { PrivateChains } from "../virtual_addresses.ts";
 
-/** The only TCP port at which probe networks of different nodes reach each other. */
+/**
+ * The only TCP port on which the nodes' temporary test networks can reach each other, when connectivity
+ * between nodes is probed.
+ */
 export const PROBE_PORT = 7;
-/** Prefix of the ids of probe networks. No container id has two hyphens in a row. */
+/**
+ * Prefix of the ids of the temporary networks from which connectivity probes are sent. It cannot collide with
+ * a container id, which never has two hyphens in a row.
+ */
 export const PROBE_ID_PREFIX = "probe--";
 
 /**
