@@ -71,7 +71,7 @@ export interface ClusterOptions {
    * Port on which the proxy accepts requests forwarded by other nodes; undefined if no port could be opened.
    */
   hopPort: number | undefined;
-  /** Id under which this node votes on the state of volumes. */
+  /** Id under which this node votes (as a Paxos acceptor) on changes to the volumes' registers. */
   voterId: string;
   members: Members;
   network: PeerNetwork;
@@ -81,7 +81,7 @@ export interface ClusterOptions {
   durable: DurableState;
   signer: StateSigner;
   verifier: StateVerifier;
-  /** Returns the latest proof of one of this node's workloads. */
+  /** Returns the latest proof (the signed report of resource use) of one of this node's workloads. */
   proofOf: (id: string) => WorkloadState["proof"];
   registry: Registry;
   log: Log;

@@ -97,8 +97,9 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     if (isMoved && life !== "live") {
       change.disappeared.push(view);
       const ids = [...view.state?.workloads.keys() ?? []];
-      // Persist that this node had these workloads. The local agent may restart before one of them is
-      // stopped, and would then not know about the unreachable instance.
+      // Persist that this failed node had these workloads, so that their tombstones are kept longer if they
+      // are stopped later. The local agent may restart before that, and would then not know about the
+      // instances on the failed node.
       if (ids.filter((id) => tombstones.expectReturn(id)).length > 0) {
         context.emit({ kind: "save-tombstones" });
       }

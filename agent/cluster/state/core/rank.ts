@@ -11,8 +11,9 @@ import { QUORUM_REGAINED_MS } from "./limits.ts";
 /** How often this node checks whether other nodes still have instances of its workloads, in milliseconds. */
 const SETTLE_RETRY_MS = 5_000;
 /**
- * After all agents have started at once, the maximum time that this node waits for missing members before it
- * resets its startup ranks, in milliseconds.
+ * Maximum time that this node waits for missing members after all agents have started at once, in
+ * milliseconds. Until then, its instances have a low priority in case a missing member runs duplicates of
+ * them.
  */
 const LATE_MEMBER_MS = 300_000;
 
@@ -50,10 +51,10 @@ interface Mark {
  * Determines the rank that this node publishes for itself and its instances. If a workload has several
  * instances, the instance with the highest rank survives.
  *
- * After losing the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a
- * majority for {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its workloads. If all
- * agents start at once, the node also waits for the members that nobody has heard from yet, because those
- * members may be running replacements of the local instances.
+ * After losing the majority, the node publishes the lower rank `MINORITY`. It publishes `MAJORITY` again once
+ * it has had a majority for {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its
+ * workloads. If all agents start at once, the node also waits for the members that nobody has heard from yet,
+ * because those members may be running replacements of the local instances.
  */
 export class OwnRank {
   readonly #startedMs: number;
@@ -63,7 +64,10 @@ export class OwnRank {
   /** Time until which this node, after startup, may wait for members that have not been heard from. */
   #lateUntilMs: number;
   readonly #instances: Pick<InstanceIndex, "other" | "live">;
-  /** Ranks of individual instances on this node, by workload id. They override the rank of the node. */
+  /**
+   * Ranks of individual instances on this node, by workload id. A rank decides which instance survives if a
+   * workload runs on several nodes. These override the rank of the node.
+   */
   readonly #marks = new Map<string, Mark>();
   /**
    * Time at which each workload of this node was rescheduled from a failed node, by workload id; undefined for workloads that were
@@ -71,7 +75,10 @@ export class OwnRank {
    */
   readonly #replacedMs = new Map<string, number | undefined>();
   readonly #stated = new WeakMap<WorkloadState, WorkloadState>();
-  /** Whether this node was started with `isJoining` and has not found another member yet. Until then, it has no majority. */
+  /**
+   * Whether this node belongs to a cluster (`isJoining`) but has not found another member since its start.
+   * Until it has, it has no majority.
+   */
   #isAlone: boolean;
   #isMinority: boolean;
   /**
@@ -107,7 +114,10 @@ export class OwnRank {
     this.#isAlone = this.#isMinority = options.isJoining;
   }
 
-  /** Rank of this node. */
+  /**
+   * This node's rank: `MAJORITY` or `MINORITY`. If a workload runs on several nodes, the instance on a node
+   * with the rank `MAJORITY` survives.
+   */
   get rank(): Rank {
     return this.#isMinority || this.#regainedMs !== undefined ? Rank.MINORITY : Rank.MAJORITY;
   }
@@ -133,8 +143,9 @@ export class OwnRank {
       this.#regainedMs = nowMs;
       return "regained";
     }
-    // The failures of a partition are detected one by one. Workloads that were rescheduled shortly before the majority was lost
-    // were therefore started without a majority as well.
+    // A partition is detected one node at a time, so this node may already have been in a minority while it
+    // still counted a majority. Treat the workloads that it rescheduled shortly before as started without a
+    // majority too.
     for (const [id, atMs] of this.#replacedMs) {
       if (atMs !== undefined && nowMs - atMs < QUORUM_REGAINED_MS) this.#mark(id, Rank.MINORITY, atMs);
     }
@@ -167,9 +178,9 @@ export class OwnRank {
   }
 
   /**
-   * Resets ranks that are no longer needed to choose between instances. An instance's rank is reset once no other live node has an
-   * instance of the workload. The node's own rank is reset once this applies to all its workloads. Reports whether the published
-   * state has changed.
+   * Resets the ranks that decide between duplicate instances, once they are no longer needed. An instance's
+   * rank is reset once no other live node has an instance of the workload. The node's own rank is reset once
+   * this applies to all its workloads. Returns whether the published state has changed.
    */
   settle(nowMs: number): boolean {
     if (nowMs < this.nextMs()) return false;
@@ -200,15 +211,19 @@ export class OwnRank {
     return Math.max(next, this.#retryMs);
   }
 
-  /** Returns the rank of an instance that an earlier run of the agent has started on this node. */
+  /**
+   * Returns the rank of an instance that an earlier run of the agent has started on this node. The rank
+   * decides which instance survives if the workload also runs elsewhere.
+   */
   #found(workload: WorkloadState): Rank {
     const ranOn = isRunning(workload) && Number(workload.startedAtMs) < this.#startedMs;
     return ranOn || this.rank === Rank.MAJORITY ? Rank.UNSPECIFIED : Rank.RESUMED;
   }
 
   /**
-   * Returns the rank of an instance that this run of the agent has started. If the workload was moved from a live node, the new instance
-   * counts as started with a majority, so that it does not rank below the old instance.
+   * Returns the rank (the priority among duplicates) of an instance that this run of the agent has started.
+   * If the workload was moved from a live node, the new instance counts as started with a majority, so that
+   * it does not rank below the old instance.
    */
   #placed(other: OtherInstance | undefined): Rank {
     if (other?.isLive === false && this.#isMinority) return Rank.MINORITY;

@@ -185,9 +185,9 @@ export class Reads {
       this.#listed(instance.nodeId, instance.state)
     );
     if (listed.length < 2) return listed;
-    // Detect instances left over from a failed move. The target node lists its instance as starting until it
-    // learns that the source node has restarted the workload. If the source was down, that leftover instance
-    // has the higher rank.
+    // Detect instances left over from a failed move, which must sort last. The move's target node lists its
+    // instance as starting until it learns that the source node has restarted the workload. If the source
+    // node was down, that leftover instance would otherwise outrank the real one.
     const isAbandoned = ({ workload: { status, generation } }: ListedInstance) =>
       status === "starting" &&
       listed.some(({ isLive, workload }) =>
@@ -241,8 +241,8 @@ export class Reads {
   }
 
   /**
-   * Returns whether the local copy of a node's state predates the node's last outage, or whether a bad link
-   * is blocking a newer state.
+   * Returns whether the local copy of a node's state predates the node's last outage, or whether a link that
+   * drops large packets is keeping a newer state from arriving.
    */
   #isOutdated({ id, kind, isCurrent, state, formerHash }: NodeView): boolean {
     if (kind !== "hypercore" || isCurrent) return false;

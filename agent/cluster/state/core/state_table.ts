@@ -51,17 +51,17 @@ export interface NodeView {
   life: Life;
   /**
    * Monotonic time of the last message from the node, in milliseconds. It can be long ago, unless the local
-   * node is one of the node's watchers.
+   * node is one of the few that receive the node's heartbeats.
    */
   heardMs: number;
   /**
-   * Time of the node's last message that arrived by gossip, which the node's watchers have therefore received
-   * too. Undefined if there was none.
+   * Time of the node's last message that arrived by gossip, in monotonic milliseconds. The nodes that monitor
+   * its heartbeats have then received that message too. Undefined if there was none.
    */
   gossipedMs: number | undefined;
   /**
-   * When a watcher last heard from the node, according to the latest report of missing heartbeats. Absent if
-   * there was no such report.
+   * When one of the nodes that monitor this node's heartbeats last heard from it, according to the latest
+   * report of missing heartbeats. Absent if there was no such report.
    */
   reportedMs?: number;
   /** For an unreachable node, the latest time at which it is known to have been reachable. */
@@ -78,8 +78,8 @@ export interface NodeView {
   /** Whether the node's latest heartbeat reported that its link passes only small packets. */
   hasBadLink?: boolean;
   /**
-   * For a node with a bad link, the time at which its link probe last passed. Later heartbeats do not prove
-   * that the node was able to serve.
+   * For a node whose link drops large packets, the time at which its test of that link last passed. Its later
+   * heartbeats are small enough to arrive, so they do not prove that the node was able to serve.
    */
   linkWorkedMs?: number;
   /**
@@ -252,8 +252,9 @@ export class StateTable {
       publicKey: state.header.publicKey,
     }) ?? "unsigned";
     if (typeof verdict === "object") return refuse(verdict.refused);
-    // Fetch a new incarnation from the node's own address instead of trusting gossip. The gossiped state may
-    // come from a clone, and would supersede everything that the real node announces later.
+    // If gossip announces a state from a new run of the node's agent (a new incarnation), fetch it from the
+    // node's own address instead. The gossiped state may come from a clone of the machine, and would
+    // supersede everything that the real node announces later.
     if (via === "event" && old !== undefined && old.incarnation !== given.incarnation) {
       return { kind: "missing", since: undefined };
     }

@@ -99,9 +99,10 @@ export const GOSSIP = {
 export const TRANSIENT_EVENTS = [GOSSIP.stateDelta, GOSSIP.heartbeat, GOSSIP.doubt];
 
 /**
- * Events that are sent directly to all members; see `SerfConfig.sentToAll`. These are the events that a
- * deploy causes, and digests reveal if one is lost. Doubts and heartbeats are not included, because they must
- * be relayed around a broken link immediately.
+ * Events that are sent directly to all members instead of being gossiped; see `SerfConfig.sentToAll`. A
+ * deploy causes these events, and if one is lost, the comparison of digests reveals that. Heartbeats and
+ * reports of missing heartbeats are still gossiped, because they must be relayed around a broken link
+ * immediately.
  */
 export const SENT_TO_ALL = [GOSSIP.stateDelta, GOSSIP.record];
 

@@ -7,8 +7,9 @@ import { Rendezvous } from "./rendezvous.ts";
 import type { Tombstones } from "./tombstones.ts";
 
 /**
- * Maximum rank of a node in the order in which nodes republish a tombstone. Each rank adds {@linkcode TOMBSTONE_CONFLICT_MS} to the
- * node's delay, so that usually only the first node republishes the tombstone.
+ * Nodes take turns to republish a tombstone that another node has missed: each waits {@linkcode
+ * TOMBSTONE_CONFLICT_MS} longer than the one before it, so that usually only the first does it. This is the
+ * maximum number of such waits.
  */
 const MAX_WAITS = 8;
 

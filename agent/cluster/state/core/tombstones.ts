@@ -100,9 +100,9 @@ export class Tombstones {
   }
 
   /**
-   * Keeps a workload's current or future tombstone longer, because a node with an instance was removed from
-   * the membership. Returns whether a tombstone exists. The local node stops publishing the tombstone, but
-   * republishes it with a new time if the instance reappears.
+   * Keeps a workload's current or future tombstone longer, because a node with an instance of it was removed
+   * from the membership and may come back. Returns whether a tombstone exists. The local node stops
+   * publishing the tombstone, but republishes it with a new time if the instance reappears.
    */
   miss(id: string): boolean {
     this.expectReturn(id);

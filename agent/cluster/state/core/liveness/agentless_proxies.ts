@@ -35,8 +35,8 @@ export class AgentlessProxies {
   /** The proxies of unreachable nodes, by node id. */
   readonly #proxies = new Map<string, AgentlessProxy>();
   /**
-   * Instances without volumes that are known only from relayed states (see {@linkcode learned}), by node id
-   * and then by workload id.
+   * Instances without volumes on nodes whose agent is down, known only from states that other peers have
+   * relayed (see {@linkcode learned}). By node id, and then by workload id.
    */
   readonly #relayed = new Map<string, Map<string, Instance>>();
 
@@ -54,7 +54,8 @@ export class AgentlessProxies {
     if (this.#relayed.has(view.id)) this.#touch(view.id);
     if (view.life === "live" || table.get(view.id) !== view) return void this.#proxies.delete(view.id);
     if (this.#proxies.has(view.id) || port === undefined || !view.state?.workloads.size) return;
-    // Do not probe a node with a bad link. The small probe would pass, but real requests would not.
+    // Do not probe the proxy of a node whose link drops large packets. The small probe would pass, but real
+    // requests would not.
     const isUseless = isSilent || view.hasBadLink;
     const start = isUseless ? { misses: PROXY_MISSES, dueMs: Infinity } : { misses: 0, dueMs: nowMs };
     const address = { host: view.member.address.host, port };

@@ -22,15 +22,17 @@ const ASK_LATE_MS = 100;
 /** How often to check whether the state request to an unresponsive node has failed, in milliseconds. */
 const POLL_MS = 1_000;
 /**
- * How long an agent may be silent before its watchers gossip a doubt about it even though its machine
- * responds, in milliseconds.
+ * How long an agent may be silent although its machine responds, before the nodes that monitor its heartbeats
+ * report that to all nodes by gossip, in milliseconds.
  */
 const DOUBT_AGENT_MS = (MISSED_HEARTBEATS - 1) * HEARTBEAT_MS;
 
 /**
  * Grace period after a mass failure. If `MANY_DEATHS` machines go silent within `AFTERMATH_MS` milliseconds,
- * all agents are busy with failovers. A silent agent on a responsive machine then gets `AFTERMATH_MS` from
- * the last of those failures before it is marked as stale, because failing it over would add to the load.
+ * all agents are busy with failovers, and may be late with their heartbeats.
+ *
+ * A silent agent whose machine still responds is then not marked as stale until `AFTERMATH_MS` after the last
+ * of those failures, because failing its workloads over would add to the load.
  */
 export const MANY_DEATHS = 3, AFTERMATH_MS = 45_000;
 
@@ -57,11 +59,12 @@ export interface FailureDetectorOptions {
 interface Watch {
   view: NodeView;
   /**
-   * `watcher`: the local node is one of the node's regular watchers, and gossips a doubt if heartbeats are
-   * missing. `once`: monitoring stops as soon as the node is heard from.
+   * Why the local node monitors this node. `watcher`: it is one of the few nodes that always do, and tells
+   * all nodes by gossip if heartbeats are missing. `once`: the node is only suspected, and monitoring stops
+   * as soon as it is heard from.
    */
   role: "watcher" | "once";
-  /** Start of the node's silence. */
+  /** Since when the monitored node has been silent, in monotonic milliseconds. */
   sinceMs: number;
   /** The next action if the node stays silent. `stepMs` is the time at which it is due. */
   step: "ask" | "probe" | "confirm";
@@ -73,23 +76,28 @@ interface Watch {
   /** Whether any node has reported the monitored node's missing heartbeats during the current silence. */
   isDoubted: boolean;
   /**
-   * Number of doubts that the local node has gossiped about the monitored node since that node's last direct
-   * message.
+   * Number of times that the local node has reported the monitored node's missing heartbeats by gossip, since
+   * that node's last direct message.
    */
   doubts: number;
 }
 
 /**
- * Detects stale nodes, which are members that have stopped sending heartbeats. Each node watches only its
- * predecessors on the ring. If a predecessor goes silent, the watcher gossips a doubt, and then every node
- * checks the silent node itself. A node is therefore never marked as stale on another node's word alone. See
+ * Detects stale nodes, which are members that have stopped sending heartbeats. The nodes form a ring, in
+ * which each one monitors only the few before it.
+ *
+ * If one of those goes silent, its watcher gossips a report (a doubt), and then every node checks the silent
+ * node itself. A node is therefore never marked as stale on another node's word alone. See
  * docs/explanations/failover.md.
  */
 export class FailureDetector {
   readonly #context: CoreContext;
   readonly #options: FailureDetectorOptions;
   readonly #watches = new Map<string, Watch>();
-  /** Stale nodes, each with the earliest time at which the local node may gossip another doubt about it. */
+  /**
+   * The nodes whose heartbeats have stopped, each with the earliest time at which the local node may report
+   * that by gossip again.
+   */
   readonly #stale = new Map<NodeView, number>();
   /** End times of the recent machine probes, used to limit how many run concurrently. */
   #probeEnds: number[] = [];
@@ -136,8 +144,8 @@ export class FailureDetector {
     view.heardMs = nowMs;
     if (channel === "gossip") view.gossipedMs = nowMs;
     if (channel === "direct") this.#doubtsLeft = Math.min(MAX_DOUBTS, this.#doubtsLeft + 1);
-    // Calls to a node with a bad link hang, so treat it as unreachable, unless the local node's link is bad
-    // too.
+    // Treat a node whose link drops large packets as unreachable, because calls to it hang. Do not do so if
+    // the local node's link has the same fault.
     const isUseless = view.hasBadLink && !this.#context.probes.failed.includes("network");
     if (isUseless && view.life === "stale") return;
     if (isUseless && isWatchable(view) && !this.#context.probes.inDoubt.includes("network")) {
@@ -152,8 +160,9 @@ export class FailureDetector {
     if (watch === undefined) return;
     if (watch.isDoubted) this.#mustChoose = true;
     if (channel === "direct") watch.doubts = 0;
-    // Detect a broken direct link: the node keeps refuting doubts through gossip. Otherwise, one broken link
-    // would make the whole cluster probe the node every few seconds.
+    // If the node has repeatedly answered reports of its missing heartbeats through gossip, it is alive, and
+    // only the direct link to it is broken. Detect that, or the one broken link would make the whole cluster
+    // probe the node every few seconds.
     const isLinkBroken = channel === "gossip" && watch.doubts > 1;
     if (watch.role === "once") this.#watches.delete(view.id);
     else this.#expect(watch, isLinkBroken ? nowMs + BROKEN_LINK_MS : nowMs);
@@ -168,15 +177,16 @@ export class FailureDetector {
     const view = table.get(nodeId);
     const sinceMs = nowMs - Math.min(silentMs, DOUBT_AGENT_MS);
     if (view === undefined || !isWatchable(view)) return;
-    // Ignore the doubt if the node gossiped recently, because its refutation can arrive before the doubt.
+    // Ignore the report of missing heartbeats if the node has gossiped recently. That message may be its
+    // answer to this very report, because gossip can deliver the two in either order.
     if ((view.gossipedMs ?? -Infinity) > nowMs - MACHINE_PROBE_MS) return;
-    // A doubt with `silentMs` of 0 reports no silence. It only asks the node to prove through gossip that it
-    // is alive.
+    // A report (doubt) with a `silentMs` of 0 does not claim that heartbeats are missing. It only asks the
+    // node to prove through gossip that it is alive.
     if (silentMs > 0) view.reportedMs = Math.max(view.reportedMs ?? -Infinity, nowMs - silentMs);
     const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
     if (watch.isDoubted) return;
-    // Each watcher that has missed the heartbeat gossips its own doubt, because a single gossip message may
-    // not reach all nodes right away.
+    // If the local node has missed the heartbeat too, gossip its own report although another node has already
+    // sent one. A single gossip message may not reach all nodes right away.
     if (watch.probe !== undefined) this.#report(watch);
     watch.sinceMs = Math.min(watch.sinceMs, Math.max(sinceMs, view.heardMs));
     watch.lookMs = Math.min(watch.lookMs, watch.sinceMs + DOUBT_AGENT_MS);
@@ -195,8 +205,8 @@ export class FailureDetector {
   reachedByOthers(view: NodeView): void {
     const { nowMs } = this.#context;
     if (nowMs < (this.#stale.get(view) ?? Infinity)) return;
-    // Only the direct link to the stale node may be broken. Gossip a doubt, so that the node's refutation
-    // arrives through other nodes.
+    // Others can reach this stale node, so only the direct link to it may be broken. Report its missing
+    // heartbeats by gossip. The node answers by gossip, which reaches the local node through other nodes.
     this.#stale.set(view, nowMs + MISSED_HEARTBEATS * HEARTBEAT_MS);
     this.#gossipDoubt(view.id, 0);
   }
@@ -236,8 +246,9 @@ export class FailureDetector {
   }
 
   /**
-   * Chooses the nodes to watch. Suspected nodes do not count toward the number of watched nodes, so that the
-   * nodes they were watching are not left without watchers.
+   * Chooses the nodes whose heartbeats the local node monitors: those before it on the ring. A node that is
+   * suspected of having failed does not count towards their number. The local node thus also monitors the
+   * nodes that the suspected node was responsible for.
    */
   #choose(): void {
     const { ring } = this.#context;
@@ -349,8 +360,8 @@ export class FailureDetector {
   }
 
   /**
-   * Gossips a doubt about a silent node, if the local node is one of its watchers and no node has done so
-   * during this silence.
+   * Tells all nodes by gossip that a node's heartbeats are missing, if the local node is one of those that
+   * regularly monitor it, and no node has done so during this silence.
    */
   #report(watch: Watch): void {
     if (watch.role !== "watcher" || watch.isDoubted) return;

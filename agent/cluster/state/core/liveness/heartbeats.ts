@@ -14,13 +14,14 @@ import type { StateTracker } from "../broadcast/state_tracker.ts";
 import { bucketOf, BUCKETS } from "./version_summary.ts";
 
 /**
- * Space for node entries in one reply to a version comparison, and the maximum size of one entry without its
- * node id. Both are in bytes.
+ * `REPLY_BYTES` is the space for node entries in one reply, when two nodes compare the state versions that
+ * they know. `ENTRY_BYTES` is the maximum size of one entry without its node id.
  */
 const REPLY_BYTES = 1_100, ENTRY_BYTES = 36;
 /**
- * Number of ring positions by which the rotating extra receiver of heartbeats advances each time. A prime
- * above `MAX_STATES`, so that every node gets a turn.
+ * Each heartbeat also goes to one extra node, which changes every time. This is the number of positions in
+ * the ring of nodes by which that receiver advances. It is a prime above `MAX_STATES`, so that every node
+ * gets a turn.
  */
 const STRIDE = 104_729;
 
@@ -40,9 +41,15 @@ export class Heartbeats {
   readonly #context: CoreContext;
   readonly #options: HeartbeatsOptions;
   #dueMs = 0;
-  /** Ring position of the node that was the extra receiver of the last heartbeat. */
+  /**
+   * Position, in the ring of nodes, of the extra node that received the last heartbeat in addition to the
+   * regular watchers.
+   */
   #turn: number;
-  /** Time of the last roll call round, and the ring position at which the next round continues. */
+  /**
+   * Progress of the check of which members are still reachable (the roll call): the time of its last round,
+   * and the position in the ring of nodes at which the next round continues.
+   */
   #roll = { atMs: -Infinity, next: 0 };
   /** Number of periodic heartbeats sent. */
   sent = 0;
@@ -106,8 +113,9 @@ export class Heartbeats {
   }
 
   /**
-   * Sends another node the state versions and reachability of the nodes in all buckets whose digests differ.
-   * `theirs` contains the other node's bucket digests.
+   * Answers a comparison of known states. Nodes are divided into hash buckets, and `theirs` has the other
+   * node's digest of each. For every bucket that differs, sends the state versions and reachability of the
+   * nodes in it.
    */
   #listDifferences(to: readonly string[], theirs: readonly number[]): void {
     const { table, own, random } = this.#context;

@@ -1,6 +1,8 @@
 import { hashText } from "../rendezvous.ts";
 
-/** The part of a `NodeView` that is summarized. */
+/**
+ * The fields of a `NodeView` that go into the digests by which two nodes compare the states that they know.
+ */
 interface Summarized {
   readonly id: string;
   readonly kind: string;
@@ -27,7 +29,10 @@ export function bucketOf(nodeId: string): number {
 export class VersionSummary {
   readonly #buckets = new Uint32Array(BUCKETS);
 
-  /** Must be called after each change of a node's state, reachability or kind. */
+  /**
+   * Updates a node's contribution to the digests. Must be called after each change of its state, reachability
+   * or kind.
+   */
   update(view: Summarized): void {
     const { kind, life, state } = view;
     this.#set(view, kind === "hypercore" && life === "live" && state ? summandOf(state.hash) : 0);

@@ -20,10 +20,11 @@ interface Case {
 }
 
 /**
- * Confirms a node's failure before its workloads are rescheduled: contacts the node itself and asks other nodes (witnesses).
+ * Confirms a node's failure before its workloads are rescheduled: tries to contact the failed node, and asks
+ * other nodes (witnesses) whether they can reach it.
  *
  * This prevents false positives in two cases:
- * - This node's own link is defective, possibly in only one direction.
+ * - The local node's own link is defective, possibly in only one direction.
  * - Members reappear one by one after a partition.
  */
 export class Witnesses {

@@ -135,11 +135,17 @@ export class RoutePlan {
    * outdated.
    */
   readonly #groups = new Map<string, { ids: Set<string>; planned?: PlannedGroup }>();
-  /** Route groups that have changed since the last call of {@linkcode takeChanged}. */
+  /**
+   * Keys of the applications and standalone workloads (route groups) whose routes have changed since the last
+   * call of {@linkcode takeChanged}.
+   */
   #changed = new Set<string>();
   /** Ids of the workloads with published ports. */
   readonly #publishers = new Set<string>();
-  /** Route groups that `#published` was computed from. A change in one of them invalidates that cache. */
+  /**
+   * The applications and standalone workloads (route groups) that the cache `#published` was computed from. A
+   * change in one of them invalidates that cache.
+   */
   #publishingGroups: ReadonlySet<string> = new Set();
   readonly #touched = new Set<string>();
   #isChanged = false;
@@ -147,8 +153,9 @@ export class RoutePlan {
   #published: readonly ServedPort[] | undefined;
 
   /**
-   * `presumed` returns the instance to route to while the instance index has none for a workload. `onInvalid`
-   * is called once for each workload with invalid domains or ports.
+   * `presumed` returns the instance of a workload to route to while no node's state lists one, for example
+   * just after this agent has started. `onInvalid` is called once for each workload with invalid domains or
+   * ports.
    */
   constructor(
     options: {
@@ -226,20 +233,27 @@ export class RoutePlan {
     if (this.#publishingGroups.has(key)) this.#published = undefined;
   }
 
-  /** Returns the keys of the route groups that have changed or were removed since the last call. */
+  /**
+   * Returns the keys of the applications and standalone workloads (route groups) whose routes have changed or
+   * were removed since the last call.
+   */
   takeChanged(): Set<string> {
     const changed = this.#changed;
     this.#changed = new Set();
     return changed;
   }
 
-  /** Returns the keys of all route groups. */
+  /**
+   * Returns the keys of all route groups. There is one group per application, and one per standalone
+   * workload.
+   */
   groups(): IteratorObject<string> {
     return this.#groups.keys();
   }
 
   /**
-   * Returns the key of a workload's route group; undefined if the workload has no routes, outages or ports.
+   * Returns the key of a workload's route group (its application, or the workload itself if it is
+   * standalone). Returns undefined if the workload has no routes, outages or ports.
    */
   groupOf(id: string): string | undefined {
     const plan = this.#plans.get(id);
@@ -247,8 +261,8 @@ export class RoutePlan {
   }
 
   /**
-   * Returns the plan of a route group, ordered by workload id and host port. The plan of an unknown group is
-   * empty. The result is cached until a change.
+   * Returns the routes and outages of an application or standalone workload (a route group), ordered by
+   * workload id and host port. They are empty for an unknown key. The result is cached until a change.
    */
   group(key: string): PlannedGroup {
     const group = this.#groups.get(key) ?? { ids: new Set<string>() };

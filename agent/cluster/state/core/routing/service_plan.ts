@@ -83,8 +83,9 @@ export function planServices(replicas: Iterable<PlannedReplica>, serving: Servin
 }
 
 /**
- * Returns the name of the application's only service with shared host ports; undefined if there is none, or more than one. If some
- * of these services receive requests, only they count, because a rollout is still adding or removing the others.
+ * Returns the name of the application's only service with shared host ports (HTTP ports that other workloads
+ * can use too). Returns undefined if there is none, or more than one. During a rollout, services that do not
+ * receive requests are ignored if others do, because they are being added or removed.
  */
 function onlyShared(
   groups: ReadonlyMap<string, readonly PlannedReplica[]>,
@@ -154,8 +155,9 @@ export type ServingRevision =
   & Partial<Pick<AppRecord, "isRemoving">>;
 
 /**
- * Returns the ids of the replicas that a rollout selects to receive requests. Added replicas count until the
- * rollout is done, and drained replicas are excluded while it is rolling.
+ * Returns the ids of the replicas that a rollout selects to receive requests. These are the serving replicas,
+ * plus the new ones that a rolling update has put into service so far. While the update runs, the old ones
+ * that it has taken out of service are left out.
  */
 export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: ServingRevision): Set<string> {
   const ids = new Set(phase === "done" ? servingIds : [...servingIds, ...addedIds]);
@@ -214,7 +216,10 @@ export class Serving {
     return selection !== undefined && !selection.isRemoving && selection.services.has(service);
   }
 
-  /** Returns whether an update has stopped a newer generation of the same replica. */
+  /**
+   * Returns whether an update has stopped a later instance (one with a higher generation number) of the same
+   * replica. The given instance is then obsolete.
+   */
   hasHaltedLater({ id, generation, sourceRequest }: WorkloadState): boolean {
     const { halted = [] } = this.#selections.get(sourceRequest?.replica?.application ?? "") ?? {};
     return halted.some((each) => each.id === id && each.generation > generation);

@@ -33,7 +33,10 @@ interface Service {
   /** `APPLICATION/SERVICE`, or the workload's id. */
   key: string;
   availability: Availability;
-  /** Ids of the service's workloads, including the workloads in `served`. */
+  /**
+   * Ids of the service's workloads, including those that only remain in `served` because they served most
+   * recently.
+   */
   ids: readonly string[];
   /**
    * The instances that most recently served, and the instances that a rollback would restore. Empty while the
@@ -153,7 +156,8 @@ export class TemporaryUnavailability {
     const { instances, serving } = this.#options;
     const [first] = service.ids.flatMap((id) => instances.of(id));
     const replica = first?.state.sourceRequest?.replica;
-    // Leave the service undecided, because its rollout record may arrive later.
+    // Leave open whether the service has served before, because its application's rollout record may arrive
+    // later.
     if (replica !== undefined && !serving.isWanted(replica)) return;
     this.#unknown.delete(service);
     if (first === undefined || service.served.length > 0) return;
