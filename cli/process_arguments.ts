@@ -39,7 +39,7 @@ export function hideSecretArguments(args: readonly string[]): boolean {
     memory.seekSync(start + position, Deno.SeekMode.Start);
     return memory.writeSync(wanted) === given.length;
   } catch {
-    return false; // /proc is missing, or /proc/self/mem is not writable
+    return false; // /proc is missing, or /proc/self/mem is not writable.
   }
 }
 

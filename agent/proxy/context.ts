@@ -31,8 +31,8 @@ export interface WorkerContext {
   readonly stale: StaleRoutes;
   readonly waiting: WaitingRequests;
   /**
-   * The worker's overall pool of file descriptors, shared by all connection pools; see {@linkcode
-   * ProxyLimits.maxTotal}.
+   * The worker's overall limit on open connections and streams. Each of the more specific connection pools
+   * also takes a slot from this pool; see {@linkcode ProxyLimits.maxTotal}.
    */
   readonly total: FairPool;
   /** Pool that limits the total number of streams across all HTTP/2 connections. */
@@ -76,8 +76,8 @@ export interface ClientInfo {
    */
   readonly hop?: { node: string };
   /**
-   * The connection's slot in the connection pool. The slot is charged to the client and the workload of the
-   * latest request.
+   * The connection's slot in the pool that limits the number of connections. For fair sharing, the slot
+   * counts against the client and the workload of the latest request.
    */
   readonly slot?: PoolSlot;
 }

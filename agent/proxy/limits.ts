@@ -225,7 +225,8 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
  */
 const FILES_PER_SLOT = 3;
 /**
- * One unauthenticated connection to the hop port is allowed per this many file descriptors of the process.
+ * The port for other nodes' proxies accepts one unauthenticated connection for this many file descriptors
+ * that the process may open.
  */
 const FILES_PER_HOP_OPENING = 16;
 

@@ -127,7 +127,10 @@ export class Listeners {
     await stopAccepting([...accepting, ...replaced]);
   }
 
-  /** Returns the certificates for a port; undefined if the port belongs to a workload or service. */
+  /**
+   * Returns the certificates for a host port. Returns undefined if a single workload or service owns the
+   * whole port, which is then served without TLS.
+   */
   #tlsOf(port: number): ReturnType<Sites["tlsOf"]> {
     const { sites, routes } = this.options.context;
     return routes.isOwned(port) ? undefined : sites.tlsOf(port);

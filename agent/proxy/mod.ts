@@ -360,7 +360,7 @@ class Supervisor implements ReplaceableProxy {
     this.#closed = true;
     this.#certificateFiles?.[Symbol.dispose]();
     await this.#handOvers[Symbol.asyncDispose]();
-    await this.#queue.runExclusive(() => {}); // waits for earlier changes only
+    await this.#queue.runExclusive(() => {}); // Wait for the changes that were queued earlier.
     await Promise.all(this.#slots.map(async (slot) => {
       clearTimeout(slot.timer);
       await slot.handle?.stop(this.#limits.shutdownGraceMs);
@@ -416,8 +416,8 @@ class Supervisor implements ReplaceableProxy {
     this.#ports = new Set([...wanted].filter((port) => !failures.has(port)));
     const failed = await this.#send(changes);
     for (const { hostPort, reason } of failed) failures.set(hostPort, reason);
-    // A failed port that was open before keeps the old listeners. All other failed ports are closed on all
-    // workers.
+    // If a port that was already open has failed, keep its old listeners. Close any other failed port on all
+    // workers, so that it is not open on only some.
     const closed = failed.filter(({ hostPort }) => !before.has(hostPort));
     for (const { hostPort } of closed) this.#ports.delete(hostPort);
     if (closed.length > 0) await this.#send(new Map());

@@ -81,9 +81,9 @@ export interface Route extends Destination {
    */
   startedAtMs?: number;
   /**
-   * Version of the protections (passwords and allow lists) of the workload's service, at most 64 hexadecimal
-   * digits. Absent if there are no protections. A request that another node has checked against a different
-   * version is sent back to that node.
+   * Version of the passwords and allow lists of the workload's service, at most 64 hexadecimal digits. Absent
+   * if it has neither. If another node forwards a request that it has checked against a different version,
+   * this node rejects it, and that node must check it again.
    */
   protections?: string;
   upstream: Upstream;
@@ -279,8 +279,9 @@ export interface SleepingWorkloads {
    */
   release(address: string, to?: string): Promise<void>;
   /**
-   * Rejects the held requests with 503, and continues to hold new requests. Without a reason, the workload is
-   * stopping, and all requests are routed again until `release` is called.
+   * Rejects the requests that wait for a sleeping workload with 503, and continues to hold new requests. If
+   * `reason` is absent, the workload is stopping instead: all its requests are then routed anew, until
+   * `release` is called.
    */
   refuse(address: string, reason?: string): Promise<void>;
 }
@@ -418,8 +419,8 @@ export interface SiteSettings {
    */
   baseDomain?: string;
   /**
-   * A base domain whose setting is quarantined. Names below this domain still route to the workloads, unless
-   * a workload has the name as an explicit domain.
+   * A base domain whose setting is quarantined because a revoked node wrote it. Names below this domain still
+   * route to the workloads, unless a workload has the name as an explicit domain.
    */
   suspendedBaseDomain?: string;
   /** `max-age` of Strict-Transport-Security (HSTS) for domains with a certificate, in seconds. Absent to disable HSTS. */
@@ -429,9 +430,10 @@ export interface SiteSettings {
    * `Forwarded` headers from these proxies identify the client. The same headers from other clients are
    * replaced. None by default.
    *
-   * With `unknown`, any peer may be such a proxy, and none is trusted. A request that names a client in these
-   * headers then fails every allow list, because the list might contain the proxy's own address. Only a
-   * reported scheme of HTTPS is believed, to avoid redirect loops.
+   * The value `unknown` means that any peer may be such a proxy, but none is trusted. A request that names a
+   * client in these headers then fails every allow list. Checking the peer's address instead would be unsafe,
+   * because the list might contain the load balancer's address. Only a reported scheme of HTTPS is believed,
+   * to avoid redirect loops.
    */
   trustedProxies?: readonly string[] | "unknown";
 }
@@ -494,8 +496,8 @@ export interface HopCredentials {
   certificate: { cert: string; key: string };
   /**
    * Keys that are derived from the gossip keys, in hexadecimal, with the primary key first. Present only in a
-   * cluster without enrolment, where knowing a gossip key is what makes a node a member. If the keys change,
-   * the connections from other nodes are drained, so that those nodes prove their membership again.
+   * cluster without join tokens, in which knowing a gossip key makes a node a member. If the keys change, the
+   * connections from other nodes are drained, so that those nodes prove their membership again.
    */
   keys?: readonly string[];
 }

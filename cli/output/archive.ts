@@ -3,8 +3,8 @@ import type { Io } from "../io.ts";
 
 const BLOCK_BYTES = 512;
 /**
- * Number of trailing bytes that are held back until the archive is known to be complete. It exceeds the
- * padding at the end of an archive.
+ * Number of bytes at the end of a tar archive that are not written until the archive is known to be complete.
+ * This is more than the padding that ends an archive, so an interrupted output never looks complete.
  */
 const HELD_BYTES = 32 * BLOCK_BYTES;
 /** The magic string that marks a tar block as an entry's header, and its offset in the block. */

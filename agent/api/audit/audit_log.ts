@@ -143,7 +143,7 @@ export class AuditLog implements Audit, AsyncDisposable {
         await Deno.writeTextFile(this.#path, text, { append: true, mode: 0o600 });
         await syncFile(this.#path);
         const { size } = await Deno.stat(this.#path);
-        if (size === Buffer.byteLength(text)) await syncDirectory(dirname(this.#path)); // the file is new
+        if (size === Buffer.byteLength(text)) await syncDirectory(dirname(this.#path)); // If the file is new, sync its directory too.
         if (size > this.#options.maxBytes) await this.#shrink();
       } catch (error) {
         this.#options.log.error("cannot write the audit log", {
@@ -210,8 +210,9 @@ export class Refusals {
     const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
     this.#clients.set(refused.who, periods);
     const hasCapacity = periods.has(keyOf(refused)) || periods.size < MAX_REFUSAL_KINDS;
-    // A refused call that names an object has reached the service and may have had an effect, so it is always
-    // recorded. The token's rate limits bound the number of such entries.
+    // Always record a refused call that names an object, even if too many kinds of refusals are being
+    // aggregated. Such a call has reached the service and may have had an effect. The token's rate limits
+    // bound the number of these entries.
     if (!hasCapacity && refused.object) return refused;
     const entry = hasCapacity ? refused : { ...refused, from: OTHERS, call: OTHERS };
     const known = periods.get(keyOf(entry));

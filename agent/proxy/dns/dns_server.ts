@@ -40,8 +40,9 @@ const RETRY_MS = 1_000;
 const RETIRE_POLL_MS = 50;
 const MAX_QUERY_BYTES = 4_096;
 /**
- * Rate-limit cost of a query by protocol, and the extra cost of forwarding. The unit is one plain UDP query.
- * The TCP cost includes the packets of a whole connection.
+ * What a DNS query costs in a container's rate limit, by protocol, and the extra cost if it is forwarded to a
+ * name server. The unit is one UDP query that is answered locally. The TCP cost includes the packets of a
+ * whole connection.
  */
 const COSTS = { udp: 1, tcp: 8, forwarding: 3 };
 /**
@@ -56,9 +57,11 @@ const MAX_QUERIES_PER_TURN = 32;
 /** Minimum interval between two warnings about delayed queries, in milliseconds. */
 const WARN_MS = 60_000;
 /**
- * Socket options of the UDP port. UDP_GRO keeps a batch of datagrams as the single packet that the firewall
- * has counted. SO_RCVBUF enlarges the receive buffer, so that one container's burst leaves space for the
- * queries of other containers. `net.core.rmem_max` caps the buffer size.
+ * Socket options of the DNS server's UDP port.
+ * - UDP_GRO delivers a batch of datagrams as one packet. The firewall's rate limit counts such a batch only
+ *   once, so it must not turn into many queries.
+ * - SO_RCVBUF enlarges the receive buffer, so that one container's burst leaves space for the queries of
+ *   other containers. `net.core.rmem_max` caps the buffer size.
  */
 const UDP_OPTIONS: readonly SocketOption[] = [[17, 104, 1], [1, 8, 8 << 20]];
 
@@ -75,7 +78,10 @@ export type Resolution =
     servers: readonly string[];
     /** IPv4 and IPv6 addresses of the name. If present, only queries for other types of records are forwarded. */
     addresses?: readonly string[];
-    /** Whether names that resolve to private addresses are hidden from the container. */
+    /**
+     * Whether the container may resolve only public names. Answers with private IP addresses are then hidden
+     * from it.
+     */
     isPublicOnly?: boolean;
   }
   | undefined;
@@ -155,8 +161,8 @@ export class DnsServer implements AsyncDisposable {
   }
 
   /**
-   * Sets whether a successor process may open the UDP port, and so receive all further queries. The port
-   * always stays shared if another DNS server listens on all addresses.
+   * Sets whether a new proxy process that replaces this one may open the UDP port, and so receive all further
+   * queries. The port always stays shared if another DNS server listens on all addresses.
    */
   share(isShared: boolean): void {
     if (this.#udp !== undefined && (isShared || this.#tcp !== undefined)) {
@@ -201,7 +207,7 @@ export class DnsServer implements AsyncDisposable {
         const sent = response instanceof Promise
           ? response.then((late) => late && udp.send(late, from))
           : response && udp.send(response, from);
-        sent?.catch(() => {}); // the container has exited, or this server has closed
+        sent?.catch(() => {}); // Ignore send errors, which mean that the container has exited or this server has closed.
       } catch (error) {
         if (!this.#closing.signal.aborted) {
           this.#options.log.debug("DNS query lost", { error: String(error) });

@@ -54,8 +54,8 @@ export class Forwarder {
    */
   readonly #silent = new Map<string, number>();
   /**
-   * For each name server, one exchange that stays open after the query has finished, and the timer that
-   * cancels the exchange.
+   * For each name server, one attempt whose socket stays open after the query has finished, in order to
+   * notice a late response, and the timer that closes it.
    */
   readonly #lingering = new Map<string, { exchange: Exchange; timer: ReturnType<typeof setTimeout> }>();
 
@@ -120,8 +120,8 @@ export class Forwarder {
     const { key, response, askedMs } = exchange;
     const lingering = this.#lingering.get(key);
     exchange.isPending = false;
-    // A slow error response does not count as a sign of life, because it delays queries just like no
-    // response.
+    // Count the name server as responsive again, unless it has sent an error response slowly. Such a response
+    // delays queries just like no response.
     if (response !== undefined && (!isFailure(response) || performance.now() - askedMs < NEXT_SERVER_MS)) {
       this.#silent.delete(key);
     }
@@ -131,9 +131,9 @@ export class Forwarder {
   }
 
   /**
-   * Releases an exchange that the query no longer needs. One exchange per server stays open briefly.
-   * Otherwise a faster server would always win, and the forwarder would never learn that the slower server
-   * works again.
+   * Closes the socket of an attempt at a name server once the query no longer needs its response. One attempt
+   * per server stays open briefly. Otherwise a faster server would always answer first, and the forwarder
+   * would never learn that the slower server works again.
    */
   #release(exchange: Exchange): void {
     if (this.#lingering.has(exchange.key)) return exchange.cancel();

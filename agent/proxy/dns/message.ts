@@ -141,7 +141,10 @@ export function reversedAddress(name: string): string | undefined {
   return address !== undefined && isIPv4(address) ? address : undefined;
 }
 
-/** Encodes a record for the name in the question. dns-packet would repeat the name, which halves the number of records that fit. */
+/**
+ * Encodes an answer record, with a compression pointer to the name in the question. The library dns-packet
+ * would repeat the whole name, which halves the number of records that fit.
+ */
 function encodeAnswer(type: NameRecords["type"], data: string): Uint8Array {
   const message = dnsPacket.encode({ answers: [{ type, name: ".", ttl: TTL_S, data }] });
   const headerAndNameBytes = 13;

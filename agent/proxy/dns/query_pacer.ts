@@ -1,9 +1,11 @@
 /**
- * Number of plain DNS queries per second that are answered for one container. Further queries are delayed.
- * The rate is below the firewall's limit, `MAX_QUERY_PACKETS`.
+ * Number of DNS queries per second that are answered for one container, counted in simple UDP queries.
+ * Further queries are delayed. The rate is below the firewall's limit, `MAX_QUERY_PACKETS`.
  */
 export const MAX_QUERY_RATE = 2_000;
-/** Number of plain DNS queries that a container can send in a burst without being delayed. */
+/**
+ * Number of simple UDP queries that a container can send to the DNS server in a burst without being delayed.
+ */
 export const MAX_QUERY_BURST = 1_000;
 /** Maximum delay of a rate-limited DNS query, in milliseconds. A query that would wait longer is dropped. */
 export const MAX_QUERY_WAIT_MS = 1_000;

@@ -41,7 +41,7 @@ export class HopDialer {
       await untilAborted(proveMembership(secure, { own: members.own, server: node }), signal);
       return { conn, peer: { node, cert } };
     } catch (error) {
-      this.closer.end(conn); // the TLS handshake may still be pending
+      this.closer.end(conn); // Close through the `Closer`, because a pending TLS handshake would keep the socket open after a plain `close()`.
       throw error;
     }
   }

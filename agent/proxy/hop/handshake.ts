@@ -72,8 +72,10 @@ export async function admitMember(
 
 /**
  * Returns the text that both sides of the handshake authenticate. The text names the server, so that a server
- * cannot replay a client's proof to another server. The fixed prefix is longer than the 32 bytes that a TLS
- * 1.2 client controls in the data signed with the same key, so a TLS signature cannot serve as a proof.
+ * cannot replay a client's proof to another server.
+ *
+ * The same key also signs TLS handshakes, in which a client of TLS version 1.2 controls the first 32 signed
+ * bytes. The fixed prefix is longer than that, so a TLS signature cannot serve as a proof.
  */
 function transcriptOf({ client, server, nonces }: { client: string; server: string; nonces: Uint8Array[] }) {
   const purpose = `${HOP_ALPN} proves that a proxy may forward requests`;
@@ -85,7 +87,7 @@ function isSigned(text: string, { cert, signature }: { cert: string; signature: 
   try {
     return verify("sha256", encode(text), new X509Certificate(cert).publicKey, signature);
   } catch {
-    return false; // the certificate or the signature is malformed
+    return false; // The certificate or the signature is malformed.
   }
 }
 

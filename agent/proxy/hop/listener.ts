@@ -48,7 +48,9 @@ interface Member extends HopPeer {
   keys: HopSettings["keys"];
 }
 
-/** Accepts connections from other nodes' proxies on the hop port, in one worker. */
+/**
+ * Accepts, in one worker, the connections on which the proxies of other nodes forward requests to this node.
+ */
 export class HopListener {
   #identity?: HopSettings;
   #accepting: Accepting[] = [];
@@ -139,8 +141,8 @@ export class HopListener {
     const opened = this.#openings.add((conn.remoteAddr as Deno.NetAddr).hostname, () => {
       context.counters.hopsRefused++;
       opening.close();
-      // Removes the evicted connection now, because the handshake may still be waiting for a certificate, and
-      // must not occupy a connection slot meanwhile.
+      // Remove the evicted connection at once. Its handshake may still be waiting for the other node's
+      // certificate, and must not count toward the connection limit meanwhile.
       this.#connections.delete(opening);
     });
     const source = new Source(conn, context.buffers);
@@ -157,7 +159,8 @@ export class HopListener {
       this.#connections.set(connection, member);
       opening.done();
       this.#connections.delete(opening);
-      // During the handshake, the cluster keys may have changed or the listener may have closed.
+      // Check again whether the listener has closed or the cluster's keys have changed, which can happen
+      // during the handshake.
       if (this.#accepting.length === 0) connection.drain();
       const running = connection.run();
       this.#endIfInvalid(connection, member);
@@ -214,7 +217,10 @@ export class HopConnection implements Connection, Watched {
   readonly #served = new Map<MuxStream, Pick<Connection, "drain">>();
   readonly #session: MuxSession;
   #isDraining = false;
-  /** Whether the grace period of the drain has expired. From then on, this side closes idle streams itself. */
+  /**
+   * Whether the grace period after this side's GOAWAY has expired. From then on, this side closes idle
+   * streams itself instead of waiting for the peer to do so.
+   */
   #isDue = false;
   #isClosed = false;
   #timer?: ReturnType<typeof setTimeout>;
@@ -320,8 +326,8 @@ export class HopConnection implements Connection, Watched {
   #take(stream: MuxStream): boolean {
     const { streams, client, context: { counters } } = this.options;
     const occupant = new PooledConnection(counters);
-    // The slot is charged to the peer node for now, because the real client and the workload are known only
-    // from the first request.
+    // Count the stream against the other node in the fair-share pool for now, because the real client and the
+    // workload are known only from the first request.
     const slot = occupant.slot = streams.take({ client: client.hop!.node, workload: "" }, occupant);
     if (slot === undefined) {
       counters.hopsRefused++;

@@ -13,8 +13,8 @@ import type { MuxStream } from "./mux/stream.ts";
 import type { WindowBudget } from "./mux/windows.ts";
 
 /**
- * Number of streams per session with a node at which an additional session is opened. The threshold is multiplied by the number of
- * existing sessions, up to {@linkcode MAX_STREAMS} - 1.
+ * When every session with a node has this many streams per existing session, an additional session is opened.
+ * For example, with two sessions the threshold is twice this number, but at most {@linkcode MAX_STREAMS} - 1.
  */
 export const STREAMS_BEFORE_NEXT = 64;
 
@@ -136,8 +136,8 @@ class Peer {
       signal.throwIfAborted();
       if (dialled === MAX_DIALS) throw new Error("the node ends each connection at once");
       const { session } = await untilAborted(this.#dial(), signal);
-      // If earlier requests have already filled the new session, that does not count as a failed attempt.
-      // Otherwise one client's burst would fail the requests queued behind it.
+      // Do not count the attempt as failed if other waiting requests have already used all streams of the new
+      // session. Otherwise one client's burst would make the requests queued behind it fail.
       if (session.streams < MAX_STREAMS) dialled++;
     }
   }
@@ -257,7 +257,7 @@ class KeptSession implements Watched {
     const { failure, streams, isGoingAway } = this.session;
     if (failure) {
       deadlines.remove(this);
-      closer.end(this.conn); // uses the closer, because a write may still be pending on a blocked link
+      closer.end(this.conn); // Close through the `Closer`, because a write that is pending on a blocked link would keep the socket open after a plain `close()`.
       this.callbacks.onEnd();
       return;
     }

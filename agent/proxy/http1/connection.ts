@@ -25,8 +25,8 @@ import type { Connection } from "../io/accepting.ts";
 
 const CONSUMED = -1;
 /**
- * Statuses that reject a well-formed request. After such a response, the connection can serve the next
- * request.
+ * Status codes with which the proxy rejects a well-formed request. After such a response, the connection can
+ * serve the next request.
  */
 const PARSED_REFUSALS = [401, 403, 404, 421];
 
@@ -128,7 +128,7 @@ export class Http1Connection implements Connection, Watched {
     if (this.isIdle) this.#end();
     else if (this.#phase === "exchange" && this.#exchange?.connection?.closed === false) {
       this.#exchange.timeOut();
-      this.#linger(); // sets a deadline, because the exchange cannot finish while the client blocks the write of an interim response
+      this.#linger(); // Set a deadline for closing. A client that does not read could block the write of a 1xx response forever, and the request would never finish.
     } else this.cut();
   }
 
@@ -143,7 +143,10 @@ export class Http1Connection implements Connection, Watched {
     if (this.#leave()) this.#context.closer.end(this.conn);
   }
 
-  /** Aborts the exchange and removes the deadline, but leaves the connection open. Returns false if this was already done. */
+  /**
+   * Aborts the current request to the workload and removes the deadline, but leaves the client's connection
+   * open. Returns false if this was already done.
+   */
   #leave(): boolean {
     if (this.#closed) return false;
     this.#closed = true;
@@ -188,9 +191,10 @@ export class Http1Connection implements Connection, Watched {
     this.#accept = acceptField(kept.buffer, kept.headEnd);
     this.#client.slot?.assign(client, error.retry.workload);
     this.#phase = "exchange";
-    this.deadlineMs = Infinity; // the wait has a separate timeout
-    // A half-close looks like a disconnect, after which the client may resend the request. So only a safe
-    // request without a body keeps waiting after a half-close.
+    this.deadlineMs = Infinity; // Disable the connection's deadline, because waiting for the workload has its own timeout.
+    // The proxy cannot tell a half-close from a disconnect, after which the client may send the request
+    // again, so that it would run twice. So after a half-close, only a request without side effects and
+    // without a body keeps waiting.
     const isSafe = request.isSafe && !request.hasBody;
     this.#wait = new Wait(this.#context.waiting, { client, bytes, source: isSafe ? undefined : source });
     return await this.#wait.repeat(
@@ -314,7 +318,7 @@ export class Http1Connection implements Connection, Watched {
    */
   async #admit(buffer: Uint8Array): Promise<Admission> {
     this.#phase = "exchange";
-    this.deadlineMs = Infinity; // the password check has a separate timeout
+    this.deadlineMs = Infinity; // Disable the connection's deadline, because the password check has its own timeout.
     const admission = await this.#router.admit(this.#request, buffer);
     if (this.#closed) throw new DOMException("The client is gone", "AbortError");
     return admission;
@@ -371,8 +375,8 @@ export class Http1Connection implements Connection, Watched {
   }
 
   readonly #onWatched = () => {
-    // A half-close from another node gets no grace period, because that node's proxy has already applied the
-    // grace period.
+    // Forward a half-close to the workload only after a grace period, because many servers treat it as a
+    // disconnect. If it comes from another node's proxy, that proxy has already waited.
     if (this.source.ended) {
       this.#exchange?.clientEnded(this.#client.hop ? 0 : this.#context.limits.halfCloseGraceMs);
     }
@@ -406,7 +410,8 @@ export class Http1Connection implements Connection, Watched {
     const framing = exchange.framing();
     const isOld = request.minor === 0;
     const rechunk = framing.kind === "until-close" && !isOld;
-    // If a final response to `Expect: 100-continue` precedes the body, the next bytes can be the body or another request.
+    // Close the connection if the client sent `Expect: 100-continue` and gets a final response before it has
+    // sent the body. The proxy could not tell whether the next bytes are that body or another request.
     const close = isOld || request.close || this.#isLast || (request.expectsContinue && !exchange.sent);
     const fields = this.#router.editResponse(exchange.route, response, source.buffer);
     const most = headEnd - source.start + fields.length + REWRITE_SLACK_BYTES;
@@ -449,7 +454,7 @@ export class Http1Connection implements Connection, Watched {
         });
         await chunking?.end();
         if (!exchange.sent) {
-          this.#phase = "answered"; // waits for the rest of the request body, unless the body stalls for the linger timeout
+          this.#phase = "answered"; // Wait for the rest of the request body, but give up if it stalls for `lingerTimeoutMs`.
           this.#touch();
           await exchange.sending;
         }
@@ -457,7 +462,7 @@ export class Http1Connection implements Connection, Watched {
       }
     } catch (error) {
       if (!(error instanceof HttpError) || sink.started) throw error;
-      this.#tally.status = 0; // nothing was sent, so an error response is still possible
+      this.#tally.status = 0; // Nothing was sent to the client yet, so an error response is still possible.
       throw malformed(error);
     } finally {
       sink.release();
@@ -473,13 +478,13 @@ export class Http1Connection implements Connection, Watched {
     this.#phase = "body";
     await this.#sendHead(this.#response, source.buffer, "Upgrade");
     source.start = headEnd;
-    this.deadlineMs = Infinity; // TCP keep-alive detects lost clients
+    this.deadlineMs = Infinity; // An upgraded connection may be idle indefinitely. TCP keep-alive detects lost clients.
     this.#isMoving = true;
     await tunnel({ conn: this.conn, source: this.source }, { conn, source }, (bytes, direction) => {
       if (direction === "in") this.#context.counters.bytesIn += bytes;
       else this.#tally.sent(bytes);
-      // Zero bytes means that the workload has closed the connection. The linger timeout then gives the
-      // client time to read the last data and close too.
+      // Zero bytes means that the workload has closed the connection. Set a deadline then, which gives the
+      // client some time to read the last data and close too.
       if ((bytes === 0) === (this.deadlineMs === Infinity)) this.#linger();
     });
     this.#isMoving = false;
@@ -514,7 +519,7 @@ export class Http1Connection implements Connection, Watched {
     if (goesOn) this.source.start = next;
     this.#tally.status = status;
     this.#phase = goesOn ? "body" : "linger";
-    this.deadlineMs = Infinity; // the time to render the error page must not count against the client's timeout
+    this.deadlineMs = Infinity; // Disable the deadline, because the time to render the error page must not count against the client.
     const response = await ownResponse(failure, this.#accept);
     if (this.#client.hop && failure.hop) response.headers.set("Hypercore-Hop", failure.hop);
     if (!goesOn) response.headers.set("Connection", "close");
@@ -525,7 +530,7 @@ export class Http1Connection implements Connection, Watched {
       await writeAll(this.conn, bytes);
       if (!goesOn && !this.#expired) await this.#closeGently();
     } catch {
-      return false; // the client has disconnected
+      return false; // The client has disconnected.
     }
     return goesOn;
   }

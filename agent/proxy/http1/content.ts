@@ -77,7 +77,8 @@ async function moveLength(
 ): Promise<void> {
   let left = bytes;
   try {
-    // The first read may have returned only the first TLS record of the body.
+    // Read the data that is already available, because the first read may have returned only the first TLS
+    // record of the body.
     if (source.buffered > 0 && left > source.buffered) await source.fillReady();
     while (left > 0) {
       if (source.buffered === 0) {
@@ -111,7 +112,7 @@ async function moveChunked(source: Source, sink: ContentSink, options: ContentOp
     while (!scanner.done) {
       if (source.buffered === 0) {
         await sink.flush();
-        // A full buffer indicates a large body.
+        // A read that fills much of the small buffer indicates a large body, so switch to a large buffer.
         if (filled >= SMALL_BUFFER_BYTES / 2) source.resize(LARGE_BUFFER_BYTES);
         filled = await source.fill();
         if (filled >= SMALL_BUFFER_BYTES / 2) await source.fillReady();

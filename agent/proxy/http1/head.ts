@@ -33,7 +33,10 @@ export class RequestHead extends Fields {
   /** Start of the `Hypercore-Hop` header's value; equal to `hopEnd` if the header is absent. */
   hopStart = 0;
   hopEnd = 0;
-  /** Offset of the forwarding fields in the output of `rewriteRequest`. */
+  /**
+   * Offset at which the `X-Forwarded-*` and similar fields begin in the rewritten head that `rewriteRequest`
+   * produces.
+   */
   forwardingAt = 0;
   #hosts = 0;
 
@@ -218,7 +221,8 @@ export class ResponseHead extends Fields {
       this.hopStart = start;
       this.hopEnd = end;
     } else if (kind === Field.ContentLength && contentLength !== UNKNOWN) {
-      // Some frameworks copy the fields of another response and send Content-Length twice.
+      // Accept a repeated Content-Length with the same value. Some frameworks send it twice, because they
+      // copy the fields of another response.
       this.contentLength = UNKNOWN;
       super.special(buffer, kind, start, end);
       if (this.contentLength !== contentLength) throw new HttpError(502, "two values of Content-Length");
@@ -281,7 +285,8 @@ export function findHeadEnd(buffer: Uint8Array, start: number, from: number, end
   for (let at = from, isFirst = true; at < end; at++) {
     if (buffer[at] !== LF) continue;
     if (at === start || buffer[at - 1] !== CR) throw new HttpError(400, "line feed without carriage return");
-    // Fails early, because clients of other protocols wait for a response to their first line.
+    // Reject a malformed first line without waiting for the rest of the head, because clients of other
+    // protocols wait for a response to their first line.
     if (isFirst && buffer.indexOf(LF, start) === at && !endsWithVersion(buffer, start, at)) {
       throw new HttpError(400, "malformed request line");
     }

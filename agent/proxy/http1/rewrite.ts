@@ -4,8 +4,8 @@ import { COLON, latin1, putBytes, putText } from "./bytes.ts";
 import { Field, type RequestHead, type ResponseHead, type Trailers } from "./head.ts";
 
 /**
- * Maximum number of bytes that rewriting adds to a head, not counting the forwarding fields. Includes the CR that is added to each
- * line with a bare LF.
+ * Maximum number of bytes that rewriting adds to a message head, not counting the `X-Forwarded-*` and similar
+ * fields. Includes the CR that is added to each line with a bare LF.
  */
 export const REWRITE_SLACK_BYTES = 512;
 

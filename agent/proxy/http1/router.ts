@@ -31,7 +31,10 @@ export class Http1Router {
   #ownLines = "";
   /** Value of the `Hypercore-Hop` header in the last request. */
   #hop = "";
-  /** Forwarding fields of the last request from a trusted proxy or another node, one per line. */
+  /**
+   * The `X-Forwarded-*` and `Forwarded` fields of the last request, one per line, if it came from a trusted
+   * proxy or another node.
+   */
   #fields = "";
   /** The set of trusted proxies that was in force when `#fields` was interpreted. */
   #readBy?: TrustedProxies;

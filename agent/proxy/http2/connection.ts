@@ -47,13 +47,15 @@ export class Http2Connection implements Connection, Watched {
   readonly #refusal: HttpError;
   readonly #streams = new Set<Http2Stream>();
   /**
-   * The connection's slots in the stream pool: one for each stream, and one for the file descriptors of
-   * Deno's server.
+   * The connection's slots in the pool that limits the worker's HTTP/2 streams: one for each stream, and one
+   * for the file descriptors of the internal `Deno.serve` server that handles this connection.
    */
   readonly #slots: StreamSlots;
   readonly #closing = new AbortController();
   #server?: Http2Server;
-  /** Connection to `#server`. */
+  /**
+   * The proxy's connection to the internal `Deno.serve` server (`#server`) that handles this client's HTTP/2.
+   */
   #inner?: Http2WorkloadConn;
   #served = false;
   #draining = false;
@@ -190,7 +192,7 @@ export class Http2Connection implements Connection, Watched {
       client: this.#client,
       isCrowded: this.#streams.size >= this.#context.limits.maxStreams,
       refuseHttp2: () => {
-        this.drain(); // makes the client open a new connection, which can reach the workload
+        this.drain(); // Drain this connection, so that the client opens a new one, which can be passed through to the HTTP/2 workload.
         return this.#refusal;
       },
       onEnd: ({ isReset }) => {
@@ -202,7 +204,7 @@ export class Http2Connection implements Connection, Watched {
     });
     this.#streams.add(stream);
     this.deadlineMs = Infinity;
-    const response = stream.respond(); // must run before `#count`, because it routes the request
+    const response = stream.respond(); // Call this before `#count`, which charges the stream to the workload that routing has found.
     this.#count();
     return response;
   }

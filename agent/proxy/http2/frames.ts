@@ -96,7 +96,7 @@ export function isWellFormed({ type, flags, stream, payload }: Frame, isRequeste
     case FrameType.WindowUpdate:
       return (stream === 0 || isRequested) && payload.length === 4 && readUint32(payload, 0) > 0;
     default:
-      return isRequested || type > FrameType.Continuation; // unknown frame types are valid, and are ignored
+      return isRequested || type > FrameType.Continuation; // Unknown frame types are valid, and are ignored.
   }
 }
 

@@ -114,8 +114,8 @@ export class Http2Front implements Connection, Watched {
       return passthrough ?? new Http2Connection(conn, source, { context, client, isGreeted: true });
     } catch (error) {
       if (!(error instanceof HttpError)) throw error;
-      // A malformed host in the first request (400) must not cause later requests on this connection to be
-      // refused.
+      // If the first request fails, later requests on this connection for HTTP/2 workloads get the same
+      // error. That does not apply to status 400, because a malformed host concerns only the one request.
       const refusal = error.status === 400
         ? undefined
         : new HttpError(error.status, error.message, { retryAfterSeconds: error.retryAfterSeconds });

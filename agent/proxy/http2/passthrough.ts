@@ -93,7 +93,7 @@ export class Http2Passthrough implements Connection, Watched {
     if (this.#isDraining) return;
     this.#isDraining = true;
     this.#core.goAway();
-    this.#reply().catch(() => {}); // a write error is ignored, because the pending read reports the disconnect
+    this.#reply().catch(() => {}); // Ignore a write error, because the pending read reports the disconnect.
     this.#touch();
   }
 
@@ -142,7 +142,7 @@ export class Http2Passthrough implements Connection, Watched {
     this.#isClientDone = true;
     if (this.isIdle || this.#isWorkloadLost) return this.#end();
     this.#touch();
-    await conn.closeWrite().catch(() => {}); // an error is ignored, because the pending read reports a lost connection to the workload
+    await conn.closeWrite().catch(() => {}); // Ignore an error, because the pending read reports a lost connection to the workload.
   }
 
   async #forwardResponses(): Promise<void> {
@@ -217,7 +217,7 @@ export class Http2Passthrough implements Connection, Watched {
     try {
       await writeAll(this.options.upstream.conn, frames);
     } catch {
-      this.#isWorkloadLost = true; // the pending read reports the lost connection
+      this.#isWorkloadLost = true; // The pending read reports the lost connection.
     }
   }
 

@@ -221,7 +221,7 @@ export class PassthroughCore {
   /** Handles a response's head or trailers, or an interim response. */
   #response({ stream: id, isEnd, fields }: HeaderBlock): Uint8Array {
     const stream = this.#streams.get(id);
-    if (!stream) return NOTHING; // the client has reset the stream
+    if (!stream) return NOTHING; // The client has reset the stream.
     if (!fields) {
       throw new Http2Error(ErrorCode.EnhanceYourCalm, "the workload's response headers are too long");
     }

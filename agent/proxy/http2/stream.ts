@@ -91,7 +91,7 @@ export class Http2Stream implements Watched {
       if (error instanceof HttpError) return await this.#answer(error);
       if (!this.#aborted && !this.#requestBody?.ended) this.#context.notices.fault(error);
       this.#end();
-      return new Response(null, { status: 500 }); // the client has disconnected
+      return new Response(null, { status: 500 }); // The client has disconnected, so nobody sees this response.
     }
   }
 
@@ -243,7 +243,7 @@ export class Http2Stream implements Watched {
       // Discard the rest of the request, which the upstream did not read: some clients read the response only
       // after they have sent the whole request.
       if (!exchange.sent) {
-        exchange.drop(); // otherwise, the workload could receive a body with gaps
+        exchange.drop(); // Close the connection to the workload first. Otherwise the workload could receive a body from which the discarded parts are missing.
         await this.#discardRequest();
       }
       exchange.finish();
@@ -310,7 +310,7 @@ export class Http2Stream implements Watched {
       await this.#discardRequest();
       body.end();
     } catch {
-      body.abandon(); // a write fails only after a disconnect
+      body.abandon(); // A write fails only after the client has disconnected.
     } finally {
       this.#end();
     }

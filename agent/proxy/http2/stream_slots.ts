@@ -15,8 +15,8 @@ export class StreamSlots implements Occupant {
   ) {}
 
   /**
-   * Whether the streams count as idle for eviction. Like the connection itself, they do until a request names
-   * a workload.
+   * Whether the pool may evict these streams first, as idle ones. That is so until the first request on the
+   * connection has named a workload.
    */
   get isIdle(): boolean {
     return this.#slots[0]?.workload === "";
@@ -36,7 +36,7 @@ export class StreamSlots implements Occupant {
     while (this.#slots.length < count && !this.#isClosed) {
       const slot = streams.take(poolUser, this);
       if (slot === undefined) this.evict();
-      else if (this.#isClosed) slot.release(); // acquiring the slot has evicted this very connection
+      else if (this.#isClosed) slot.release(); // To free the slot, the pool has evicted this very connection, so give the slot back.
       else this.#slots.push(slot);
     }
   }

@@ -109,7 +109,8 @@ export async function closeAll(
   const endMs = performance.now() + graceMs;
   while (connections.size > 0 && performance.now() < endMs) await poll();
   for (const connection of connections.keys()) connection.close();
-  // Counts polls instead of time, so that a stall of the process does not cut off the last responses.
+  // Limit the wait by the number of polls instead of by the clock. If the process stalls, the time would
+  // otherwise run out before the last responses are written.
   for (let left = CLOSED_MS / POLL_MS; connections.size > 0 && left > 0; left--) await poll();
 }
 

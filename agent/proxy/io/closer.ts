@@ -15,8 +15,8 @@ import type { Deadlines, Watched } from "./deadlines.ts";
  */
 export const MAX_ENDING = 1024;
 /**
- * Maximum number of connections that are queued for a forced close in the next sweep. At the limit, the whole
- * queue is closed immediately.
+ * Maximum number of connections that are queued to be closed forcibly at the next periodic check of
+ * deadlines. At the limit, the whole queue is closed immediately.
  */
 export const MAX_COLLECTED = 256;
 /**
@@ -110,8 +110,8 @@ export class Closer implements Watched {
   #cutSoon(conn: WriteHalf<NetConn>): void {
     this.#doomed.set(endpointsOf(conn), conn);
     if (this.deadlineMs !== Infinity) return;
-    // Re-adds this object so that each sweep handles it last. The connections that time out in a sweep are
-    // then closed in that same sweep.
+    // Move this object to the end of the deadline list. Each periodic check then handles it last, so the
+    // connections that time out in a check are closed in that same check.
     this.options.deadlines.remove(this);
     this.options.deadlines.add(this);
     this.deadlineMs = -Infinity;
@@ -119,7 +119,7 @@ export class Closer implements Watched {
 
   onDeadline(): void {
     this.deadlineMs = Infinity;
-    if (this.#sought.size > 0) return; // a scan is in progress, and the next scan starts when it finishes
+    if (this.#sought.size > 0) return; // A scan of the file descriptors is in progress. The next scan starts when it finishes.
     this.#seek();
     this.#step();
   }

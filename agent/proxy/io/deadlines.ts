@@ -1,12 +1,20 @@
 /** An object with a timeout. The owner postpones `deadlineMs` whenever there is progress. */
 export interface Watched {
-  /** Deadline on the clock of {@linkcode Deadlines.nowMs}, milliseconds; Infinity for none. */
+  /**
+   * Deadline in milliseconds, on the clock of {@linkcode Deadlines.nowMs}. Infinity if there is no deadline.
+   */
   deadlineMs: number;
-  /** Called in every sweep after the deadline, until `deadlineMs` is postponed or the object is removed. */
+  /**
+   * Called in every periodic check after the deadline has passed, until `deadlineMs` is postponed or the
+   * object is removed.
+   */
   onDeadline(): void;
 }
 
-/** Maximum advance of the {@linkcode Deadlines} clock per sweep, in sweep intervals. */
+/**
+ * Maximum amount by which the clock of {@linkcode Deadlines} advances between two periodic checks, in
+ * multiples of the check interval.
+ */
 const MAX_PERIODS = 2;
 
 /**

@@ -17,17 +17,19 @@ export interface Occupant {
 }
 
 /**
- * A workload counts as crowded if no single client has this fraction of the workload's pool slots. No client
- * is to blame then, so any idle slot is evicted before a busy slot.
+ * If no single client has this fraction of a workload's pool slots, the workload is simply popular and no
+ * client is to blame. The pool then evicts any of the workload's idle slots before a busy one.
  */
 const CROWDED_FRACTION = 1 / 10;
 
 /**
- * A bounded pool of slots that clients and workloads share fairly (docs/explanations/proxy.md). Anybody may
- * fill the pool. When it is full, a newcomer evicts a slot from the heaviest user, which is either a client
- * or a workload. For a client, the slot comes from the workload that the client uses most. For a workload,
- * the slot comes from the workload's heaviest client. The oldest idle slot is evicted first; otherwise the
- * newest slot. A busy slot is evicted only for a newcomer that has fewer slots.
+ * A bounded pool of slots, such as connections, that clients and workloads share fairly
+ * (docs/explanations/proxy.md). Anybody may fill the pool.
+ *
+ * When the pool is full, a newcomer evicts a slot of the heaviest user, which is either a client or a
+ * workload. If it is a client, the slot is one with the workload that this client uses most. If it is a
+ * workload, the slot is one of that workload's heaviest client. Among these slots, the oldest idle one is
+ * evicted, or else the newest. A busy slot is evicted only for a newcomer that has fewer slots than its user.
  *
  * Usage per client and workload is tracked only from when the pool fills up until it is half empty.
  */

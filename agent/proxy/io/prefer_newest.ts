@@ -29,7 +29,7 @@ export function preferNewest(count: number): SocketOption {
   const bytes = new Uint8Array(PROGRAM_BYTES + INSTRUCTION_BYTES);
   const view = new DataView(bytes.buffer);
   const address = Deno.UnsafePointer.value(Deno.UnsafePointer.of(bytes));
-  view.setUint16(0, 1, true); // the number of instructions in the BPF program
+  view.setUint16(0, 1, true); // The number of instructions in the BPF program.
   view.setBigUint64(8, address + BigInt(PROGRAM_BYTES), true);
   view.setUint16(PROGRAM_BYTES, RETURN_CONSTANT, true);
   view.setUint32(PROGRAM_BYTES + 4, count, true);

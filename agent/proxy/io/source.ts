@@ -125,7 +125,7 @@ export class Source {
     while (!this.ended && !this.#failure && this.buffer.length - this.end >= MAX_RECORD_BYTES) {
       let isDone = false;
       const done = () => void (isDone = true);
-      this.readAhead().then(done, done); // the next fill reports a failure
+      this.readAhead().then(done, done); // Ignore a failure here. The next `fill` reports it.
       // Available data arrives within the microtasks of a read, without a turn of the event loop.
       for (let turn = 0; turn < READY_TURNS && !isDone; turn++) await undefined;
       if (!isDone) return;

@@ -3,8 +3,8 @@ import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { fnv1a } from "../../../runtime/lib/text.ts";
 
 /**
- * Maximum number of virtual addresses across the private networks of one workload. Each replica takes two
- * addresses. Beyond the limit, new replicas get no virtual address.
+ * Maximum number of virtual IP addresses, which DNS returns for service names, across the private networks of
+ * one workload. Each replica takes two addresses. Beyond the limit, new replicas get no virtual address.
  */
 export const MAX_VIRTUAL_ADDRESSES = 16_384;
 /**
@@ -16,8 +16,8 @@ export const MAX_UNUSED_ADDRESSES = 256;
 /** Number of usable virtual addresses in the /16 network. */
 const SPACE = 65_534;
 /**
- * Number of hash values that are tried to find a free virtual address for a slot. Even at the limit, most
- * addresses are free.
+ * Number of hash values that are tried to find a free virtual IP address for a replica. This is enough
+ * because most addresses are free even at {@linkcode MAX_VIRTUAL_ADDRESSES}.
  */
 const ATTEMPTS = 64;
 
@@ -62,7 +62,8 @@ export class AddressBook {
     const owners = new Set(slots.map(({ owner }) => owner));
     const used = earlier.filter(([, { owner }]) => owners.has(owner));
     const unused = earlier.filter(([, { owner }]) => !owners.has(owner)).slice(-MAX_UNUSED_ADDRESSES);
-    // In this order, the addresses that have been unused for the longest time come first.
+    // Keep the unused addresses first, ordered by how long they have been unused, so that the oldest are
+    // released first.
     this.#slots = new Map([...unused, ...used]);
     const known = new Set(used.map(([, slot]) => keyOf(slot)));
     let room = MAX_VIRTUAL_ADDRESSES - known.size;

@@ -15,9 +15,11 @@ export interface NetworkMember {
   /** Key of the revision that started the replica. The key begins with the revision number. */
   revision: string;
   /**
-   * Key that stays the same when the workload is replaced: `APPLICATION/SERVICE` for a replica. A standalone
-   * workload has `NAME/NAME`, which also stays the same if an update turns the workload into an application.
-   * A workload without a name has the id.
+   * Key that stays the same when the workload is replaced.
+   * - For a replica, it is `APPLICATION/SERVICE`.
+   * - For a standalone workload, it is `NAME/NAME`, which stays valid if an update turns the workload into an
+   *   application.
+   * - For a workload without a name, it is the id.
    */
   owner: string;
   /** Number of the replica within the service, starting at 1. */
@@ -28,20 +30,22 @@ export interface NetworkMember {
    * - `selected`: gets new connections.
    * - `standby`: is not selected for new connections.
    * - `removed`: the service was removed.
-   * - `withheld`: is being migrated from Docker, and gets connections only from other withheld members. A
-   *   reverse proxy would otherwise bring in clients whose writes are lost if the migration is rolled back.
+   * - `withheld`: is being migrated from Docker, and gets connections only from other replicas with this
+   *   role. Otherwise a reverse proxy in the same network would forward clients to it, whose writes are lost
+   *   if the migration is rolled back.
    */
   role: "selected" | "standby" | "removed" | "withheld";
   /** When the workload was created, in milliseconds since the epoch. */
   createdAtMs: number;
   /**
-   * The workload's instances, highest rank first. The field is stored as `copies` for the next agent process,
-   * so it must not be renamed.
+   * The workload's instances on the nodes. There can be several after a partition; the one that would survive
+   * (highest rank) comes first. The field is stored as `copies` for the next agent process, so it must not be
+   * renamed.
    */
   copies: readonly MemberInstance[];
   /**
-   * Set while the member's service is serving or temporarily unavailable, so that connections may wait for
-   * it. A member that has vanished during a restart or move has no `copies`.
+   * Set while the workload's service is serving or temporarily unavailable, so that connections may wait for
+   * it. The workload stays listed even if it has no instances (`copies`) during a restart or move.
    */
   isAwaited?: boolean;
 }

@@ -66,7 +66,10 @@ export function localClients({ selfId, members }: Pick<DirectoryState, "selfId" 
   );
 }
 
-/** Returns the key of a member's DNS zone. Members with the same set of networks share a zone. */
+/**
+ * Returns the key of the DNS zone that a workload sees. Workloads with the same set of private networks share
+ * a zone.
+ */
 export function zoneKey({ networks }: Pick<NetworkMember, "networks">): string {
   return networks.toSorted().join();
 }

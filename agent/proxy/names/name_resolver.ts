@@ -100,8 +100,9 @@ export class NameResolver {
   }
 
   /**
-   * Reports whether a query should wait for the update in progress, because the name is missing or has no
-   * target. The named workload may already have been reported as running.
+   * Reports whether a DNS query should wait for the update of the name table that is in progress. That is so
+   * if the name is missing or leads to no container, because the named workload may already have been
+   * reported as running.
    */
   #mayBeLate(container: string, name: string): boolean {
     if (performance.now() >= this.#updateEndMs || !this.#isMember(container)) return false;
@@ -119,8 +120,8 @@ export class NameResolver {
   }
 
   /**
-   * Reports whether the kernel has the private network rules for this very container, rather than for an
-   * earlier container with the same address.
+   * Reports whether the kernel already has the private network's firewall rules for the container with this
+   * address, rather than the rules for an earlier container that had the same address.
    */
   #isMember(container: string): boolean {
     const client = this.#clients.get(container);

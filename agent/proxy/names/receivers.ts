@@ -4,10 +4,12 @@ import type { MemberInstance, NetworkMember } from "./member.ts";
 export type Caller = Pick<NetworkMember, "application" | "revision" | "role">;
 
 /**
- * Returns the replicas of a service that get new connections from `caller`; see {@linkcode readiest}. While
- * replicas of the caller's own revision run alongside the replicas that they replace, only the new replicas
- * count, even if they are not ready. However, a caller that is already serving, as in a rolling update, stays
- * with the old replicas until a new replica is ready or selected.
+ * Returns the replicas of a service that get new connections from the workload `caller`; see {@linkcode
+ * readiest}.
+ *
+ * During an update, old and new replicas run side by side. A caller of the new revision then reaches only the
+ * new replicas, even if they are not ready. The exception is a caller that already serves requests, as in a
+ * rolling update. It keeps using the old replicas until a new one is ready or selected.
  */
 export function receivers(replicas: readonly NetworkMember[], caller: Caller): NetworkMember[] {
   const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined)
@@ -25,8 +27,8 @@ export function receivers(replicas: readonly NetworkMember[], caller: Caller): N
 }
 
 /**
- * Returns the members that are best suited for new connections. Prefers members on live nodes, then members
- * that are ready, then members that the rollout has selected.
+ * Returns the workloads that are best suited for new connections. Prefers workloads on live nodes, then those
+ * that are ready, then those that the rollout has selected.
  */
 export function readiest(members: readonly NetworkMember[]): NetworkMember[] {
   const running = prefer(members, (member) => member.role !== "removed" && targetOf(member) !== undefined);

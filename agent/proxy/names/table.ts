@@ -5,7 +5,9 @@ import type { NetworkMember } from "./member.ts";
 export interface NameTable {
   /** The containers whose queries the name server answers. */
   clients: readonly NameClient[];
-  /** The private networks whose rules are in the kernel. */
+  /**
+   * The private networks of this node's containers, as far as their firewall rules are already in the kernel.
+   */
   directory: DirectoryState;
   /** The virtual addresses in `directory` that currently route to no container. */
   idle: readonly string[];
@@ -24,8 +26,8 @@ export interface NameTable {
    */
   hosts: readonly (readonly [name: string, addresses: readonly string[]])[];
   /**
-   * The connectivity probes of a running check. Every query from a probe's `address` is answered with the
-   * probe's `virtualAddress`.
+   * The test networks of a running connectivity check. Every DNS query from a test network's `address` is
+   * answered with its `virtualAddress`.
    */
   probes: readonly { address: string; virtualAddress: string }[];
 }

@@ -46,7 +46,7 @@ export class Zone {
       }
       for (const { address } of member.copies) this.#byAddress.set(address, member);
       for (const name of namesOf(member)) {
-        // Skips a name that ends with another application's name, so that no workload can hijack the
+        // Skip a name that ends with another application's name, so that no workload can hijack the
         // connections to `SERVICE.APPLICATION`.
         const last = name.slice(name.lastIndexOf(".") + 1);
         if (last !== name && last !== member.application && applications.has(last)) continue;
@@ -127,8 +127,8 @@ export class Zone {
   }
 
   /**
-   * Returns the members that a name refers to. If several applications use the name, it goes to the
-   * application of the oldest member among those best suited for connections.
+   * Returns the workloads that a DNS name refers to. If several applications use the name, only one gets it:
+   * the application of the oldest workload among those best suited for connections.
    */
   #holders(name: string, isInCircle: (member: NetworkMember) => boolean): NetworkMember[] {
     const holders = this.#byName.get(name)?.filter(isInCircle) ?? [];

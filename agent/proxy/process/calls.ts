@@ -67,8 +67,8 @@ export class ProxyCalls {
     await Promise.all([...held].map((address) => this.hold(address)));
     await Promise.all([this.setDefaultCertificate(defaultCertificate), ...EARLY_SETTERS.map(restore)]);
     if (this.#state.groups.size === 0) {
-      // Installs the routes and the hop credentials before opening any port, because requests arrive as soon
-      // as a port is open, and requests for other nodes need the credentials.
+      // Install the routes and the credentials for other nodes' proxies before opening any port. Requests
+      // arrive as soon as a port is open, and forwarding them to other nodes needs the credentials.
       await this.update(groups, { isInternal: true });
       await restore("setHop");
     }
@@ -122,8 +122,8 @@ export class ProxyCalls {
   hold(address: string) {
     const { onWanted } = this.options;
     this.#state.held.add(address);
-    // Reports waiting requests again, because the workers report only the first request, which an earlier
-    // agent may have missed.
+    // If a request is already waiting for this workload, report that again. The workers report only the first
+    // such request, and that report may have gone to an earlier agent.
     if (this.#wanted.has(address)) onWanted(address);
     return this.proxy.sleeping.hold(address, () => {
       this.#wanted.add(address);

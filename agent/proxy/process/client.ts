@@ -44,8 +44,8 @@ export class ProxyClient implements Proxy {
   readonly #timers = new DisposableStack();
   #opening?: Promise<void>;
   /**
-   * Whether the proxy process has this agent's state. Until `commit`, an adopted process or a predecessor
-   * keeps serving the previous agent's state.
+   * Whether the proxy process has received this agent's routes and settings. Until `commit` is called, a
+   * proxy process that an earlier agent started keeps serving that agent's state.
    */
   #isRestored = false;
   #isFrozen = false;
@@ -188,8 +188,8 @@ export class ProxyClient implements Proxy {
     void await this.#set("setSiteSettings", settings);
 
   /**
-   * Opens the hop port without waiting for `commit`, because the node announces the port when it joins the
-   * cluster.
+   * Opens the port for other nodes' proxies without waiting for `commit`, because the node announces this
+   * port as soon as it joins the cluster.
    */
   readonly setHop: Proxy["setHop"] = async (hop) => {
     this.#state.settings.setHop = hop;
@@ -217,7 +217,7 @@ export class ProxyClient implements Proxy {
   readonly requests: Proxy["requests"] = async () => parseRequests(await this.#ask("requests") ?? []);
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#opening?.catch(() => {}); // the caller of `open` gets the error
+    await this.#opening?.catch(() => {}); // The caller of `open` gets the error.
     const process = await this.#keeper.close();
     const isNeeded = !this.#isFinal && process !== undefined && await this.#mayHaveWork(process);
     this.#timers.dispose();
@@ -257,8 +257,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Sends the state to a new proxy process. While a predecessor is still serving, only the DNS names are
-   * sent, because the new process must not open any port before `commit`.
+   * Sends the state to a new proxy process. While an older proxy process is still serving, only the DNS names
+   * are sent, because the new process must not open any port before `commit`.
    */
   async #prepare(process: ProxyProcess): Promise<void> {
     const { ports } = this.#keeper.predecessors;
@@ -267,8 +267,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Reports whether a predecessor process still serves a port. If the new process opened the port, it would
-   * receive requests before it has routes.
+   * Reports whether an older proxy process, which is being replaced, still serves a port. If the new process
+   * opened the port, it would receive requests before it has routes.
    */
   #isWithPredecessor(port: number): boolean {
     return !this.#isRestored && this.#keeper.predecessors.ports.includes(port);
@@ -292,7 +292,7 @@ export class ProxyClient implements Proxy {
 
   /**
    * Sends a state change to the proxy process, and returns the result. Returns an empty list without sending
-   * anything if the state is not restored yet or is frozen.
+   * anything before the process has received this agent's full state, and after `freeze` was called.
    */
   async #change(send: (process: ProxyProcess) => Promise<unknown>): Promise<unknown> {
     if (!this.#isRestored || this.#isFrozen) return [];
@@ -328,7 +328,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Like `#ask`, but also calls the predecessor processes, whose remaining requests use the same workloads.
+   * Like `#ask`, but also calls the older proxy processes that are being replaced, because their remaining
+   * requests use the same workloads.
    */
   #askAll<Name extends CrossVersionCall>(name: Name, ...args: ArgumentsOf<HostCalls[Name]>) {
     return Promise.all([this.#ask(name, ...args), this.#keeper.predecessors.call(name, ...args)]);

@@ -88,8 +88,8 @@ export class ProxyHost {
    */
   ping(isAlone: boolean | undefined): void {
     this.#isAlone = isAlone ?? this.#isAlone;
-    // Only a fully started agent resets the timeout, because an agent that crashes during every start
-    // delivers no new routes.
+    // The proxy exits some time after it has last heard from an agent. Only a fully started agent resets that
+    // timeout, because an agent that crashes during every start delivers no new routes.
     if (isAlone !== undefined) this.#heardMs = performance.now();
     this.#flush();
   }
@@ -130,7 +130,7 @@ export class ProxyHost {
     if (method === "start" || method === "ping") return Reflect.apply(this[method], this, args);
     const calls = this.#calls!;
     const result = this.#restored.then(() => Reflect.apply(calls[method as keyof ProxyCalls], calls, args));
-    if (method === "restore") this.#restored = result.catch(() => {}); // the agent gets the error
+    if (method === "restore") this.#restored = result.catch(() => {}); // The agent gets the error.
     return result;
   }
 

@@ -75,19 +75,19 @@ export class ProxyKeeper {
       this.#watch(process)
     );
     if (this.hasFoundProcess) await this.ready;
-    else this.ready.catch(() => {}); // callers that await `ready` get the error
+    else this.ready.catch(() => {}); // Callers that await `ready` get the error.
   }
 
   /** Stops replacing failed processes. Returns the current process. */
   async close(): Promise<ProxyProcess | undefined> {
     this.#closing.abort();
-    await this.ready?.catch(() => {}); // the error is reported by callers that await `ready`, or by `#replace`
+    await this.ready?.catch(() => {}); // The error is reported by callers that await `ready`, or by `#replace`.
     return this.current;
   }
 
   /**
-   * Returns the running proxy process if it has this agent's build and options. All other running processes
-   * become predecessors.
+   * Returns the running proxy process if it has this agent's build and options. All other running proxy
+   * processes are registered to be replaced.
    */
   async #adopt(): Promise<ProxyProcess | undefined> {
     const { stateDir, log } = this.options;

@@ -29,7 +29,7 @@ export type CrossVersionCall =
  * is stopped.
  */
 export class Predecessors {
-  /** The TCP ports that the predecessors keep open until {@linkcode retire} has finished. */
+  /** The TCP ports that the older proxy processes keep open until {@linkcode retire} has finished. */
   ports: readonly number[] = [];
   readonly #processes = new Set<ProxyProcess>();
   readonly #ending: Promise<void>[] = [];
@@ -71,7 +71,8 @@ export class Predecessors {
   /** Tells the predecessors to close the ports. Resolves once they accept no more requests. */
   async retire(): Promise<void> {
     for (const { child } of this.#processes) child.forgetKind();
-    // The predecessors normally exit by themselves. The deadline is for a process that an attacker controls.
+    // The older proxy processes normally exit by themselves. The deadline stops one that does not, for
+    // example because an attacker controls it.
     this.#deadline = setTimeout(
       () => this.#endAll("the time for its open connections has run out"),
       MAX_RETIRED_MS,
@@ -82,9 +83,9 @@ export class Predecessors {
   }
 
   /**
-   * Sends route changes to the predecessors, for requests that are still waiting for a service there. This
-   * happens only once they accept no new requests, because an older build may not understand a route's
-   * protections.
+   * Sends route changes to the older proxy processes, for the requests that are still waiting for a service
+   * there. Sends nothing while they still accept new requests, because an older build may not understand a
+   * route's password or allow list.
    */
   follow(changes: RouteChanges): void {
     if (this.#areRetired) void this.call("update", changes, {});

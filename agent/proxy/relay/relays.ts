@@ -93,8 +93,8 @@ export class Relays {
       client,
       { protocol: "tcp", poolUser: poolUserOf(ends) },
       async (relay) => {
-        // Reads the setting only once, because the source address and the PROXY header must be consistent.
-        // Servers accept the header only from addresses that they trust.
+        // Read the setting only once, so that the source address and the PROXY header are chosen
+        // consistently. Servers accept the header only from source addresses that they trust.
         const { hasProxyProtocol } = ends.find();
         const source = hasProxyProtocol ? undefined : sourceFor(ends.address);
         const workload = await this.#connectSoon(
@@ -209,7 +209,10 @@ export class Relays {
     }
   }
 
-  /** Yields targets in the order of connection attempts. `load` is set only if there are several replicas. */
+  /**
+   * Yields the targets of a relayed connection in the order in which to try them. `load`, the load balancer's
+   * counters for the target, is set only if there are several replicas.
+   */
   *#attempts(targets: readonly RelayTarget[]): Generator<{ target: RelayTarget; load?: Load }> {
     const { balancer } = this.options;
     const byId = targets.length < 2 ? undefined : Map.groupBy(targets, ({ id }) => id);
@@ -256,8 +259,9 @@ type Closable = { close(): void };
 type Connect<T> = (target: RelayTarget, port: number, attempt: Attempt) => Promise<T>;
 
 /**
- * Returns the source address that a workload sees for a relayed client: the SNAT address for a public client.
- * For a private client, returns undefined, which means the gateway's private address.
+ * Returns the source address from which to connect to a workload for a relayed client. A public client gets a
+ * fixed public address, so that the workload does not mistake it for a private one. For a private client,
+ * returns undefined, which selects the gateway's private address.
  */
 function sourceFor(client: string): string | undefined {
   return isPrivateAddress(client.split("%")[0]) ? undefined : SNAT_ADDRESS;
@@ -268,8 +272,8 @@ function sourceFor(client: string): string | undefined {
  * replaced, or may be on a dead node.
  */
 function isExpected({ targets, awaited }: Destination, relay: Relay): boolean {
-  // A client that has never had a target does not wait again, because the kernel has already held back the
-  // connection.
+  // Do not wait if the connection has never had a target. The kernel has then already delayed it while the
+  // service was unavailable.
   if (awaited === undefined || relay.target === undefined) return false;
   const hasTimedOut = relay.connecting?.signal.aborted === true;
   return targets.length === 0 || hasTimedOut || Date.now() < awaited.startsUntilMs;
@@ -424,7 +428,7 @@ class Pump {
           if (count === null) return await to.closeWrite();
           await writeAll(to, count === buffer.length ? buffer : buffer.subarray(0, count));
         } catch {
-          return; // a write may be pending, so the buffer is left to the garbage collector
+          return; // A write from the buffer may be pending, so leave the buffer to the garbage collector instead of returning it to the pool.
         }
         onBytes(count);
         if (buffer === waiting && count === buffer.length) {

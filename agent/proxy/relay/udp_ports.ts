@@ -172,7 +172,7 @@ export class PublishedUdp {
   constructor(private readonly address: Endpoint, private readonly serve: (client: ClientDatagrams) => void) {
     this.#families = WILDCARDS[address.hostname] ?? [];
     this.#main = new UdpPort(address, (client) => {
-      this.bindAddresses(); // the client may have sent to a new address
+      this.bindAddresses(); // Open sockets for any new addresses of the node, because the client may have sent its datagram to one.
       serve(client);
     });
     this.bindAddresses();
@@ -202,7 +202,7 @@ export class PublishedUdp {
       for (const hostname of added) this.#bind(hostname);
       shareUdpPort(this.address.port, false);
     } catch (error) {
-      this.#families = []; // further attempts would fail as well
+      this.#families = []; // Stop opening a socket per address, because further attempts would fail as well.
       console.error(`proxy: UDP responses may come from another address of this node: ${reasonOf(error)}`);
     }
   }

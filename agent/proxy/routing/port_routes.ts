@@ -18,13 +18,16 @@ interface Claim<T = Target> {
 }
 
 /**
- * Ranks of the claims to the first label of a host name. A workload on an unreachable node has the listed
- * rank plus one.
+ * Priority of each kind of name that can be the first label of a host name: a workload's id, its name, a
+ * service's name, or the name of a standby service. The lowest number wins a conflict. A workload on an
+ * unreachable node has the listed number plus one.
  */
 const LABEL = { id: 0, alias: 2, service: 4, standby: 5 };
-/** Ranks of the claims to domains, ports and workload ids. The lowest rank wins. */
+/**
+ * Priorities with which workloads claim a domain, a port or a workload id. The lowest number wins a conflict.
+ */
 const ACTIVE = 0, STANDBY = 1, LOST = 2;
-/** The pseudo name that a target claims in order to own the whole port. */
+/** The pseudo host name that a workload or service claims in order to get all requests on a host port. */
 const ALL_NAMES = "";
 
 /**
@@ -148,8 +151,8 @@ function hostOfDomain(claims: readonly (Claim & { rule: PathRule })[]): Host {
 }
 
 /**
- * Returns the path rules for a service's host names below the base domain. Returns undefined if there are no
- * such rules, in which case the service has no such names.
+ * Returns the path rules for the host names that the cluster generates for a service below the base domain.
+ * Returns undefined if there are no such rules, in which case these names are not served.
  */
 function rulesOfAliases(service: ReplicaSet): HostRules<Target> | undefined {
   let rules: HostRules<Target> | undefined;

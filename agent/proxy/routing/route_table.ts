@@ -218,8 +218,9 @@ export class RouteTable {
 }
 
 /**
- * Keeps the HTTP/2 flag on targets that are temporarily unavailable and spoke HTTP/2 `before`. Connections to
- * such a target must wait as a whole, in order to be passed through.
+ * Keeps the HTTP/2 flag on workloads and services that spoke HTTP/2 `before` and are now temporarily
+ * unavailable. The proxy needs the flag to hold a client's whole connection until it can be passed through to
+ * the workload.
  */
 function withProtocols(group: RouteGroup, before: readonly Target[]): RouteGroup {
   const keyOf = ({ hostPort, id }: Destination) => `${hostPort} ${id}`;

@@ -148,10 +148,11 @@ export function mayWait(error: unknown): error is HttpError & { retry: Retry } {
 }
 
 /**
- * The requests that wait for one workload or service. While attempts keep failing, only one request per
- * interval is retried, as a probe. After a success, each response releases the next request, so that a
- * freshly started workload sets the pace. At least one batch is released per interval, because responses may
- * take arbitrarily long.
+ * The requests that wait for one unavailable workload or service.
+ *
+ * While retries keep failing, only one request per interval is retried, as a probe. After a success, each
+ * response releases the next request, so that a freshly started workload is not flooded. At least one batch
+ * is released per interval even without responses, because these may take arbitrarily long.
  */
 class Queue {
   readonly #waiting = new Set<Wait>();
@@ -189,8 +190,8 @@ class Queue {
   leave(wait: Wait): void {
     this.#waiting.delete(wait);
     if (!this.#trying.delete(wait)) return;
-    // Releases more requests in a later turn of the event loop, so that thousands of rejected requests do not
-    // block other sites.
+    // Release more waiting requests in a later turn of the event loop, so that thousands of rejected requests
+    // do not block other sites.
     this.#refill ??= setTimeout(() => {
       this.#refill = undefined;
       this.release(BATCH - this.#trying.size);

@@ -21,7 +21,10 @@ export interface RuledRequest {
   host: string;
   /** Path and query as the client has sent them, one character per byte. */
   target: string;
-  /** The client, followed by any other clients that the request might really come from. */
+  /**
+   * The client of the request, followed by any other addresses that the request might really come from, for
+   * example if forwarding headers could be forged. An allow list must admit all of them.
+   */
   clients: readonly PossibleClient[];
   /**
    * Returns the value of a header by lower-case name, with repeated headers joined by commas. Empty if the

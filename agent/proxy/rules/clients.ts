@@ -4,8 +4,9 @@ import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } fr
 import type { ClusterAddresses, SiteSettings } from "../types.ts";
 
 /**
- * Maximum number of workload subnets that one node address represents. An address that is shared by more
- * subnets, such as a floating address, represents the whole subnet pool.
+ * Outgoing connections of workloads use their node's IP address, so a request from that address may come from
+ * any of the node's workload subnets. This is the maximum number of subnets that are listed for one address.
+ * An address with more, such as a floating address, stands for the whole subnet pool.
  */
 export const MAX_ADDRESS_SUBNETS = 64;
 
@@ -79,8 +80,8 @@ export class Clients {
     fields: ReadonlyMap<string, string>,
     peer: { address: string; host?: string; hostPort: number },
   ): PossibleClient[] {
-    // This node's own address never represents workloads, because local workloads connect from their
-    // container addresses.
+    // A request from this node's own address never comes from a workload, because local workloads connect
+    // from their container addresses.
     const isLocal = this.#own.has(canonical(peer.address)) ||
       peer.host === formatHostPort({ host: peer.address, port: peer.hostPort });
     const direct = isLocal ? { address: peer.address, subnets: [] } : this.#at(peer.address);

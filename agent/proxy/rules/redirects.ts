@@ -78,7 +78,7 @@ async function replaced(
   let location = "";
   let end = -1;
   for (let count = 0; count < MAX_REPLACEMENTS && matcher.find(); count++) {
-    if (matcher.end() === end) continue; // skips an empty match directly after another match, as Go does
+    if (matcher.end() === end) continue; // Skip an empty match directly after another match, as Go does.
     location += url.slice(Math.max(0, end), matcher.start()) +
       redirect.location.replace(/\$(?:\$|(\w+)|\{(\w+)\})/g, (_, a, b) => a ?? b ? group(a ?? b) : "$");
     end = matcher.end();

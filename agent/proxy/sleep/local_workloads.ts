@@ -12,13 +12,14 @@ const MAX_RETRY_MS = 250;
 /** Retry delay, as a fraction of the time since the first attempt; at least one millisecond. */
 const RETRY_SHARE = 1 / 8;
 /**
- * How long the pacing of new connections ({@linkcode ConnectionPacer}) continues after a workload's startup
- * period, or after a health check that passes later, in milliseconds.
+ * How long the proxy keeps limiting concurrent TCP handshakes to a freshly started workload ({@linkcode
+ * ConnectionPacer}), in milliseconds. Counted from the end of the startup period, or from the first passed
+ * health check if that is later.
  */
 const PACING_MS = 10_000;
 /**
- * How long a request waits here for a starting workload, in milliseconds. The request is then handed back to
- * the node that the client connected to, which enforces the overall wait limit.
+ * How long a request waits on the workload's node for a starting workload, in milliseconds. The request is
+ * then handed back to the node that the client connected to, which enforces the overall wait limit.
  */
 const RETURN_MS = 1_000;
 /** Value of Retry-After for a workload that cannot be woken, seconds. */
@@ -52,12 +53,15 @@ export class LocalWorkload {
 
 /** An attempt to reach a workload. */
 export interface Attempt {
-  /** IP address of the client, to which a wait is charged in the pool. */
+  /**
+   * IP address of the client. If the attempt must wait, it counts against this client's fair share of the
+   * waiting slots.
+   */
   client: string;
   signal: AbortSignal;
   /**
-   * Whether the attempt is for an HTTP request, which can also wait in routing/waiting.ts, rather than for a
-   * relayed connection.
+   * Whether the attempt is for an HTTP request, rather than for a relayed TCP connection. Only an HTTP
+   * request can be queued for a later retry (routing/waiting.ts).
    */
   isRequest?: boolean;
   /** Source IPv4 address that the workload sees. The default is the gateway's address. */
@@ -312,7 +316,7 @@ export class LocalWorkloads {
     const startedMs = now();
     while (now() - startedMs < target.withinMs) {
       const waitMs = Math.max(1, Math.min(MAX_RETRY_MS, (now() - startedMs) * RETRY_SHARE));
-      await sleep(waitMs); // after an abort, the next attempt throws
+      await sleep(waitMs); // An abort need not be checked here, because the next attempt then throws.
       const conn = await this.#dial(workload, target);
       if (conn !== undefined) return conn;
     }
@@ -345,6 +349,6 @@ function refusal(reason: string, hop: HopRefusal): Undelivered {
 
 function newHeld(): Held {
   const awake = Promise.withResolvers<string>();
-  awake.promise.catch(() => {}); // avoids an unhandled rejection if no request is waiting
+  awake.promise.catch(() => {}); // This avoids an unhandled rejection if no request is waiting.
   return { isAsked: false, awake };
 }

@@ -198,6 +198,6 @@ function inodeOf(fd: string): string | undefined {
   try {
     return /^socket:\[(\d+)\]$/.exec(Deno.readLinkSync(`/proc/self/fd/${fd}`))?.[1];
   } catch {
-    return undefined; // the descriptor was closed in the meantime
+    return undefined; // The descriptor was closed in the meantime.
   }
 }

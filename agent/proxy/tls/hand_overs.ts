@@ -47,7 +47,7 @@ export class HandOvers implements AsyncDisposable {
       this.#queued = undefined;
       if (this.#disposing.signal.aborted) return;
       const opened = this.options.open();
-      this.#previous = opened.catch(() => {}).then(() => this.#close()); // the caller receives the error
+      this.#previous = opened.catch(() => {}).then(() => this.#close()); // The caller receives the error.
       await opened;
     });
   }

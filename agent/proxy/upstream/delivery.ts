@@ -24,7 +24,8 @@ export type Delivery =
 export type Failure =
   /**
    * The workload has not received the request: either no connection could be opened, or another node's proxy
-   * reports this. That proxy reports the same for a safe request whose connection closed without a response.
+   * reports this. That proxy also reports this if the workload closed the connection without responding to a
+   * request that has no side effects.
    */
   | "undelivered"
   /**

@@ -193,7 +193,7 @@ export class Exchange {
 
   async #connect(): Promise<UpstreamConnection> {
     const { context, owner, client, route: { isTunnel: isHttp2 } } = this.options;
-    owner.deadlineMs = Infinity; // connect() has a separate timeout
+    owner.deadlineMs = Infinity; // Disable the client's deadline, because `connect()` has its own timeout.
     const { signal } = this.#connecting = new AbortController();
     const poolUser = { client, workload: workloadOf(this.route) };
     context.stale.awaiting.add(this);
@@ -212,7 +212,8 @@ export class Exchange {
     this.#attempts++;
     this.#hasMoved = false;
     if (isTunnel && this.upstream.kind === "tcp") {
-      // The proxy answers a tunnel request itself. The client then receives the workload's data.
+      // If the request asks for a raw connection to the workload (a tunnel), the proxy generates the response
+      // itself. After it, the client receives the workload's data.
       connection.source.unread(TUNNEL_OPEN);
       this.#delivery = "written";
     } else if (sendBody && this.upstream.kind === "tcp") {
@@ -222,15 +223,15 @@ export class Exchange {
     this.touch();
     if (this.upstream.kind === "peer" && isSafe) {
       context.stale.awaiting.add(this);
-      this.routesChanged(); // the route may have changed during the connect
+      this.routesChanged(); // Check the route again, because it may have changed while the connection was being opened.
     }
   }
 
   /** Sends a request that is completely in memory, or just the head of a request whose body follows later. */
   async #write({ conn }: UpstreamConnection, request: Uint8Array): Promise<void> {
     const attempt = this.#attempts;
-    // Only a failed write to a socket proves that nothing was sent. A stream to another node is buffered, so
-    // the request counts as partly sent from the start.
+    // If a write to a workload's socket fails, nothing was sent. A stream to another node is buffered and
+    // gives no such proof, so there the request counts as partly sent from the start.
     this.#delivery = this.upstream.kind === "tcp" ? "unsent" : "writing";
     try {
       const written = await conn.write(request);
@@ -269,7 +270,7 @@ export class Exchange {
       await sendBody(sink);
       this.#delivery = "streamed";
     } catch (error) {
-      if (sink.failed) return; // the pending read determines the outcome
+      if (sink.failed) return; // If the write has failed, the pending read of the response determines the outcome.
       this.#clientError = error;
       connection.close();
     } finally {
@@ -372,8 +373,8 @@ export class Exchange {
     const reason = this.route.isHttp2
       ? "the workload, which speaks HTTP/2, does not respond to HTTP/1.1"
       : "the workload closed the connection before it responded";
-    // If another node has forwarded a safe request here, this value tells that node that it may try another
-    // upstream.
+    // The reason to report if another node has forwarded the request here. For a request without side
+    // effects, it tells that node that it may try another upstream.
     const hop = this.upstream.kind === "tcp" ? "dropped" : "unreachable";
     const error = new HttpError(502, reason, {
       cause,
@@ -500,7 +501,7 @@ export class Exchange {
       this.framing().kind !== "until-close" && response.status !== 101 && !isUncertain;
     if (isReusable) this.connection?.release();
     else this.connection?.close();
-    this.connection = undefined; // a later disconnect of the client must not close the pooled connection
+    this.connection = undefined; // Forget the connection, so that a later disconnect of the client does not close it while it is in the pool.
     this.#leave();
   }
 

@@ -286,7 +286,7 @@ export class UpstreamPool {
 
   /** Sets whether a connection is long-lived, so that drains do not wait for it. */
   setLasting(conn: UpstreamConnection, isLasting: boolean): void {
-    if (conn.closed || conn.isLasting === isLasting) return; // a closed connection no longer counts
+    if (conn.closed || conn.isLasting === isLasting) return; // A closed connection is no longer counted, so there is nothing to update.
     conn.isLasting = isLasting;
     this.options.workloads.setLasting(conn.target.workload, isLasting);
   }

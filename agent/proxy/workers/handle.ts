@@ -14,8 +14,8 @@ const START_TIMEOUT_MS = 60_000;
 /** Interval at which a worker's counters are fetched, milliseconds. After a crash, the last fetched values are used. */
 const SAMPLE_MS = 1_000;
 /**
- * Number of counter samples that are skipped after a sample without a change, so that an idle worker can
- * sleep.
+ * If a worker's counters have not changed, the next this many periodic fetches of them are skipped, so that
+ * an idle worker thread can sleep.
  */
 const IDLE_SKIPS = 4;
 /**

@@ -72,8 +72,8 @@ export class MuxSession implements StreamCarrier, Watched {
   /** Stream that receives the data of the current frame. */
   #receiver?: MuxStream;
   /**
-   * Whether the session has received stream data. If a stream that is opened after that fails, the cause may be that the connection
-   * was lost while idle.
+   * Whether the session has ever received stream data. If a stream that is opened later fails, the connection
+   * may have been lost while it was idle, so a retry on a new connection may succeed.
    */
   #isKept = false;
   #heardMs: number;
@@ -138,7 +138,7 @@ export class MuxSession implements StreamCarrier, Watched {
   async run(): Promise<void> {
     const { source, deadlines, silenceMs } = this.options;
     this.deadlineMs = deadlines.nowMs + silenceMs / ASK_SHARE;
-    this.#ask(); // measures the round-trip time
+    this.#ask(); // Ping the peer, to measure the round-trip time.
     source.resize(LARGE_BUFFER_BYTES);
     try {
       while (!this.failure) {
@@ -214,7 +214,7 @@ export class MuxSession implements StreamCarrier, Watched {
   }
 
   sendReset(stream: MuxStream): void {
-    if (stream.state.flags & Flag.syn) return; // the peer does not know the stream yet
+    if (stream.state.flags & Flag.syn) return; // No reset is needed if the stream has not sent its first frame, because the peer does not know it yet.
     stream.state.flags |= Flag.rst;
     this.#sendOf(stream, FrameType.windowUpdate, 0);
   }
@@ -273,8 +273,8 @@ export class MuxSession implements StreamCarrier, Watched {
         return;
       case FrameType.goAway:
         this.isGoingAway = true;
-        // Announces the streams that have not sent a frame yet. Otherwise the peer would not know about these
-        // streams, and could close the connection as soon as the ping after the GOAWAY is answered.
+        // Announce the streams that have not sent a frame yet. The peer closes the connection once its known
+        // streams have ended and its last ping is answered, which would cut off these streams.
         for (const stream of this.#streams.values()) {
           if (stream.state.flags & Flag.syn) this.#sendOf(stream, FrameType.windowUpdate, 0);
         }

@@ -84,8 +84,8 @@ export class MuxStream implements Conn {
   }
 
   /**
-   * Whether the stream can be reused for another request. A stream with an enlarged window is closed instead, to return the
-   * window's growth to the budget.
+   * Whether the stream can be reused for another request. A stream whose flow-control window has grown is
+   * closed instead, so that the extra memory returns to the worker's budget.
    */
   get isReusable(): boolean {
     const { session, window } = this.state;
@@ -201,7 +201,7 @@ export class MuxStream implements Conn {
 
   /**
    * Removes the stream from the session once the stream is closed and all received data was read. Until then,
-   * the stream's window counts toward the budget.
+   * the stream's flow-control window counts toward the worker's memory budget for windows.
    */
   #letGoWhenOver(): void {
     if (this.#unread.length > 0 || !(this.#failure || this.#isOver)) return;

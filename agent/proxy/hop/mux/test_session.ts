@@ -59,7 +59,7 @@ export class TestTime {
   readonly deadlines = new KnownDeadlines({ sweepMs: SWEEP_MS, now: this.now });
 
   constructor() {
-    this.deadlines.stop(); // the test calls sweep() itself
+    this.deadlines.stop(); // Stop the timer, because the test calls `sweep()` itself.
   }
 
   /** Advances the clock by `ms` milliseconds and handles the deadlines that expire. */

@@ -7,7 +7,7 @@ export const MAX_WINDOW_BYTES = 4 * 1024 * 1024;
  * limit, no window grows further.
  */
 export const MAX_GROWTH_BYTES = 64 * 1024 * 1024;
-/** Growth threshold of a window, in round trips. A window grows if half of it is consumed in less than this time. */
+/** A flow-control window grows if the reader consumes half of it in less than this many round-trip times. */
 const TIGHT_ROUND_TRIPS = 2;
 
 /** Budget for the growth of all flow-control windows of a worker. */
