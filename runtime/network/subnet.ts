@@ -10,7 +10,10 @@ const MAX_SUBNET_PREFIX = 28;
 /** Minimum prefix length of the containers' subnet. It limits the size of the subnet. */
 const MIN_SUBNET_PREFIX = 8;
 
-/** Default network of the virtual addresses, which are not assigned to any interface. */
+/**
+ * Default network of the virtual addresses at which workloads reach services. These addresses are not
+ * assigned to any interface; the firewall translates them.
+ */
 export const DEFAULT_VIRTUAL_NETWORK = "10.127.0.0/16";
 
 /** Prefix length of the network of the virtual addresses. */

@@ -12,12 +12,18 @@ import {
 
 export type { Chain, NamedSet } from "./changes/table_script.ts";
 
-/** Bits of the conntrack mark: for admitted connections, and for connections between two workloads. */
+/**
+ * Bits of the conntrack mark. One marks connections that one of our nft tables has allowed to reach a
+ * container or the tunnel. The other marks connections between two workloads.
+ */
 export const ADMITTED_BIT = 0x0100_0000;
 const PRIVATE_BIT = 0x0200_0000;
 /**
- * Bit of the conntrack mark for connections to a real host inside the network of virtual addresses. Only for
- * IPv4, because wg-quick copies the mark to packets, and for IPv6 this bit is `LOOP_MARK` (policy/rules.ts).
+ * Bit of the conntrack mark for connections to a real machine whose address happens to lie in the network of
+ * the services' virtual addresses.
+ *
+ * It is used only for IPv4. wg-quick copies conntrack marks to packets, and for IPv6 this bit of the packet
+ * mark is taken by `LOOP_MARK` (policy/rules.ts).
  */
 const REAL_HOST_BIT = 0x0400_0000;
 /** Bit of the conntrack mark of connections that this node forwards from a published port. */
@@ -30,11 +36,16 @@ export const PUBLISHED_BIT = 0x1000_0000;
 export const OPEN_PORT_MARK = "0x6863";
 
 /**
- * nft statement that lets a connection reach a container or the tunnel. Use it before the priority `filter - 10` of the hooks forward
- * or output. In prerouting before `mangle`, it also lets a container connect to an address of its node.
+ * nft statement that marks a connection as allowed to reach a container or the tunnel. The isolation table
+ * drops unmarked connections at the priority `filter - 10` of the hooks forward and output, so use the
+ * statement before that. If it is used in prerouting before `mangle`, it also lets a container connect to an
+ * address of its node.
  */
 export const ADMIT = `ct mark set ct mark | ${ADMITTED_BIT}`;
-/** nft condition that matches the packets of admitted connections. */
+/**
+ * nft condition that matches the packets of connections that {@linkcode ADMIT} has marked as allowed to reach
+ * a container or the tunnel.
+ */
 export const IS_ADMITTED = `ct mark & ${ADMITTED_BIT} != 0`;
 /** Like {@linkcode ADMIT}, for a connection between two workloads. Its packets pass only the interfaces of containers and the tunnel. */
 export const ADMIT_PRIVATE = `ct mark set ct mark | ${ADMITTED_BIT | PRIVATE_BIT}`;
@@ -46,7 +57,8 @@ export const IS_PRIVATE = `ct mark & ${PRIVATE_BIT} != 0`;
  */
 export const NOTE_REAL_HOST = `ct mark set ct mark | ${REAL_HOST_BIT}`;
 /**
- * nft condition that matches the packets of connections that are not marked with {@linkcode NOTE_REAL_HOST}.
+ * nft condition that matches packets whose destination may be a service's virtual address, because their
+ * connection is not marked as going to a real machine ({@linkcode NOTE_REAL_HOST}).
  */
 export const MAY_BE_VIRTUAL = `ct mark & ${REAL_HOST_BIT} == 0`;
 

@@ -4,8 +4,9 @@ import { CONTAINER_INTERFACE } from "./interface_names.ts";
 export const TAP_USER = 65_534;
 
 /**
- * The tap device that receives all frames of a container's interface, and the MAC address that both this
- * interface and the guest use. All guests can have the same MAC address, because each link has only two ends.
+ * The tap device through which a virtual machine gets all frames of its container's interface, and the MAC
+ * address that both this interface and the guest use. All guests can have the same MAC address, because each
+ * is alone on a point-to-point link to the host.
  */
 export const DATA_TAP = { name: "tap0", mac: "02:00:00:00:00:01" };
 
@@ -29,8 +30,9 @@ export function tapCommands(owner: number): string[] {
       `link set ${name} up`,
     ]),
     `address add ${hostAddress}/30 dev ${name}`,
-    // Add a static neighbour entry. After a restart, an ARP query for the previous guest could still be
-    // failing.
+    // Add a static neighbour entry for the guest, so that no ARP is needed. After a restart of the virtual
+    // machine, an ARP query for the previous guest could still be pending, and its failure would break the
+    // first connection.
     `neighbour add ${guestAddress} lladdr ${mac} dev ${name}`,
   ];
 }

@@ -12,13 +12,14 @@ export interface PrivateNetworkRules {
    */
   networks: readonly { members: readonly string[] }[];
   /**
-   * Groups of this node's containers, by address, in which the virtual addresses lead to the same workloads.
-   * If several views contain both a container and a virtual address, the first view applies.
+   * Where the services' virtual addresses lead, for different groups of this node's containers. Each view
+   * lists the addresses of some containers, and the real target of each virtual address as these containers
+   * see it. If several views contain both a container and a virtual address, the first view applies.
    */
   views: readonly { containers: readonly string[]; targets: readonly DnatTarget[] }[];
   /**
-   * Virtual addresses that are in use, but currently have no target. Any other address without a target is
-   * assumed to belong to a real host.
+   * Virtual addresses that belong to a service, but currently lead to no container. Any other address in the
+   * virtual network that has no target is assumed to belong to a real machine.
    */
   idle?: readonly string[];
   waits?: readonly Wait[];
@@ -35,14 +36,15 @@ export interface PrivateChainsOptions {
   subnet: Subnet;
   virtualNetwork: string;
   /**
-   * The name of the host's end of each local container's link, by the container's address. A local member is
-   * recognized only on that interface. Interface names are never reused, so the next container with the same
-   * address inherits no access.
+   * The name of the host's end of each local container's veth pair, by the container's address. A local
+   * member of a private network is recognized only on that interface. Interface names are never reused, so
+   * the next container with the same address inherits no access.
    */
   interfaces: ReadonlyMap<string, string>;
   /**
-   * Whether these chains cover only some of the networks. Only the chains with the other networks can then
-   * tell which addresses belong to real hosts.
+   * Whether these chains cover only some of the node's private networks, while another set of chains covers
+   * the rest. If so, these chains must not conclude that an address which they do not know belongs to a real
+   * machine.
    */
   isPartial?: boolean;
 }

@@ -31,8 +31,8 @@ const NAMESPACED = names("IPC_OWNER NET_ADMIN NET_BROADCAST NET_RAW SETFCAP SYS_
 const NEEDS_USER_NAMESPACE = names("CHECKPOINT_RESTORE DAC_READ_SEARCH SYS_ADMIN SYS_BOOT");
 
 /**
- * Capabilities that are permitted only without a user namespace, because the kernel ignores them inside one. They do not give
- * control of the machine.
+ * Capabilities that a container may have only if it runs without a user namespace, because the kernel ignores
+ * them inside one. They do not give control of the machine.
  */
 const NEEDS_HOST_USERS = names(
   "AUDIT_WRITE BLOCK_SUSPEND IPC_LOCK LEASE MKNOD SYS_NICE SYS_RESOURCE WAKE_ALARM",

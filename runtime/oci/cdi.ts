@@ -100,7 +100,8 @@ function mountOf({ hostPath: source, containerPath: destination, type, options }
   if (type && ![type, ...options ?? []].some((each) => each === "bind" || each === "rbind")) {
     return { destination, type, source, options: ["nosuid", "nodev", ...options ?? []] };
   }
-  // Removes `rbind`, because this option marks volumes and host directories, which get ID-mapped mounts in a user namespace.
+  // Drop the mount option `rbind` from a device's mount. The engine treats every mount with this option as a
+  // volume or host directory, and would give it an ID-mapped mount in a user namespace.
   const given = options?.filter((each) => each !== "rbind") ?? ["ro"];
   return { destination, type: "bind", source, options: [...new Set(["bind", "nosuid", "nodev", ...given])] };
 }

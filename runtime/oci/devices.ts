@@ -14,7 +14,7 @@ import {
   type SpecResources,
 } from "./spec.ts";
 
-/** Maximum number of device files of a container. Beyond the limit, a spawn is refused. */
+/** Maximum number of device files of a container. A request to start a workload with more is refused. */
 export const MAX_DEVICE_FILES = 256;
 
 /** Mount options of device files. All other bind mounts have the option `nodev`. */

@@ -120,8 +120,9 @@ function containerServers(
     parseResolvConf(text).servers.filter((server) => isUsable(server) && !host.addresses.includes(server))
       .filter((server) => !(networkRules?.isInternetOnly && isPrivateAddress(server)))
   );
-  // Leave out systemd-resolved's upstream servers. musl queries all servers at once, and the upstream servers
-  // would answer that the names of a VPN do not exist.
+  // If the container may query the agent's name server, do not list systemd-resolved's upstream servers as
+  // fallbacks. musl queries all servers at once, and the upstream servers would wrongly answer that the names
+  // of a VPN do not exist.
   if (allowsQueries(networkRules, gateway)) return [gateway, ...own];
   return [own, upstream].find((servers) => servers.length > 0) ?? [gateway];
 }

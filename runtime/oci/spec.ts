@@ -95,14 +95,14 @@ export interface OciOptions {
   usesIdleCpus?: boolean;
   memoryBytes: number;
   /**
-   * Memory usage in bytes below which the kernel reclaims the container's memory only as a last resort. None
-   * by default.
+   * Memory usage in bytes below which the kernel reclaims the container's memory only as a last resort. By
+   * default, no memory is protected.
    */
   memoryReservationBytes?: number;
   /**
-   * Fraction of all containers' memory that is reserved for this container; none by default. When memory runs
-   * out, the kernel kills the largest process, and counts this container's processes as smaller by the
-   * reserved amount.
+   * The container's memory reservation, as a fraction of the memory of all containers. By default, it has
+   * none. When memory runs out, the kernel kills the largest process. The reserved amount is subtracted from
+   * the size of this container's processes for that choice.
    */
   reservedMemoryShare?: number;
   /** Size of /dev/shm, in bytes; {@linkcode DEFAULT_SHM_BYTES} by default. */
@@ -252,8 +252,8 @@ function containerMounts(
     source,
     options,
   });
-  // Set all restrictive flags. The source can be on a file system such as /run, whose mount flags cannot be
-  // cleared in a user namespace.
+  // Mount with all restrictive flags. The source can be on a file system such as /run, which has such flags.
+  // In a user namespace they cannot be cleared, so a mount without them would fail.
   const bind = (destination: string, source: string) =>
     mount(destination, "bind", ["bind", "rprivate", ...noExec], source);
   return [

@@ -45,7 +45,8 @@ export function inUserNamespace(
       uidMappings: mappings,
       gidMappings: mappings,
       ...(linux.sysctl && {
-        // The kernel accepts only groups that exist in the namespace.
+        // Limit the range of groups that may ping to the groups that exist in the user namespace. The kernel
+        // rejects any other range.
         sysctl: {
           ...linux.sysctl,
           ...(linux.sysctl[groups] === ALL_GROUPS && { [groups]: `0 ${IDS_PER_CONTAINER - 1}` }),

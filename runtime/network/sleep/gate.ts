@@ -2,8 +2,8 @@ import { sleep } from "../../lib/async.ts";
 import type { QueuedPacket, Verdict } from "./packet_queue.ts";
 
 /**
- * Maximum number of packets that are held for one workload. Beyond that, the oldest packet is dropped, and a
- * TCP client retransmits it.
+ * Maximum number of packets that are held for one sleeping workload until it wakes up. Beyond that, the
+ * oldest packet is dropped, and a TCP client retransmits it.
  */
 export const MAX_HELD_PACKETS = 256;
 /**
@@ -13,12 +13,12 @@ export const MAX_HELD_PACKETS = 256;
 export const MAX_PROBED_PORTS = 8;
 /** Maximum delay between two probes of a waking workload's ports, in milliseconds. */
 const PROBE_DELAY_MS = 100;
-/** Delay between two probes, as a fraction of the time since the first probe. */
+/** Delay between two probes of a waking workload's ports, as a fraction of the time since the first probe. */
 const PROBE_DELAY_SHARE = 1 / 8;
 
 /** How actively a workload is used by the connections that the kernel forwards to it. */
 export interface ForwardedActivity {
-  /** Number of open TCP connections and held packets. */
+  /** Number of open TCP connections, plus the packets that are being held until the workload wakes up. */
   inUse: number;
   /** Time since the last packet from a client, in milliseconds. */
   idleMs: number;
@@ -40,15 +40,20 @@ export interface SleepGate extends Disposable {
    * which includes all connections from before this call. Throws like `use`.
    */
   hold(onRequest: () => void): Promise<ForwardedActivity>;
-  /** Lets datagrams pass, and each TCP connection as soon as the workload listens on its port. */
+  /**
+   * Call this when the workload is waking up. Lets held UDP datagrams pass at once, and each held TCP
+   * connection as soon as the workload listens on its port.
+   */
   release(): void;
-  /** Makes the held connections fail. New connections are held again. */
+  /**
+   * Makes the connections fail that are being held for the sleeping workload. New connections are held again.
+   */
   refuse(): void;
 }
 
 /**
- * State of a gate. In the state `waking`, only TCP connections are held, and only to ports that are not in
- * `listening`.
+ * State of a gate, which holds a sleeping workload's incoming packets. In the state `waking`, only TCP
+ * connections are held, and only to ports that are not yet in `listening`.
  */
 export type GateState =
   | { kind: "awake" }
@@ -57,8 +62,8 @@ export type GateState =
 
 export interface GateOptions {
   /**
-   * How long a packet is held unless it is retransmitted, and how long the state `waking` lasts, in
-   * milliseconds.
+   * How long a packet for a sleeping workload is held, in milliseconds. A retransmission of the packet
+   * restarts this time. It is also how long the gate waits for a waking workload to listen.
    */
   timeoutMs: number;
   /**
@@ -70,7 +75,10 @@ export interface GateOptions {
   measure(): Promise<ForwardedActivity>;
   /** Returns the subset of the TCP ports on which the workload listens. Never throws. */
   probe(ports: readonly number[], isIpv6: boolean): Promise<number[]>;
-  /** Called when the gate has opened further, so that the firewall can queue fewer packets. */
+  /**
+   * Called when packets that had to be held may now pass, for example because a port has started listening.
+   * The caller can then update the firewall to queue fewer packets.
+   */
   onOpened(): void;
   onDisposed(): void;
 }
@@ -120,7 +128,7 @@ export class Gate implements SleepGate {
 
   refuse(): void {
     if (this.state.kind === "asleep") this.state.isAsked = false;
-    this.#decide("accept"); // nothing listens, so the kernel refuses the accepted packets
+    this.#decide("accept"); // nothing listens in the workload, so accepting the held packets makes the kernel refuse these connections
   }
 
   receive(packet: QueuedPacket): void {
@@ -143,7 +151,7 @@ export class Gate implements SleepGate {
 
   [Symbol.dispose](): void {
     this.#enter({ kind: "awake" });
-    this.#decide("drop"); // a retransmitted packet may then reach another replica
+    this.#decide("drop"); // drop the held packets; a client's retransmission may then reach another replica
     this.options.onDisposed();
   }
 
@@ -192,7 +200,10 @@ export class Gate implements SleepGate {
   }
 }
 
-/** Sends a packet through several gates in turn, and accepts it after the last one. */
+/**
+ * Accepts a packet once each of several gates has released it, in turn. A gate holds packets while a workload
+ * is asleep or starting.
+ */
 export function passGates(packet: QueuedPacket, [first, ...rest]: readonly Gate[]): void {
   if (first === undefined) return packet.decide("accept");
   first.receive({

@@ -41,8 +41,8 @@ export class SleepGates {
   #timer?: ReturnType<typeof setTimeout>;
   #isStarted = false;
   /**
-   * Time since which the nft table has recorded all packets without a gap, in milliseconds on the monotonic
-   * clock.
+   * Time since which the nft table has been recording the workloads' packets without interruption, in
+   * milliseconds on the monotonic clock.
    */
   #sinceMs = 0;
 
@@ -52,8 +52,8 @@ export class SleepGates {
   }
 
   /**
-   * Creates a gate for the workload at an address. Connections to the workload are held for at most
-   * `timeoutMs`.
+   * Creates a gate that can hold the connections to the workload at `address` while it sleeps. A connection
+   * is held for at most `timeoutMs`.
    */
   open(address: string, { timeoutMs }: { timeoutMs: number }): SleepGate {
     const gate: Gate = new Gate(address, {
@@ -72,9 +72,12 @@ export class SleepGates {
   }
 
   /**
-   * Replaces a source's list of held connections while `redirect` changes where connections lead. New waits
-   * begin before `redirect`, and obsolete waits end after it. Throws only what `redirect` throws. Connections
-   * that cannot be held are refused.
+   * Runs `redirect`, which changes where connections lead, and replaces the rules that hold connections to
+   * temporarily unavailable services. `waits` describes the connections to hold, and replaces the previous
+   * list from the same `source`.
+   *
+   * New holds begin before `redirect`, and obsolete holds end after it, so that no connection slips through
+   * in between. Throws only what `redirect` throws. Connections that cannot be held are refused.
    */
   async setWaits(source: WaitSource, waits: readonly Wait[], redirect: () => Promise<void>): Promise<void> {
     if (this.#isStarted && waits.length > 0) {
@@ -85,9 +88,10 @@ export class SleepGates {
   }
 
   /**
-   * Starts the gates, which replaces the previous agent's rules. Call this once all sleeping workloads have
-   * their gates. After disposal, the rules stay and drop the packets for sleeping workloads, so that clients
-   * keep retrying until the next agent runs.
+   * Starts holding connections for sleeping workloads, and replaces the previous agent's firewall rules for
+   * that. Call this once {@linkcode open} has been called for all sleeping workloads. After disposal, the
+   * rules stay and drop the packets for sleeping workloads, so that clients keep retrying until the next
+   * agent runs.
    */
   start(): AsyncDisposable {
     this.#isStarted = true;

@@ -25,7 +25,10 @@ const HEADER_BYTES = 16, FIXED_BYTES = 4;
  * header, and both ports.
  */
 const COPIED_BYTES = 64;
-/** Length of the kernel's packet queue. It is long, so that the per-workload limits apply first. */
+/**
+ * Length of the kernel's queue of held packets. It is long, so that our limit per workload is reached first,
+ * and one workload cannot fill the queue.
+ */
 const QUEUE_LENGTH = 65_536;
 /** Number of packets that are read in one turn of the event loop. */
 const READS_PER_TURN = 256;
@@ -37,7 +40,10 @@ export interface QueuedPacket {
   protocol: "tcp" | "udp";
   /** Source, as `address:port`. */
   client: string;
-  /** Destination address. For IPv6, this is the last four bytes, which are the container's IPv4 address. */
+  /**
+   * Destination address, as IPv4. For an IPv6 packet, this is the last four bytes of the address, which are
+   * the container's IPv4 address.
+   */
   address: string;
   isIpv6?: boolean;
   /** Whether the packet has passed address translation, and is about to enter a container. */

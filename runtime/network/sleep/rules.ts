@@ -13,19 +13,22 @@ import { switchChains } from "./switch_rules.ts";
 
 const TIMEOUT_MS = 30_000;
 /**
- * Bits of the packet mark that send a packet to the queue. While no agent is running, packets with
- * `ASLEEP_MARK` are dropped, and packets with `WAKING_MARK` pass.
+ * Bits of the packet mark that send a packet for a sleeping or waking workload to the agent's netfilter
+ * queue. While no agent is running, packets with `ASLEEP_MARK` are dropped, and packets with `WAKING_MARK`
+ * pass.
  */
 const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
 /**
- * Mark that queues a packet for a temporarily unavailable service, before address translation. At that point,
- * the bit of `ASLEEP_MARK` is unused. While no agent is running, the packet passes.
+ * Packet mark that sends a packet for a temporarily unavailable service to the agent's netfilter queue,
+ * before address translation. It can reuse the bit of `ASLEEP_MARK`, which is set only after translation.
+ * While no agent is running, the packet passes.
  */
 const UNAVAILABLE_MARK = ASLEEP_MARK;
 const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 /**
- * Timeout of the nft set `used`, in days. It exceeds the week that a workload may idle. Each packet restarts
- * the timeout, so the remaining time shows when the last packet came.
+ * Timeout of the entries in the nft set `used`, which tracks when each workload last received a packet, in
+ * days. Each packet restarts the timeout, so the remaining time shows when the last packet came. The value
+ * exceeds a week, the longest idle time after which a workload can be put to sleep.
  */
 const USED_DAYS = 8;
 
@@ -78,7 +81,10 @@ export class SleepRules {
     this.#table = new ManagedTable({ table: this.#name, run, sets: DYNAMIC_SETS });
   }
 
-  /** Replaces the nft table; without gates and waits, removes it. */
+  /**
+   * Replaces the nft table that holds connections. `gates` are for workloads that can sleep, and `waits` for
+   * temporarily unavailable services. If both are empty, removes the table.
+   */
   set(gates: readonly Gate[], waits: readonly ActiveWait[]): Promise<void> {
     if (gates.length + waits.length === 0) return this.#table.set([]);
     return this.#table.set([
@@ -117,8 +123,8 @@ export class SleepRules {
   }
 
   /**
-   * Returns the activity of a container address that has a gate. `idleMs` is Infinity if the nft table has
-   * seen no packet.
+   * Returns the open connections and the idle time of a container that can sleep, by its address. `idleMs` is
+   * Infinity if the nft table has seen no packet for it.
    */
   async activity(address: string): Promise<ForwardedActivity> {
     const total = { inUse: 0, idleMs: Infinity };
@@ -131,8 +137,8 @@ export class SleepRules {
   }
 
   async #activity(address: string, family: Family): Promise<ForwardedActivity> {
-    // Read the connections before the set `used`, so that a connection that closes in between is still seen
-    // through its last packet.
+    // List the open connections before reading the time of the last packet (the nft set `used`). A connection
+    // that closes in between is then still noticed through its last packet.
     const flows = await this.#output(
       "conntrack",
       `-L -p tcp --reply-src ${family.of(address)} --mark ${ADMITTED_BIT}/${ADMITTED_BIT}`,

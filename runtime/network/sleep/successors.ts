@@ -3,7 +3,7 @@ import { SWITCH_WAIT_MS } from "./switch_gates.ts";
 /** The current state of a service. */
 export interface ServiceRun {
   key: string;
-  /** Whether clients expect the service, because it is serving or only temporarily unavailable. */
+  /** Whether clients expect the service to respond, because it is serving or only temporarily unavailable. */
   isAwaited: boolean;
   /** Addresses of the service's running containers. */
   containers: readonly string[];

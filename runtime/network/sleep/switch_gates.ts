@@ -2,18 +2,19 @@ import { Gate, type GateOptions } from "./gate.ts";
 import type { QueuedPacket } from "./packet_queue.ts";
 
 /**
- * How long a connection waits for a service's next container, and how long that container has to start
- * listening, in milliseconds.
+ * While a service is temporarily unavailable, how long a connection is held until the service has a new
+ * container, and then how long until that container listens, in milliseconds.
  */
 export const SWITCH_WAIT_MS = 30_000;
 /**
- * How long a connection waits for the health check of a container that already listens, in milliseconds. It
- * is short, because the check may depend on the waiting client.
+ * How long a connection to a new container that already listens is held until the container's health check
+ * passes, in milliseconds. It is short, because the health check may itself depend on the waiting client.
  */
 export const HEALTH_WAIT_MS = 2_000;
 /**
- * Delay before held connections are released, in milliseconds. The new container's node needs this time to
- * admit connections, and would drop a packet that comes too early.
+ * Delay before connections that were held for a temporarily unavailable service are released, in
+ * milliseconds. The node of the service's new container needs this time to update its firewall, and would
+ * drop a packet that comes too early.
  */
 export const RELEASE_DELAY_MS = 200;
 
@@ -23,19 +24,20 @@ export const RELEASE_DELAY_MS = 200;
  */
 export type Wait =
   /**
-   * Holds connections from the containers `clients` to a virtual or real address. The connections are
-   * translated only after the wait.
+   * Holds connections from the containers `clients` to a service's virtual or real address. Address
+   * translation happens only after they are released, so they then reach the service's new container.
    */
   | { kind: "address"; address: string; clients: readonly string[] }
   /**
-   * Holds connections to `count` ports of this node, on `hosts` or on all addresses, unless they come from
-   * the containers `spared`. The connections are translated only after the wait.
+   * Holds connections to `count` published ports of this node, starting at `hostPort`. Applies on the
+   * addresses in `hosts`, or on all addresses if that is absent. Connections from the containers in `spared`
+   * are not held. Address translation happens only after the release.
    */
   | { kind: "port"; hostPort: number; count: number; hosts?: readonly string[]; spared: readonly string[] }
   /**
-   * Holds connections to a new container on this node until it listens on the requested port. Applies to
-   * connections from `clients`, or else to connections through published ports that do not come from
-   * `spared`.
+   * Holds connections to a new container on this node until it listens on the requested port. If `clients` is
+   * set, applies to connections from these containers. Otherwise applies to connections through published
+   * ports, except those from the containers in `spared`.
    */
   | {
     kind: "start";
@@ -45,10 +47,16 @@ export type Wait =
     awaitsHealth?: boolean;
   };
 
-/** An active wait, with the ports that are already listening and therefore no longer held. */
+/**
+ * A rule that currently holds connections to a temporarily unavailable service, with the ports that are
+ * already listening and therefore no longer held.
+ */
 export type ActiveWait = Wait & { listening: readonly number[] };
 
-/** The origin of a list of waits: private network names, or published ports. Each source has its own list. */
+/**
+ * Which subsystem has asked to hold connections to unavailable services: the one for service names in private
+ * networks, or the one for published ports. Each has its own list of {@linkcode Wait}s.
+ */
 export type WaitSource = "names" | "ports";
 
 interface Entry {
@@ -61,7 +69,10 @@ interface Entry {
 export interface SwitchGatesOptions {
   /** Returns the subset of the TCP ports on which a container listens. Never throws. */
   probe(address: string, ports: readonly number[]): Promise<number[]>;
-  /** Called when a gate has opened further, so that the firewall can queue fewer packets. */
+  /**
+   * Called when packets that had to be held may now pass, for example because a port has started listening.
+   * The caller can then update the firewall to queue fewer packets.
+   */
   onOpened(): void;
 }
 
@@ -74,7 +85,10 @@ export class SwitchGates implements Disposable {
 
   constructor(private readonly options: SwitchGatesOptions) {}
 
-  /** Returns the waits for which the firewall must queue packets. */
+  /**
+   * Returns the descriptions of the connections that are currently being held, for which the firewall must
+   * queue packets.
+   */
   active(): ActiveWait[] {
     return [...this.#entries.values()].flatMap(({ wait, gate: { state } }) =>
       state.kind === "awake"
@@ -83,7 +97,7 @@ export class SwitchGates implements Disposable {
     );
   }
 
-  /** Begins or updates waits. */
+  /** Starts holding the connections that `waits` describes, or updates the holds that already exist. */
   add(source: WaitSource, waits: readonly Wait[]): void {
     for (const wait of waits) {
       const key = keyOf(source, wait);
@@ -93,13 +107,13 @@ export class SwitchGates implements Disposable {
     }
   }
 
-  /** Ends all waits of a source except the given ones. */
+  /** Stops holding the connections that `source` has asked to hold, except for those in `waits`. */
   retain(source: WaitSource, waits: readonly Wait[]): void {
     const kept = new Set(waits.map((wait) => keyOf(source, wait)));
     for (const [key, entry] of this.#entries) {
       if (entry.source !== source || kept.has(key)) continue;
-      // Drop the packets for a container that has exited, so that their retransmissions are translated to a
-      // current target.
+      // If packets were held for a starting container that has now exited, drop them instead of releasing
+      // them. The clients' retransmissions are then translated to a current container.
       if (entry.wait.kind === "start") entry.gate[Symbol.dispose]();
       else {
         entry.releasing ??= setTimeout(() => {
@@ -110,7 +124,10 @@ export class SwitchGates implements Disposable {
     }
   }
 
-  /** Returns the gates that a packet has to pass. */
+  /**
+   * Returns the gates that must release a queued packet before it is accepted. Each gate holds packets for
+   * one unavailable service or starting container.
+   */
   gatesOf(packet: QueuedPacket): Gate[] {
     const { address, port, isIpv6, isTranslated } = packet;
     if (isTranslated) return isIpv6 ? [] : this.#startGates(packet);
@@ -131,8 +148,8 @@ export class SwitchGates implements Disposable {
   }
 
   /**
-   * Returns the gates for a packet to a new container. Two new containers that connect to each other before
-   * they listen would deadlock, so the packets of both pass.
+   * Returns the gates that hold a packet until a new container listens. If two new containers connect to each
+   * other before they listen, holding both would deadlock them, so the packets of both pass.
    */
   #startGates({ address, client }: QueuedPacket): Gate[] {
     const [from] = client.split(":");

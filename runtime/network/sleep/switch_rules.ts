@@ -7,16 +7,17 @@ import type { ActiveWait } from "./switch_gates.ts";
 const IS_FIRST_PACKET = "tcp flags & (syn | ack) == syn ct state new";
 
 /**
- * Returns the nft chains that mark the packets to hold, so that they are queued. Packets get the bit `early`
- * before address translation, or the bit `late` on their way into a container. The chains use the rate limit
- * sets that rules.ts declares.
+ * Returns the nft chains that mark packets for temporarily unavailable services, so that they are sent to the
+ * agent's netfilter queue. Packets get the bit `early` before address translation, or the bit `late` on their
+ * way into a container. The chains use the rate limit sets that rules.ts declares.
  */
 export function switchChains(waits: readonly ActiveWait[], marks: { early: string; late: string }): Chain[] {
   return waits.length === 0 ? [] : [...earlyChains(waits, marks.early), ...lateChains(waits, marks.late)];
 }
 
 function earlyChains(waits: readonly ActiveWait[], bit: string): Chain[] {
-  // Skip packets from loopback and from the loop of published ports, which have already passed these chains.
+  // Skip packets that have already passed these chains once: those from loopback, and those that were
+  // detoured through the veth pair for published ports.
   const hooks = { prerouting: `iifname != "lo" iifname != "${PORT_LOOP_PREFIX}*"`, output: `oifname "lo"` };
   return [
     markingChain("hold_early", bit),

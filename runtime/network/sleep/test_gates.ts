@@ -33,13 +33,14 @@ async function python({ netnsPath }: { netnsPath: string }, code: string): Promi
 const ask = (port = 80) =>
   python(client, `print(create_connection(("${virtual}", ${port})).recv(99).decode())`);
 /**
- * Accepts one connection in the server, and tells the client its address. If a probe caused a connection, the
- * real client would get no answer.
+ * Makes the server container accept one connection, and tell the client its address. Only one is accepted, so
+ * if the agent's port probe had opened a real connection, the client would get no answer and the test would
+ * fail.
  */
 const answer = (port = 80) =>
   python(server, `c, a = create_server(("", ${port})).accept(); c.send(a[0].encode())`);
 
-/** Starts the gates like an agent that finds the server asleep. */
+/** Starts holding connections, like an agent that finds the server container asleep at its start. */
 async function startAsleep() {
   const gates = new SleepGates(options);
   const gate = gates.open(server.address, { timeoutMs: TIMEOUT_MS });

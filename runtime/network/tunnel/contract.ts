@@ -9,7 +9,10 @@ export type TunnelKind = typeof TUNNEL_KINDS[number];
 export interface TunnelPeer {
   /** Subnet of the peer's containers, as an IPv4 CIDR. */
   subnet: string;
-  /** Additional subnets of the peer's containers, which share the gateway of `subnet`; none if absent. */
+  /**
+   * Additional subnets of the peer's containers, which share the gateway of `subnet`. If absent, the peer has
+   * only `subnet`.
+   */
   further?: readonly string[];
   /** IP address, without brackets, and UDP port of the peer's end of the tunnel. */
   host: string;
@@ -33,7 +36,7 @@ export function subnetsOf({ subnet, further = [] }: Pick<TunnelPeer, "subnet" | 
   return [subnet, ...further];
 }
 
-/** The desired state of a node's end of the tunnel. */
+/** The desired state ("plan") of a node's end of the tunnel between the nodes. */
 export interface TunnelPlan {
   kind: TunnelKind;
   /** Address of this node inside the cluster. */
@@ -46,8 +49,8 @@ export interface TunnelPlan {
   /** This node's private WireGuard key, in base64. */
   privateKey: string;
   /**
-   * Subnets of other nodes (CIDR). While such a subnet has no peer, it is unreachable, so that its packets do
-   * not take the default route.
+   * Subnets that belong to other nodes, as CIDRs. While such a subnet has no entry in `peers`, it gets an
+   * "unreachable" route, so that its packets do not take the default route.
    */
   reserved: readonly string[];
   /** The other nodes. If there are none, the tunnel interface is removed. */

@@ -72,7 +72,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   readonly #schedule = new CheckSchedule(performance.now(), IDLE_CHECK_MS, MAX_REPAIR_PAUSE_MS);
   #supervision: DisposableStack | undefined;
   #plan: TunnelPlan | undefined;
-  /** The plan that was last applied or attempted. */
+  /** The desired state of the tunnel that was last applied, successfully or not. */
   #tried: TunnelPlan | undefined;
   #pending = 0;
 
@@ -148,9 +148,9 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   }
 
   /**
-   * Fast path for a plan that differs from the working plan only in its peers. It runs few programs, because
-   * every node does this twice for each node that joins. Returns false if the whole tunnel must be
-   * reconciled.
+   * Fast path for a change of the tunnel in which only the peers differ from the current, working
+   * configuration. It starts few programs, which matters because every node does this twice for each node
+   * that joins. Returns false if the whole tunnel must be reconciled.
    */
   async #changePeers(before: TunnelPlan, plan: TunnelPlan): Promise<boolean> {
     const commands = this.#commands;
@@ -222,8 +222,8 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
 }
 
 /**
- * Returns the tunnel's nft chains. They block the tunnel's ports for containers, even while gossip does not
- * list the peers yet, as after a restart.
+ * Returns the tunnel's nft chains. They keep containers from reaching the tunnel's UDP ports on other nodes.
+ * They do so even while the list of nodes is not known yet from gossip, as after a restart.
  */
 function chainsOf(plan: TunnelPlan): Chain[] {
   const ports = [
@@ -272,8 +272,9 @@ function linkChanges(link: Link | undefined, { mtu, gateway }: { mtu: number; ga
 
 function harms(event: LinkEvent, { peers, reserved }: TunnelPlan): boolean {
   if (event.kind !== "route") return event.kind === "interface" && event.name === TUNNEL_INTERFACE;
-  // Match only routes to whole subnets. The routes to single containers come and go, and a container's
-  // address is never a network address.
+  // Match only the removal of a route to a whole subnet, by comparing its destination with the subnets'
+  // network addresses. The routes to single containers come and go, and never match, because no container has
+  // a network address.
   const prefix = `${event.destination}/`;
   return reserved.some((cidr) => cidr.startsWith(prefix)) ||
     peers.some((peer) => subnetsOf(peer).some((cidr) => cidr.startsWith(prefix)));

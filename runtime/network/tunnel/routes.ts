@@ -18,8 +18,9 @@ export interface Route {
 }
 
 /**
- * Installs fallback routes that make exactly these networks unreachable unless a peer has them. Returns
- * whether any route was changed.
+ * Installs low-priority "unreachable" routes for exactly these networks, so that their packets never take the
+ * default route. A route through the tunnel to a peer takes precedence. Returns whether any route was
+ * changed.
  */
 export async function reserveNetworks(commands: Commands, networks: readonly string[]): Promise<boolean> {
   const routes = await commands.list<Route>("ip", `-4 route show proto ${ROUTE_PROTOCOL} type unreachable`);

@@ -68,9 +68,11 @@ type Remote = { mac: string; dst: string; port?: number };
 type Neighbour = { dst: string; lladdr: string };
 
 /**
- * Returns the nft chains that accept VXLAN only from the peers' addresses. They also keep packets of
- * containers, including those of other engines, from being forwarded to a peer's VXLAN port, because
- * masquerading would give them this node's address. The outer packets bypass connection tracking.
+ * Returns the nft chains that accept VXLAN packets only from the peers' addresses.
+ *
+ * They also keep containers, including those of other engines, from sending packets to a peer's VXLAN port.
+ * Masquerading would give such packets this node's address, so the peer would accept them. VXLAN's outer
+ * packets bypass connection tracking.
  */
 export function vxlanChains({ host, port, peers }: TunnelPlan): Chain[] {
   const ip = isIPv6(host) ? "ip6" : "ip";

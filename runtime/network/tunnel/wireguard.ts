@@ -122,10 +122,12 @@ export class WireGuard implements TunnelDriver {
     this.#require({ "wg": "wireguard-tools", "wireguard-go": "wireguard-go" });
     const name = this.#name = await this.#nameOfDaemon();
     const ask = () => commands.output(["wg", "show", name, "listen-port"]);
-    // The daemon is already running if an agent was killed before it renamed the interface.
+    // Ask wireguard-go first, and start it only if it does not answer. It may already be running, if an agent
+    // was killed after starting it and before renaming its interface.
     await ask().catch(async () => {
       await commands.output(["sh", "-c", START, name, ...cgroup ? await cgroupEntries(cgroup) : []]);
-      // Wait for an answer before the rename. Once the daemon answers, it has read the name of its interface.
+      // Wait until wireguard-go answers before its interface is renamed. It reads the interface's name during
+      // startup, and an answer shows that it has done so.
       await ask();
     });
     await commands.batch("ip", [`link set ${name} name ${TUNNEL_INTERFACE}`]);
