@@ -103,7 +103,7 @@ async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_DIRECTOR
  */
 async function lock(stack: DisposableStack, path: string, action: string): Promise<void> {
   try {
-    Deno.openSync(path, { write: true, create: true, mode: 0o600 }).close(); // unlike open(2), reports the reason of a failure
+    Deno.openSync(path, { write: true, create: true, mode: 0o600 }).close(); // Create the file with Deno's API, which reports the reason of a failure, unlike the direct call of open(2).
   } catch (error) {
     throw new Error(`Cannot ${action}: ${(error as Error).message}`, { cause: error });
   }
@@ -118,7 +118,7 @@ async function lock(stack: DisposableStack, path: string, action: string): Promi
     await sleep(RETRY_MS);
   }
   await overwriteFile(path, `${Deno.pid}\n`).catch((error) => {
-    if (!isDiskFull(error)) throw error; // on a full disk, the lock still works without the pid
+    if (!isDiskFull(error)) throw error; // On a full disk, the pid cannot be written, but the lock still works.
   });
 }
 

@@ -142,7 +142,8 @@ export class ClusterEffects {
   async #probeMachine(probe: MachineProbe): Promise<void> {
     const { nodeId, withinMs } = probe;
     const { config, core, membership, signal } = this.#options;
-    // Do not probe on a WAN, where outages of a few seconds are normal.
+    // Do not probe a silent node's machine in the `wan` profile. Outages of a few seconds are normal there,
+    // and would be mistaken for failures.
     const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
     if (address === undefined || await probePort(address, { withinMs, signal }) !== "silent") return;
     this.#report((nowMs) => core.machineIsSilent(nowMs, probe));
@@ -204,8 +205,9 @@ export class ClusterEffects {
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
     const lock = await this.#lockAttempt(effect, { hasVolumes });
-    // Skip the attempt if another node holds the lock, or if rescheduling is no longer due: the previous lock
-    // holder may have done it, or the failed node may be back.
+    // Skip this attempt to reschedule the workload if another node holds the lock for it. Also skip it if it
+    // is no longer needed: the previous lock holder may have rescheduled the workload, or the failed node may
+    // be back.
     if (lock.kind === "held" || !(hasVolumes || core.isRescheduleDue(id))) {
       if (lock.kind === "granted") await lock.release();
       return this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, isContended: true }));
@@ -214,8 +216,8 @@ export class ClusterEffects {
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
-      // The first workload of a group takes over all the group's volumes under a lock. The other workloads
-      // then follow it concurrently.
+      // Of workloads that share volumes, the first takes over all those volumes under a lock. The others then
+      // start on the same node concurrently.
       if (key !== id) {
         turn = await waitForLock(() => locks.take(`takeover/${key}`, "its volumes are failing over"), signal);
         if (this.#hasFailedOver(key, effect)) {
@@ -250,8 +252,9 @@ export class ClusterEffects {
   }
 
   /**
-   * Takes the lock that prevents two nodes from rescheduling a workload at once. On busy nodes, or while
-   * volume copies are compared, an attempt can take longer than the next candidate node waits.
+   * Takes the lock that prevents two nodes from rescheduling a workload at once. The next node in line steps
+   * in after a fixed delay, and an attempt can take longer than that on busy nodes, or while volume copies
+   * are compared.
    */
   #lockAttempt(
     { id, from }: { id: string; from: string },
@@ -259,11 +262,12 @@ export class ClusterEffects {
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options;
     const lockReason = "it is already failing over";
-    // A mirror can take over before the primary's node is declared failed. So use the short default timeout,
-    // in case that node is the lock manager.
+    // A mirror can take over before the primary's node is declared failed, so that dead node may still count
+    // as the manager of this lock. Use the short default timeout, after which the next lock manager is asked.
     if (hasVolumes) return locks.take(`takeover/${id}`, lockReason);
-    // With the workload id as the lock key, the first candidate node is also the lock manager. So it needs no
-    // remote call, and the lock is released if it dies.
+    // The lock manager and the first node in line for rescheduling are both chosen by hashing a key. With the
+    // workload id as the lock key, they are the same node. That node then needs no remote call, and the lock
+    // disappears if it dies.
     return locks.take(id, lockReason, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 

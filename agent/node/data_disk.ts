@@ -10,9 +10,10 @@ import { readMountTable } from "../../runtime/volumes/mount_table.ts";
 import { FORMAT_FILE } from "./data_format.ts";
 
 /**
- * Directory on the system disk that holds the `covers` subdirectory of a data directory on a separate disk.
- * The data directory links to it. So after a boot without the data disk, access to managed directories fails
- * instead of showing them as empty.
+ * If the data directory is on a separate disk, its `covers` subdirectory (the state of the managed
+ * directories) is kept in this directory on the system disk, behind a symbolic link. After a boot without the
+ * data disk, the managed directories are then still known, and access to them fails instead of showing them
+ * as empty.
  */
 export const BOOT_DATA_DIR = "/var/lib/hypercore-boot";
 const POLL_MS = 1_000;
@@ -26,7 +27,7 @@ export interface DataDisk {
 /** Returns an error message if the data directory's disk is not mounted, and undefined otherwise. */
 export function missingDisk({ dataDir, dataMount }: DataDisk): string | undefined {
   if (dataMount === undefined) return undefined;
-  existsSync(`${dataDir}/${FORMAT_FILE}`); // triggers an automount of the disk
+  existsSync(`${dataDir}/${FORMAT_FILE}`); // Accessing a file triggers an automount of the disk.
   if (readMountTable().some(({ path, type }) => path === resolve(dataMount) && type !== "autofs")) {
     return undefined;
   }

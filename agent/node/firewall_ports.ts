@@ -10,8 +10,9 @@ import { type AgentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
 /** Maximum number of ports that the firewall blocks for containers. Further ports remain reachable. */
 export const MAX_NODE_PORTS = 256;
 /**
- * Lowest port that the firewall can block for containers. The ports to block are announced by members. Without this limit, a member
- * could block web or DNS ports for all containers.
+ * Lowest port that the firewall can block for containers. The firewall blocks the node-to-node ports that
+ * members announce. Without this limit, a member could announce a web or DNS port, and so block it for all
+ * containers.
  */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
 const ALLOWLIST_POLL_MS = 2_000;
@@ -86,7 +87,8 @@ export class FirewallPorts {
     const { networks, agentPorts } = this.#options;
     const openPorts = this.#proxyPorts;
     const members = this.#members;
-    // Proxy ports stay open: they are the same on all nodes, and closing one would block workload URLs.
+    // Do not block a node-to-node port that is also a port of the proxy. Those are the same on all nodes, and
+    // blocking one would keep containers from reaching workload URLs.
     const closedPorts = members?.ports.filter((port) => !openPorts?.includes(port)) ?? [];
     networks.setHostAccess({
       ...openPorts && { openPorts },

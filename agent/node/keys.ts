@@ -29,8 +29,9 @@ import { DEFAULT_SUBNET, type MachineRoutes } from "../cluster/subnets/core/rang
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;
 /**
- * Maximum numbers of routes and of wide routes in an enrolment request, chosen to leave space for its other
- * fields.
+ * Maximum numbers of this machine's routes that an enrolment request lists, so that the member can assign a
+ * subnet that avoids them. `SENT_WIDE_ROUTES` applies to very broad routes, such as a VPN's. The limits leave
+ * space for the request's other fields.
  */
 const SENT_ROUTES = 480, SENT_WIDE_ROUTES = 32;
 /** Initial and maximum delay of the exponential backoff between join attempts, in milliseconds. */
@@ -136,8 +137,8 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
         }
       }
     }
-    // Prefer a network error among the refusals, because only a member of the right cluster gets far enough
-    // to report one.
+    // If several addresses have refused this node, report a network error (such as a closed port) in
+    // preference to the others. Only a member of the right cluster gets far enough to report one.
     if (refusals.length > 0) {
       throw refusals.find(({ cause }) => cause instanceof JoinNetworkError) ?? refusals[0];
     }

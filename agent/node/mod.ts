@@ -55,7 +55,7 @@ export interface NodeOptions {
   images: Images;
   /** Kills workloads whose volumes have lost their lease. */
   fence: Fence;
-  /** Data path of mirrored volumes. */
+  /** The storage layer that mounts the disk images of mirrored volumes, and replicates their writes. */
   blocks: BlockStore;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
@@ -250,7 +250,7 @@ export async function startNode(
   later.opened.api = api;
   const { apiAddress, httpAddress } = stack.use(await api);
   later.endStart();
-  // On disposal, resign from the ingress role first, while this node can still serve.
+  // On disposal, first hand the ingress over to another node, while this node can still serve clients.
   stack.defer(() => network.entry.resign());
 
   const owned = stack.move();

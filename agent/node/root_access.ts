@@ -60,10 +60,13 @@ export class RootAccess {
   }
 
   /**
-   * Returns the allowlist entry that a mount still needs, or undefined if it needs none. Also returns
-   * undefined if a confirmation prompt is not enough to allow the path: it goes through a link that a
-   * workload controls, or contains the cluster's keys. With `allowsSetuid`, a writable path without links
-   * also needs an exemption from the setuid filter.
+   * Returns the allowlist entry that a mount still needs, or undefined if it needs none.
+   *
+   * Also returns undefined if a confirmation prompt is not enough to allow the path, because it goes through
+   * a link that a workload controls, or contains the cluster's keys.
+   *
+   * With `allowsSetuid`, a writable path without links also needs an entry that exempts it from the filter
+   * that blocks setuid files.
    */
   async missingEntry(
     mount: Pick<Mount, "source" | "readOnly"> & { createSource?: boolean; allowsSetuid?: boolean },
@@ -258,8 +261,8 @@ export class RootAccess {
   }
 
   /**
-   * Stops managing the directories at `paths`, by default all of the application's, and restores the old
-   * directories at those paths. Idempotent.
+   * Stops managing the directories at `paths`, by default all of the application's. Puts back the old
+   * directories that were at those paths before they were converted to managed directories. Idempotent.
    */
   putOldDirectoriesBack(paths?: readonly string[]): Promise<void> {
     return this.#end(paths, "original");

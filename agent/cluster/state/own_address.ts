@@ -51,7 +51,8 @@ export class OwnAddress {
 
   constructor(network: MachineNetwork, { proven, isAlone }: AddressHistory = {}) {
     const { addresses, outward } = network;
-    // If no join has confirmed an address, a node that has other members prefers a private address.
+    // Guess the address to use until a join has confirmed one. A node that is alone takes the address that
+    // leads to the internet. A node with other members prefers a private address.
     const guess = (isAlone ? mainAddress(network) : undefined) ?? best(addresses, outward) ?? LOOPBACK;
     this.#proven = proven && (successorOf(proven, addresses) ?? proven);
     this.#current = this.#proven ?? guess;

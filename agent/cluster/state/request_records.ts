@@ -128,8 +128,9 @@ export class RequestRecords implements StoredRequests {
   activeMemberIds(): Iterable<string> {
     const { table } = this.#options.records;
     if (this.#active.digest !== table.digest) {
-      // Count only members that have written a record, which every agent does at startup for its proxy. A
-      // node whose join failed after enrolment must not count against the majority.
+      // Count only members that have written at least one record. Every agent writes one at startup, with its
+      // proxy's certificate. A node that was enrolled but then failed to join has written none, and must not
+      // count against the majority.
       const isActive = (id: string) =>
         table.hasWriter(id) && table.get(LEFT_PREFIX + id)?.value === undefined;
       this.#active = { digest: table.digest, ids: [...this.memberIds()].filter(isActive) };
@@ -227,8 +228,8 @@ export class RequestRecords implements StoredRequests {
       const { id, generation, createdAtMs, url, mirrored, sourceRequest } = state;
       const [before, whole] = [present.get(id), requests.get(id)];
       if (whole === undefined || (before !== undefined && this.#matches.get(state) === before)) continue;
-      // Take the name and replica from the current state, because an application may have adopted the
-      // workload.
+      // Take the name and the replica identity from the workload's current state. They change when a
+      // standalone workload is converted to an application.
       const request = { ...whole, name: sourceRequest!.name, replica: sourceRequest!.replica };
       const known = before && this.#decode(before)!.record;
       const next = create(RequestRecordSchema, {
@@ -241,8 +242,8 @@ export class RequestRecords implements StoredRequests {
         nodeName,
         address: mirrored ? state.address : "",
       });
-      // Ignore a change of only the generation. Every restart and wake-up changes it, which is not worth a
-      // write on all members.
+      // Do not rewrite the stored request if only the workload's generation number has changed. Every restart
+      // and wake-up changes it, which is not worth a write on all members.
       if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
         this.#matches.set(state, before);
         continue;

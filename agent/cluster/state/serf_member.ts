@@ -28,9 +28,10 @@ import { GOSSIP, PROTOCOL_VERSION, SENT_TO_ALL, TAG, TRANSIENT_EVENTS } from "./
  */
 export const USER_EVENT_LIMIT = 2_048;
 /**
- * Period after startup in which losing any vote on a name conflict makes this node give up its name, in
- * milliseconds. This stops a clone of a running node, which has the same identity. After this period, the
- * node gives up its name only if another member has the same name.
+ * Serf resolves a conflict between two nodes with the same name by a vote. For this many milliseconds after
+ * startup, losing any such vote makes this node give up its name. That stops a clone of a running node, which
+ * has the same identity. Later, the node gives up its name only if the records show another member with that
+ * name.
  */
 export const NAME_DISPUTE_MS = 60_000;
 /**
@@ -317,9 +318,9 @@ export class SerfMember implements AsyncDisposable {
     if (member === undefined) {
       throw new RuntimeError("not-found", `Cannot make node "${name}" leave: no member has this name`);
     }
-    // A live member refutes a forced leave, so this would have no lasting effect. With `prune`, the member would be missing from
-    // the member list until its refutation arrives.
-    // A stale member has failed, although Serf has not noticed that yet.
+    // Refuse to force out a live member. It would refute the leave, so there would be no lasting effect,
+    // except that with `prune` it would be missing from the member list for a while. A stale member (one
+    // without heartbeats) may be forced out: it has failed, although Serf has not noticed that yet.
     if (member.status === "alive" && !isStale) {
       throw new RuntimeError(
         "precondition",
@@ -461,7 +462,7 @@ export async function askOne(
     onResponse(from, response) {
       if (from !== member || answer !== undefined) return;
       answer = response;
-      // Deferred, because gossip is still processing the packet.
+      // Defer the abort, because gossip is still processing the response packet.
       queueMicrotask(() => enough.abort());
     },
   });

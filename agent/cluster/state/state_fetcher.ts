@@ -14,8 +14,8 @@ const FETCH_ALL_MS = 60_000;
 const CATCH_UP_MS = 2_000;
 
 /**
- * Maximum number of live witnesses with an outstanding question. At the limit, no further witnesses are
- * asked.
+ * Maximum number of live nodes that have been asked to confirm a failure (witnesses) and have not responded
+ * yet. At the limit, no further ones are asked.
  */
 const MAX_AWAITED_WITNESSES = 8;
 

@@ -320,8 +320,9 @@ export class Subnets {
     const virtualNetwork = config.virtualNetwork ??
       virtualNetworkOf(claims.get(claims.oldest!) ?? own.stored);
     const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);
-    // Wait for the pool record before moving. It may arrive after the claim that sets the virtual network,
-    // and the node should move only once.
+    // Do not move this node to the cluster's address ranges before the record with the cluster's subnet pool
+    // has arrived. It may come later than the record that sets the virtual network, and each move restarts
+    // the workloads.
     const hasOtherAddresses = pool !== undefined && virtualNetwork !== own.virtualNetwork;
     if (rival === undefined && !(isGuess && (isOutside || hasOtherAddresses))) {
       return await this.#keepFurther(nameOf);
@@ -356,9 +357,9 @@ export class Subnets {
   }
 
   /**
-   * Publishes the pool that this node chose at its first start as the cluster's pool, once the node can no
-   * longer join a different cluster. The default pool is published only if the virtual network is not the
-   * default.
+   * Publishes the subnet pool that this node chose at its first start as the cluster's pool. Only the oldest
+   * node does so, and only once it can no longer join a different cluster. If the node chose both the default
+   * pool and the default virtual network, nothing needs to be published.
    */
   async #publishChosenPool(): Promise<void> {
     const { nodeId, own: { stored, virtualNetwork }, records, isEnforced } = this.#options;

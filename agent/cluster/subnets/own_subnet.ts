@@ -38,8 +38,8 @@ export interface StoredSubnet extends Claim {
   /** Whether the node chose its subnet without knowing the cluster's pool. */
   isGuess?: boolean;
   /**
-   * The previous subnets, which are still configured on the machine, and the reason why the node is leaving
-   * them.
+   * The node's previous subnets, which are still configured on the machine, and the reason why the node is
+   * leaving them.
    */
   former?: Pick<Claim, "cidr" | "further"> & { reason: string };
 }

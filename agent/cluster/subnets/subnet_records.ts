@@ -76,7 +76,7 @@ export class SubnetRecords {
   choose(request: Omit<SubnetRequest, "$typeName">): Claim {
     const needs = this.#needsOf(request);
     const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });
-    parseSubnet(claim.cidr); // validate the result, because the prefix length may come from another node
+    parseSubnet(claim.cidr); // Validate the chosen subnet, because its prefix length may come from another node.
     return inNetwork(claim, needs.virtualNetwork);
   }
 

@@ -7,13 +7,14 @@ import { CONDITION_FAILURE_MS, CONDITION_PROBE_MS } from "../../cluster/state/co
  */
 export const TICK_MS = 1_000;
 /**
- * How long a probe can go without passing before its component is suspect, is restarted, and counts as
- * failed, in milliseconds.
+ * How long a health probe can go without passing, in milliseconds. After `DOUBT_MS`, the probed component is
+ * suspected of failing. After `RESTART_MS`, it is restarted. After `FAILURE_MS`, it counts as failed.
  */
 const [DOUBT_MS, RESTART_MS, FAILURE_MS] = [3_000, 10_000, CONDITION_FAILURE_MS];
 /**
- * Maximum probe interval in milliseconds. If all nodes get the same problem at once, this interval ensures
- * that each suspects its own component before any of them reports a condition.
+ * Maximum interval between two runs of a health probe, in milliseconds. If all nodes get the same problem at
+ * once, this ensures that each one suspects its own component before any of them reports a failure. No node
+ * then takes over workloads that it could not run either.
  */
 export const MAX_PROBE_MS = FAILURE_MS - DOUBT_MS - TICK_MS;
 /** Factor by which the timeouts are extended for a component that is slow but still working. */
@@ -40,7 +41,10 @@ export interface Probe {
 /** State of a probe that has started but not passed yet, including the elapsed time. */
 interface Wait {
   totalMs: number;
-  /** Elapsed time in milliseconds, where time in which the component was busy counts less. */
+  /**
+   * How long the probe has been waiting to pass, in milliseconds. Time in which the component was busy rather
+   * than idle counts only by a fraction, so that a slow component gets longer.
+   */
   weightedMs: number;
   /** Error message of the latest failed attempt. */
   error?: string;

@@ -61,8 +61,8 @@ export class UnservedWorkloads {
   }
 
   /**
-   * Updates the eviction marks of a group of workloads. They share volumes, so they can only be evicted
-   * together.
+   * Marks a group of workloads as evicted if the node's faults keep them from serving, and clears that mark
+   * otherwise. They share volumes, so they can only be evicted together.
    */
   async #reviewGroup(group: readonly Workload[], faults: Faults): Promise<void> {
     const { processes } = this.#options;

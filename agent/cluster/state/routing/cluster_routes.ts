@@ -38,11 +38,14 @@ export class ClusterRoutes {
    */
   #members?: ReturnType<SerfMember["members"]>;
   readonly #usedEndpoints = new Map<string, string>();
-  /** The routes to this node's workloads at the last call of {@linkcode changes}, by route group. */
+  /**
+   * The routes to this node's workloads at the last call of {@linkcode changes}, grouped by application or
+   * standalone workload.
+   */
   #own: ReadonlyMap<string, readonly OwnRoute[]> = new Map([[UNGROUPED, []]]);
   /**
-   * Route groups whose stored rules were incomplete at the last call of {@linkcode changes}. The next call
-   * rebuilds them.
+   * Keys of the applications whose stored routing rules could not all be read at the last call of {@linkcode
+   * changes}. The next call rebuilds their routes.
    */
   #unsure = new Set<string>();
 
@@ -51,8 +54,8 @@ export class ClusterRoutes {
   }
 
   /**
-   * Returns the route groups that may have changed since the last call; see {@linkcode group}. `own` are the
-   * routes to this node's workloads.
+   * Returns the route groups (one per application or standalone workload) that may have changed since the
+   * last call; see {@linkcode group}. `own` are the routes to this node's workloads.
    */
   changes(own: readonly OwnRoute[]): RouteChanges {
     const { core } = this.#options;
@@ -88,13 +91,13 @@ export class ClusterRoutes {
     if (stored.isIncomplete) this.#unsure.add(key);
     const services = withStoredRoutes(planned.services, stored);
     const ruled = new Set(services.filter(({ rules }) => rules).map(({ id }) => id));
-    // Hide the individual host names of all replicas of a service with rules, including replicas that started
-    // before the rules were added.
+    // If a service has routing rules, its replicas must not be reachable under their own host names, which
+    // would bypass the rules. Hide those names, even for replicas that started before the rules were added.
     const hidden = <T extends Destination>(all: T[]) =>
       all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
     const routes = this.#routes(planned.routes, this.#own.get(key) ?? []);
-    // Reverse the list so that the first entry of each service wins, which is the entry with the service's
-    // replicas.
+    // A service can have several entries, and the first one has its replicas. Reverse the list so that this
+    // entry wins in the map.
     const versions = new Map(services.toReversed().map((each) => [each.id, protectionsVersion([each])]));
     return {
       routes: hidden(routes).map((route) => {
@@ -207,8 +210,8 @@ export class ClusterRoutes {
 }
 
 /**
- * Returns temporary outages for local routes that are still in the route plan, although their workloads have
- * just withdrawn them. The outages keep the ports open until the plan is updated.
+ * Returns temporary outages for routes to local workloads that have just stopped serving, but are still in
+ * the cluster's route plan. The outages keep the proxy's ports open until the plan is updated.
  */
 function justWithdrawn(planned: readonly PlannedRoute[], routes: readonly Route[]): Outage[] {
   const routed = new Set(routes.map(key));

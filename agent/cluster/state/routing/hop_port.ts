@@ -181,8 +181,9 @@ export function usualHopAddress(gossip: HostPort | undefined): HostPort | undefi
 }
 
 /**
- * Returns a fallback port that is derived from the node id. A restarted agent gets the same port, so that an
- * adopted proxy keeps listening where the other nodes forward requests.
+ * Returns a fallback port on which this node's proxy accepts forwarded requests. It is derived from the node
+ * id, so a restarted agent picks the same one. A proxy that has outlived the previous agent then keeps
+ * listening where the other nodes expect it.
  */
 function otherPort(nodeId: string, index: number): number {
   const drawn = createHash("sha256").update(`${nodeId} ${index}`).digest().readUint16BE();

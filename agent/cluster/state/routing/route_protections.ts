@@ -6,10 +6,14 @@ import type { ClusterCore } from "../core/cluster_core.ts";
 import type { NodeSummary } from "../core/reads.ts";
 import { protectionsVersion, type StoredRules } from "./service_rules.ts";
 
-/** How long a deploy waits for all nodes to apply changed route protections, in milliseconds. */
+/**
+ * How long a deploy waits for all nodes to apply changed access restrictions of its routes (passwords, allow
+ * lists and blocked paths), in milliseconds.
+ */
 const WAIT_MS = 5_000;
 /**
- * How often a deploy polls a node that has not applied the changed route protections yet, in milliseconds.
+ * How often a deploy polls a node that has not applied the changed access restrictions of its routes yet, in
+ * milliseconds.
  */
 const POLL_MS = 200;
 /** Maximum number of nodes that a warning names. The others are counted. */
@@ -31,16 +35,17 @@ export class RouteProtections {
   constructor(private readonly options: RouteProtectionsOptions) {}
 
   /**
-   * Returns the version (a digest) of the route protections in the application's current revision; empty if
-   * it has none.
+   * Returns the version (a digest) of the access restrictions on the routes in the application's current
+   * revision. Returns "" if there are none.
    */
   wanted(application: string): string {
     return protectionsVersion(this.options.store.rulesOf(application).revisions[0] ?? []) ?? "";
   }
 
   /**
-   * Returns the version of the route protections that this node's proxy applies. Returns `unsettled` while a
-   * delayed record or state could still bring back an older version.
+   * Returns the version (a digest) of the access restrictions that this node's proxy applies to the
+   * application's routes. Returns `unsettled` while a delayed record or state could still bring back an older
+   * version.
    */
   async applied(application: string): Promise<string> {
     const { store, routes, manager } = this.options;
@@ -52,8 +57,8 @@ export class RouteProtections {
   }
 
   /**
-   * If an application's route protections have changed from the version `before`, waits until all nodes apply
-   * the new version. Returns a warning that names the nodes that have not applied it.
+   * If the access restrictions on an application's routes have changed from the version `before`, waits until
+   * all nodes apply the new version. Returns a warning that names the nodes that have not applied it.
    */
   async confirm(
     application: string,

@@ -43,8 +43,8 @@ export interface StoredRules {
 /**
  * Returns an application's services, combined with the routes stored in its revisions (rules 7d and 7e of
  * docs/development/rules.md). `planned` are the services that have replicas. A route that no replica can
- * serve leads to a service without replicas, which applies the route's protections and then responds with
- * 503.
+ * serve leads to a service without replicas, which applies the route's access restrictions and then responds
+ * with status 503.
  */
 export function withStoredRoutes(
   planned: readonly PlannedService[],
@@ -67,8 +67,9 @@ export function withStoredRoutes(
   );
   const services = [...running, ...absent.flatMap(withoutReplicas)];
   const claimed = new Set(services.flatMap(rulesFor).map(claimOf));
-  // Reserve protected paths during an update, in which services change one by one. A protected path that its
-  // service has already dropped, or has not yet claimed, must not fall through to another service's replicas.
+  // During an update, services change one by one, so a path with access restrictions may briefly belong to no
+  // running service. Reserve such a path with an entry without replicas. Otherwise its requests would fall
+  // through to another service's wider route, without the restrictions.
   const reserved = revisions.flatMap((revision) => {
     const served = running.filter(({ replicas }) =>
       replicas.some(({ id }) => ofReplicas.get(id)?.revision === revision)
@@ -107,10 +108,11 @@ export function protectionsVersion(services: readonly Pick<Service, "id" | "rule
 }
 
 /**
- * Returns a service with its routing rules, if it has any. While the replicas have different rules, as during
- * an update or a rollback, the newest rules apply, and replicas with other rules get no requests. Replicas
- * without rules of their own serve under the applied rules. A replica whose rules this node has not received
- * yet gets no requests.
+ * Returns a service with its routing rules, if it has any.
+ *
+ * During an update or a rollback, the replicas can have different rules. The newest rules then apply, and
+ * replicas with other rules get no requests. Replicas that have no rules of their own still do. A replica
+ * whose rules this node has not received yet gets no requests.
  */
 function withRules(
   { ruledIds = [], ...service }: PlannedService,
@@ -127,8 +129,8 @@ function withRules(
 }
 
 /**
- * Returns an entry without replicas for each port of a service. Such an entry keeps its paths, unless a
- * rollout has selected another service for the same path.
+ * Returns a routing entry without replicas for each port of a service. The entry keeps the service's paths
+ * from falling through to other services, unless a rollout has selected another service for the same path.
  */
 function withoutReplicas({ id, aliases, domains, rules, hostPorts }: StoredService): Service[] {
   const service = { id, aliases, rules, domains: rules ? domainsOf(rules) : domains };

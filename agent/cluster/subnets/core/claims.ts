@@ -33,7 +33,7 @@ export interface SubnetNeeds extends MachineRoutes, Pick<Claim, "virtualNetwork"
   pool: string;
   /**
    * Whether the operator set the pool explicitly. The pool must then not overlap any of the machine's routes,
-   * except wide routes.
+   * except very broad ones such as a VPN's route to `10.0.0.0/8`.
    */
   isPoolGiven?: boolean;
   /** Prefix length of the subnet. */
@@ -110,10 +110,12 @@ export class Claims {
   }
 
   /**
-   * Returns a claim to a free subnet. The subnet is picked at random, so that nodes that choose at the same
-   * time rarely collide. It overlaps no host route if possible, and otherwise only wide routes. If the routes
-   * overlap all of one of the default {@linkcode POOLS}, the subnet comes from another default pool. Throws
-   * the errors of {@linkcode checkPool}, and `exhausted` if no subnet is free.
+   * Returns a claim to a free subnet. It is picked at random, so that nodes that choose at the same time
+   * rarely collide. Throws the errors of {@linkcode checkPool}, and `exhausted` if no subnet is free.
+   *
+   * If possible, the subnet overlaps none of the host's routes. Otherwise it overlaps only very broad ones
+   * (`wideRoutes`). If the routes overlap all of one of the default {@linkcode POOLS}, the subnet comes from
+   * another default pool.
    */
   choose(needs: SubnetNeeds, { random, nowMs }: { random: Pick<Random, "int">; nowMs: number }): Claim {
     if (needs.isPoolGiven) checkPool(needs);

@@ -21,7 +21,10 @@ export const VIRTUAL_NETWORKS: readonly string[] = [
 const PRIVATE_BLOCKS = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
 /** Routes with a shorter prefix than this are treated as default routes, such as a VPN's `0.0.0.0/1`. */
 const MIN_PREFIX = 8;
-/** A route outside the main routing table counts as a wide route if its prefix is at most this long. */
+/**
+ * A route outside the main routing table whose prefix is at most this long counts as wide: too broad to say
+ * which addresses are really in use, like a VPN's route to `10.0.0.0/8`.
+ */
 const MAX_WIDE_PREFIX = 16;
 
 /** A route of the host that was not created by an agent. */
@@ -70,8 +73,9 @@ export function classifyRoutes(all: readonly HostRoute[]): Required<MachineRoute
 
 /**
  * Chooses the address ranges for a new cluster that the operator has not `given`. For each range, takes the
- * first candidate that overlaps no route, or else the first that overlaps only wide routes, or else simply
- * the first. The last fallback is acceptable because a single node works with almost any range.
+ * first candidate that overlaps none of the host's routes, or else the first that overlaps only very broad
+ * ones (`wideRoutes`), or else simply the first. The last fallback is acceptable because a single node works
+ * with almost any range.
  */
 export function chooseRanges(given: Partial<Ranges>, { routes, wideRoutes = [] }: MachineRoutes): Ranges {
   const best = (candidates: readonly string[], others: (string | undefined)[]) => {

@@ -29,9 +29,9 @@ export type Condition = keyof typeof CONDITIONS;
 export interface ProbeResults {
   failed: readonly Condition[];
   /**
-   * The components whose probes are failing or overdue, but not yet for long enough to be reported as a
-   * fault. While there are any, this node does not take over workloads that other nodes have evicted, because
-   * it may have the same problem.
+   * The components that have failed, are suspected of failing, or have only just recovered. While there are
+   * any, this node does not take over workloads that other nodes have evicted, because it may have the same
+   * problem.
    */
   inDoubt: readonly Condition[];
 }
