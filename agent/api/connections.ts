@@ -18,7 +18,9 @@ export interface ConnectionsOptions {
 
 interface Connection {
   socket: net.Socket;
-  /** Stops counting the connection as unauthenticated. */
+  /**
+   * Stops counting the connection as unauthenticated. Call this once the client has presented a valid token.
+   */
   opened(): void;
   evict(): void;
   /**
@@ -66,7 +68,7 @@ export class Connections {
       if (this.#open.get(endpoints) === connection) this.#open.delete(endpoints);
     };
     const evict = () => {
-      // Frees the slot of the evicted connection before its close event.
+      // Free the evicted connection's slot now, without waiting for its close event.
       gone();
       refuse();
     };

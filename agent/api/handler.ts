@@ -223,7 +223,7 @@ function withReencodedGrpcMessage(answer: UniversalResponse): UniversalResponse 
     respell();
     return answer;
   }
-  // The trailers are complete only at the end of the body.
+  // Re-encode the error message after the body has been sent, because only then are the trailers complete.
   return { ...answer, body: followedBy(body, respell) };
 }
 
@@ -321,7 +321,8 @@ function answerRefusal(request: Request, response: Response, error: Refusal): vo
     "content-type": "application/json",
     "content-length": Buffer.byteLength(body),
     ...(code === Code.Unauthenticated && { "www-authenticate": "Bearer" }),
-    // The unread rest of a body must not be parsed as the next request.
+    // Close the connection if the request's body is unread, so that the rest of it is not parsed as the next
+    // request.
     ...(request.httpVersionMajor === 1 && !request.complete && { connection: "close" }),
   });
   answer.end(body);

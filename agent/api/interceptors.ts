@@ -69,8 +69,8 @@ export function guardHostPrivileges(table: AccessTable, view: ScopeView): Interc
       for (const message of allMessages(whole, request.method.input)) {
         if (isMessage(message, VmSpawnRequestSchema)) {
           checkHostRole(message, client);
-          // Applications are checked later, because the mounts that an application may use depend on the
-          // stored record, which is read under the application's lock.
+          // Skip this check for applications. The mounts that an application may use depend on its stored
+          // record, so they are checked later, while the application's lock is held.
           if (request.service !== AppService) checkSpawn(message, { store: view.apps, client });
         }
         if (!entersWorkload || isAdmin(client) || !("id" in message)) continue;
@@ -103,7 +103,8 @@ export function unprivilegedWorkload(
 
 /**
  * Returns an interceptor that rejects calls that store data while the node's disk is full. Before a call that
- * frees disk space, it releases ballast so that the call can proceed.
+ * frees disk space, it deletes the ballast, a file that reserves some space for this purpose, so that the
+ * call can proceed.
  */
 export function guardDisk(
   table: AccessTable,
@@ -226,6 +227,7 @@ async function* checkedResponses<T>(messages: AsyncIterable<T>, check: () => voi
     check();
     throw error;
   }
-  // Checks once more, because an aborted event stream finishes without throwing an error.
+  // Check once more whether the client has lost access, because an aborted event stream finishes without
+  // throwing an error.
   check();
 }

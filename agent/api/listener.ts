@@ -106,7 +106,10 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
   };
 }
 
-/** An {@linkcode ApiHandler} that needs no `accepted` callback, because it marks the connections of authorized clients itself. */
+/**
+ * An {@linkcode ApiHandler} without the `accepted` callback. It needs none, because it marks the connection
+ * as authenticated itself once the client's token is accepted.
+ */
 type Answer = (request: Parameters<ApiHandler>[0], response: Parameters<ApiHandler>[1]) => void;
 
 function clearServer(options: ApiListenerOptions, answer: Answer) {

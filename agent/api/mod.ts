@@ -153,7 +153,8 @@ export async function openApi(node: NodeContext, options: ApiOptions): Promise<A
   const http = stack.use(
     await listenHttp(app, { address: config.httpBindAddr, calls: handler, tls, onRefused, log }),
   );
-  // Deferred last and thus executed first, so that streams end before the ports close.
+  // Cancel all calls at shutdown. This is registered last and therefore runs first, so that streams end
+  // before the ports close.
   stack.defer(() => shutdown.abort(new RuntimeError("unavailable", "Cannot go on: the agent is stopping")));
   const owned = stack.move();
   return {
@@ -194,7 +195,7 @@ async function openCertificate(
   };
   stack.defer(key.listen(replace));
   stack.defer(addresses.listen(() => address() !== named && replace()));
-  // The address may have changed while the first certificate was created.
+  // Replace the certificate if the node's address has changed while the first one was being created.
   if (address() !== named) replace();
   return tls;
 }

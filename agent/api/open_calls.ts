@@ -50,7 +50,7 @@ export class OpenCalls {
         try {
           if (!access.signal.aborted && !isValid()) access.abort();
         } catch (error) {
-          // The token's record is damaged. A new call would fail too.
+          // The token's record is damaged, so abort the call. A new call with this token would fail too.
           access.abort(error);
         }
       }

@@ -24,8 +24,8 @@ import { codeName } from "../rpc/count_calls.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
 
 /**
- * HTTP status for a rollout that started and then failed. This status makes `curl --fail` fail, and `curl
- * --retry` does not retry it.
+ * HTTP status for a rollout that started and then failed. With this status, `curl --fail` fails, and curl's
+ * option `--retry` does not repeat the request.
  */
 export const ROLLOUT_FAILED = 422;
 
@@ -95,7 +95,7 @@ function verdictOf({ result, hasBegun, error }: Report): { status: number; code:
   const code = codeName(error.code);
   if (!hasBegun) return { status, code, message: error.rawMessage };
   const message = `${error.rawMessage}. The change has begun, and may continue; see AppService/List`;
-  // The status must not suggest that nothing has changed, and must not be one that clients retry, because a
-  // second rollback would undo the first.
+  // Use a special status for a rollout that has begun and failed. The status must not suggest that nothing
+  // has changed. Clients must not retry it either, because repeating a rollback would undo the first one.
   return { status: ROLLOUT_FAILED, code, message };
 }

@@ -52,7 +52,8 @@ class TokenScope implements Scope {
       if (this.covers(nameOf(workload.sourceRequest))) return workload.id;
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
-      // The log of a removed workload can still be read by the workload's name.
+      // Accept a name in the token's scope even if no such workload exists, because the log of a removed
+      // workload can still be read by name.
       if (!idOrName.includes("/") && this.coversWorkload(idOrName) && !LIKE_ID.test(idOrName)) {
         return idOrName;
       }
@@ -160,8 +161,8 @@ class TokenScope implements Scope {
 }
 
 /**
- * Like {@linkcode ownerByName}, but ignores the timestamp suffix of a volume that was set aside, so
- * `shop-TIME` still belongs to `shop`.
+ * Returns the application that a volume belongs to by name, like {@linkcode ownerByName}. Ignores the
+ * timestamp that is appended when a volume is set aside, so `shop-TIME` still belongs to `shop`.
  */
 function ownerOf(name: string): string {
   return ownerByName(name.replace(/(-diverged)?-\d{8}-\d{6}$/, ""));

@@ -75,7 +75,8 @@ export class Cluster {
       this.events = [...update.events.toReversed(), ...this.events].slice(0, MAX_EVENTS);
     }
     if (update.links.length > 0) this.links = update.links;
-    // The last measurements of a failed node can arrive after its failure.
+    // Ignore the measurements of nodes that are no longer live. They can arrive after the node's failure was
+    // reported.
     const metrics = update.metrics.filter(({ nodeId }) => this.nodes.get(nodeId)?.status === "live");
     this.metrics.apply(metrics, Number(update.nowMs));
   }

@@ -59,8 +59,8 @@ export function dashboardRoutes(logins: Logins | undefined): Hono<Env> {
   app.post("/login", async (c) => {
     const { token, client } = c.var;
     if (token === undefined || client === undefined || logins === undefined) return c.json({ key: "" });
-    // Closes the browser's previous session now, because the browser is about to overwrite the key that is
-    // needed to close it.
+    // Close the browser's previous session now. The browser is about to overwrite that session's key, without
+    // which it could no longer be closed.
     await logins.sessions.close(sessionKeyOf(c), originOf(c));
     const { key, cookie } = await logins.sessions.open(token, { ...originOf(c), client: client.name });
     return c.json({ key }, 200, { "set-cookie": cookie });
@@ -145,7 +145,7 @@ export class Pages {
     const page = this.load(path);
     if (this.isCached) {
       this.#pages.set(path, page);
-      page.catch(() => this.#pages.delete(path)); // the next request tries again
+      page.catch(() => this.#pages.delete(path)); // Do not cache a failure, so that the next request tries again.
     }
     return page;
   }

@@ -138,7 +138,8 @@ const STATUSES: Readonly<Record<RuntimeErrorCode, HttpError["status"]>> = {
 
 /**
  * Converts a `RuntimeError` to an `HttpError` with the matching status, and returns other errors unchanged.
- * The paths inherited from the upstream Go project respond with 400 to all errors instead.
+ * This differs from the older HTTP paths, which respond with 400 to all errors, as the upstream Go
+ * implementation does.
  */
 export function withStatus(error: unknown): unknown {
   if (!(error instanceof RuntimeError)) return error;

@@ -76,7 +76,7 @@ export class BrowserSessions {
       return cipher.update(sealed.subarray(NONCE_BYTES, -TAG_BYTES), undefined, "utf8") +
         cipher.final("utf8");
     } catch {
-      return undefined; // another session's cookie, or a forged one
+      return undefined; // The cookie belongs to another session, or is forged.
     }
   };
 
@@ -188,8 +188,8 @@ export class SessionList {
         },
       );
       this.#isChanged = true;
-      // Deletes the outdated file, because it may list a session that has been closed. Deleting works even on
-      // a full disk.
+      // If the session list cannot be written, delete the outdated file, because it may list a session that
+      // has been closed. Deleting works even on a full disk.
       await Deno.remove(path).catch((error) => {
         if (!(error instanceof Deno.errors.NotFound)) throw error;
       });

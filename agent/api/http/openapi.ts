@@ -202,7 +202,7 @@ function scalarSchema(scalar: ScalarType): Schema {
     case ScalarType.DOUBLE:
     case ScalarType.FLOAT:
       return { type: "number" };
-    default: // integers
+    default: // All remaining scalar types are integers.
       return ScalarType[scalar].endsWith("64")
         ? { type: "string", pattern: "^-?[0-9]+$" }
         : { type: "integer" };

@@ -6,7 +6,7 @@ export function exchange(port: number, request: string): Promise<string> {
     const socket = net.connect(port, "127.0.0.1", () => socket.write(request));
     let text = "";
     socket.on("data", (chunk) => text += chunk);
-    socket.on("error", () => {}); // the data received before the error is the result
+    socket.on("error", () => {}); // Ignore errors. The data that was received before is the result.
     socket.on("close", () => resolve(text));
   });
 }

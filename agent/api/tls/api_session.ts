@@ -59,12 +59,12 @@ export class ApiSession {
 
   /** Closes the connection; calls in flight fail. */
   close(): void {
-    void this.#link?.then((link) => link.destroy(), () => {}); // a connection error was already reported to the calls
+    void this.#link?.then((link) => link.destroy(), () => {}); // Ignore a connection error, which was already reported to the calls.
   }
 
   async #connected(): Promise<Http2Link> {
     const before = this.#link;
-    const current = await before?.catch(() => undefined); // a connection error was already reported to the calls
+    const current = await before?.catch(() => undefined); // Ignore a connection error, which was already reported to the calls.
     if (current?.isOpen) return current;
     // Reconnects, unless a concurrent call has already done so.
     if (this.#link === before) this.#link = this.#connect();

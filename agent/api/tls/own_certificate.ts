@@ -84,7 +84,7 @@ async function readCertificate(path: string): Promise<X509Certificate | undefine
   try {
     return new X509Certificate(await Deno.readTextFile(path));
   } catch {
-    return undefined; // a missing or damaged certificate is recreated; only the key must stay the same
+    return undefined; // A missing or damaged certificate is simply created again. Only the key must stay the same, because clients pin it.
   }
 }
 
@@ -130,7 +130,7 @@ export class ApiKey {
       return await this.#put({ replaces: NO_VERSION });
     } catch (error) {
       if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
-      return await this.get(); // another member has created the key concurrently
+      return await this.get(); // Another member has created the key concurrently, so read that one.
     }
   }
 

@@ -58,8 +58,8 @@ export function openTokens(records: RecordStore): Tokens {
       },
     })],
     recordKinds: {
-      // Only a hash of each token is stored, but a node can still learn tokens, because clients send them
-      // with each request.
+      // Count an API token as exposed to a revoked node. Only its hash is stored, but the node can have seen
+      // the token itself, because clients send it with each request.
       "api-token": ({ name, value }) => {
         const { role, scope, createdBy } = fromBinary(TokenRecordSchema, value).token!;
         const detail = `role ${role}${scope && `, scope ${scope}`}, created by ${createdBy}`;
@@ -73,7 +73,10 @@ export function openTokens(records: RecordStore): Tokens {
 export interface NewToken extends Partial<Grants> {
   name: string;
   role: string;
-  /** Names of the applications and workloads that the token gives access to, see `Scope`; empty for all workloads. */
+  /**
+   * Names of the applications and workloads that the token gives access to; see `Scope`. If empty, the token
+   * gives access to all of them.
+   */
   scope: string;
   /** Lifetime of the token, in milliseconds; 0 if it never expires. */
   ttlMs: number;
@@ -101,8 +104,9 @@ export class ApiTokens {
     const known = given && this.#read(given.name);
     if (known?.token === undefined || known.secretHash.length !== HASH_BYTES) return undefined;
     const { name, role, scope, domains, ports, images } = known.token;
-    // Requires the name inside the record to match the record's key. Otherwise a malicious agent could make
-    // one token impersonate another, such as the token that a node revocation keeps valid.
+    // Require the name inside the token's record to match the record's key. Otherwise a malicious agent could
+    // make its own token impersonate another one, such as the administrator's token that stays valid when
+    // that agent's node is revoked.
     if (name !== given!.name || RESERVED.includes(name)) return undefined;
     const isSame = timingSafeEqual(hashOf(given!.secret), known.secretHash);
     if (!isSame || this.#isExpired(known.token) || !isRole(role)) return undefined;

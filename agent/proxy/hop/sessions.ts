@@ -13,8 +13,9 @@ import type { MuxStream } from "./mux/stream.ts";
 import type { WindowBudget } from "./mux/windows.ts";
 
 /**
- * When every session with a node has this many streams per existing session, an additional session is opened.
- * For example, with two sessions the threshold is twice this number, but at most {@linkcode MAX_STREAMS} - 1.
+ * Decides when to open an additional session with a node. That happens when the least busy session has this
+ * many streams, multiplied by the number of existing sessions. The threshold is at most {@linkcode
+ * MAX_STREAMS} - 1.
  */
 export const STREAMS_BEFORE_NEXT = 64;
 

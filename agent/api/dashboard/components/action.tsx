@@ -118,7 +118,8 @@ export function Notices() {
     return () => void (show = () => {});
   }, []);
   useEffect(() => {
-    // Effects are cleaned up after rendering, so this timer can still fire when a newer notice is shown.
+    // Hide the notice only if it is still the same one. Effects are cleaned up after rendering, so this timer
+    // can still fire when a newer notice is already shown.
     const hide = () => setText((shown) => shown === text ? "" : shown);
     const timer = setTimeout(hide, Math.max(SHOWN_MS, text.length * CHARACTER_MS));
     return () => clearTimeout(timer);

@@ -67,8 +67,8 @@ function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume 
     const listed = volume?.copies.find((copy) => copy.node === node);
     if (!live.has(node) || words.join(" ") === "missing") return { node, state: "unreachable", tone: "bad" };
     if (words.join(" ") === "unconfirmed") return { node, state: "unconfirmed", tone: "warn" };
-    // `text` still says "in sync" for a mirror that has rebooted and that the primary has not dropped yet.
-    // Only the volume list shows that such a mirror is resyncing.
+    // A mirror that has rebooted is still reported as "in sync" by the service's state, until the volume's
+    // primary node drops it. Only the volume list shows that such a mirror is resyncing, so check that too.
     if (words.join(" ") === "in sync" && listed?.state !== "catching up") {
       return { node, state: "in sync", tone: "good" };
     }

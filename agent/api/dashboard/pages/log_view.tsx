@@ -30,7 +30,7 @@ export function LogView(
     if (isFollowing && box.current) box.current.scrollTop = box.current.scrollHeight;
   }, [shown, isFollowing]);
   const scrolled = () => {
-    if (box.current === null) return; // the event can come after the user has left the page
+    if (box.current === null) return; // The scroll event can come after the user has left the page.
     const { scrollTop, scrollHeight, clientHeight } = box.current;
     setFollowing(scrollHeight - clientHeight - scrollTop < NEAR_END);
   };

@@ -44,8 +44,9 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
       application ? undefined : { situation, ...await api.loss.listForecasts({}, { signal }) },
     `${usePeriod(FORECASTS_MS)} ${situation}`,
   );
-  // Shows forecasts only if they were fetched for the current findings, because a failure or a failover
-  // invalidates them. A scoped token gets no forecasts.
+  // Show the forecasts of what a node failure would cause only if they were fetched together with the current
+  // findings, because a failure or a failover makes older ones wrong. A token with a limited scope gets no
+  // forecasts.
   const risks = linesOf(forecast.value?.situation === situation ? forecast.value.findings : []);
   const problem = present.problem ?? (forecast.isDenied ? undefined : forecast.problem);
   const causes = causesOf(findings);
