@@ -5,7 +5,7 @@ import { MemoryFiles } from "./memory_engine.ts";
 
 /** Base class of `MemoryEngine` that simulates the containers' resource usage, files and pausing. */
 export abstract class MemoryMeasures {
-  /** Disk usage of the containers, by id; none by default. */
+  /** Simulated disk usage of the containers, by id. A container without an entry uses no disk space. */
   readonly diskUsages = new Map<string, Partial<DiskUsage>>();
   /** Free and total space of the containers that have their own file system, by container id. */
   readonly ownDiskLevels = new Map<string, DiskLevel>();

@@ -11,14 +11,15 @@ export const FIRST_HOST_ID = 524_288;
 export const LAST_HOST_ID = 1_879_048_191;
 
 /**
- * Number of id ranges on a node, and thus the maximum number of its containers with user namespaces. Beyond the limit, a spawn
- * is refused.
+ * Number of ranges of host user ids on a node, and thus the maximum number of its containers with user
+ * namespaces. A request to start more is refused.
  */
 export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;
 
 /**
- * The pools of id ranges for ordinary containers, and for containers with the setuid filter. The single range
- * between the two pools holds the users of the mirror daemons.
+ * The two pools of host user id ranges: one for ordinary containers, and one for containers whose seccomp
+ * filter forbids creating setuid files. The single range between the two pools holds the user ids of the
+ * daemons that serve volume mirrors.
  */
 const POOLS = {
   ordinary: { first: 0, size: MAX_ID_RANGES },
@@ -29,9 +30,9 @@ const POOLS = {
 export const UNMAPPED_ID = firstId(POOLS.filtered.first + POOLS.filtered.size);
 
 /**
- * Returns whether the id range that starts at `firstHostId` is reserved for containers with the setuid
- * filter. Filtered containers need their own ranges, because an unfiltered container with the same ids could
- * set the setuid bit on an open file that a filtered container passes to it.
+ * Returns whether the range of host ids that starts at `firstHostId` is reserved for containers whose seccomp
+ * filter forbids creating setuid files. Such containers need their own ranges. An unfiltered container with
+ * the same ids could otherwise set the setuid bit on an open file that a filtered container passes to it.
  */
 export function isFilteredRange(firstHostId: number | undefined): boolean {
   return firstHostId !== undefined && firstHostId > LAST_HOST_ID;
@@ -112,8 +113,9 @@ function firstId(index: number): number {
 }
 
 /**
- * Returns the key of a container group's id range. A group has a separate range in the ordinary pool and in
- * the filtered pool.
+ * Returns the key under which a container group's range of host ids is stored. A group has two separate
+ * ranges: one for its containers whose seccomp filter forbids creating setuid files (`isFiltered`), and one
+ * for the others.
  */
 function groupKey(group: string, isFiltered: boolean): string {
   return `${group} ${isFiltered}`;

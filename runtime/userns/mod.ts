@@ -141,8 +141,9 @@ export class UserNamespaces {
     const dir = `${this.#dir}/${id}`;
     try {
       const paths = Array.from(Deno.readDirSync(dir), ({ name }) => `${dir}/${name}`);
-      // Unmount everything before removing any mount point, because a bind mount of the host's root directory
-      // contains the other mount points.
+      // Unmount everything before removing any mount point. If a container mounts the host's root directory,
+      // that bind mount contains copies of the other mounts, and their mount points cannot be removed until
+      // it is gone.
       for (const path of paths) this.#calls.unmountCopy(path);
       // Not recursive: if a directory is still mounted, the removal must fail instead of deleting the layers.
       for (const path of paths) Deno.removeSync(path);

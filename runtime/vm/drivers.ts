@@ -3,7 +3,10 @@ import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import type { Architecture } from "../oci/seccomp.ts";
 import type { Accelerator, VmProvider } from "./selection.ts";
 
-/** Paths in the VMM's container. supervisor.sh hardcodes all of them except the first three. */
+/**
+ * Paths inside the container in which the VMM runs. The script supervisor.sh hardcodes all of them except the
+ * first three.
+ */
 export const VMM_PATHS = {
   kernel: "/kernel",
   initramfs: "/initramfs",
@@ -44,8 +47,8 @@ export interface Machine {
   /** Whether the guest is privileged, and gets the read-only disk `VMM_PATHS.modules`. */
   isPrivileged?: boolean;
   /**
-   * Index of the shared mount in which the guest creates a file system for Docker's data. Only for privileged
-   * guests.
+   * Index of the container's volume or bind mount in which the guest creates a disk image for Docker's data.
+   * Only for privileged guests.
    */
   dockerDataIndex?: number;
 }
@@ -202,7 +205,8 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
   return [
     "console=ttyS0",
     ...architecture === "aarch64" ? ["console=ttyAMA0"] : [],
-    // Shut the machine down after a kernel oops or panic. It would otherwise hang and still count as running.
+    // Shut the virtual machine down after a kernel oops or panic. It would otherwise hang and still count as
+    // running.
     "loglevel=3 oops=panic panic=-1 cryptomgr.notests",
     `initcall_blacklist=${SKIPPED_INITCALLS}`,
     ...accelerator === "emulation" ? ["mitigations=off no_timer_check"] : [],

@@ -150,7 +150,8 @@ export class VmHost {
   #suspendBlocker(provider: VmProvider, { isLegacy }: { isLegacy: boolean }): string | undefined {
     if (provider !== "qemu") return "only the provider qemu can suspend";
     if (isLegacy) return "the node's QEMU is too old to suspend; that of Debian 13 can";
-    // Search only /usr/bin, which is on the PATH of supervisor.sh.
+    // Look for the encryption program `age` only in /usr/bin. The supervisor script that runs it, in the
+    // VMM's container, has that directory on its PATH.
     if (findProgram("age", ["/usr/bin"]) === undefined) {
       return `the program "age" was missing when the workload started; ${INSTALL}`;
     }

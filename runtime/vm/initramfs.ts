@@ -70,7 +70,8 @@ export async function buildInitramfs(
 }
 
 /**
- * Generates a host key for dropbear. The key need not be secret, because the control link has only two ends.
+ * Generates a host key for dropbear, the SSH server in guests. The key need not be secret, because SSH runs
+ * only over a private link between a guest and its supervisor on the host.
  */
 async function hostKey(dropbearkey: string): Promise<Uint8Array> {
   const dir = await Deno.makeTempDir();

@@ -65,8 +65,9 @@ const REPORT_MS = 30_000;
 export const GUEST_SYNC_MS = 30_000;
 
 /**
- * Maximum number of suspended guests that are resumed at a time only to be stopped gracefully. The limit
- * exists because admission does not count their memory. Further guests wait for their turn.
+ * Maximum number of suspended guests that are resumed at a time only to be stopped gracefully. Further guests
+ * wait for their turn. The limit exists because the node has not reserved memory for suspended guests, so
+ * resuming many at once could exhaust it.
  */
 const MAX_RESUMED_FOR_STOP = 2;
 
@@ -193,8 +194,11 @@ export class VirtualMachines {
 
   /**
    * Prepares to kill a container's main process, and returns the number of the signal to send to the task.
-   * The signal is SIGKILL, unless the process runs in a guest. In that case, the supervisor script passes the
-   * signal on as SIGKILL, and the task exits within {@linkcode GUEST_SYNC_MS}.
+   * For an ordinary container, that is SIGKILL.
+   *
+   * For a virtual machine, SIGKILL would kill the VMM and lose the guest's unwritten data. So this returns
+   * another signal, which the supervisor script forwards to the guest's process as SIGKILL. The task then
+   * exits within {@linkcode GUEST_SYNC_MS}.
    */
   prepareKill(id: string): number {
     const isPassedOn = !this.isSuspended(id) && this.#state(id).requestKill();
@@ -226,8 +230,8 @@ export class VirtualMachines {
   }
 
   /**
-   * Resumes a suspended guest, unless the inputs of its start have changed since. Returns undefined on
-   * success, and otherwise the reason why the saved memory is lost.
+   * Resumes a suspended guest, unless its environment variables or in-memory files have changed since it was
+   * started. Returns undefined on success, and otherwise the reason why the saved memory is lost.
    */
   resume(id: string, options: Omit<OrderOptions, "timeoutMs"> & StartInputs): Promise<string | undefined> {
     return this.#suspension(id).resume({ ...options, timeoutMs: this.#options.bootTimeoutMs });
@@ -246,8 +250,8 @@ export class VirtualMachines {
   }
 
   /**
-   * Removes the memory file of a suspended guest whose task has exited. The only copy of the file's key was
-   * lost with the task. Idempotent.
+   * Removes the encrypted memory file of a suspended guest whose task has exited. The file is useless then,
+   * because its key existed only in the task's memory. Idempotent.
    */
   async discardMemory(id: string): Promise<void> {
     const path = `${this.#memoryRoot}/${id}/${basename(VMM_PATHS.suspended)}`;
@@ -365,8 +369,9 @@ export class VirtualMachines {
       "--bounding-set=-all",
     ];
     const vmm = ["setpriv", ...unprivileged, programPath(vm.program), ...args];
-    // Let virtiofsd keep its capabilities when it switches users. The guest checks permissions, and the host
-    // would check them again without the supplementary groups of the guest's user.
+    // Let virtiofsd keep its capabilities when it switches to a guest user's id. The guest has already
+    // checked the file permissions. Without capabilities, the host would check them again, and wrongly deny
+    // access because it does not know the user's supplementary groups.
     const privileged = ["setpriv", "--securebits=+no_setuid_fixup"];
     const files = virtiofsd
       ? [...privileged, programPath(virtiofsd.program), ...virtiofsdArguments(virtiofsd)]

@@ -10,8 +10,8 @@ import { librariesOf, outputOf } from "./programs.ts";
 const PACKAGED = /^(kernel|updates|extra|modules\.(order|builtin|builtin\.modinfo))$/;
 
 /**
- * Programs that guest/docker_disk.sh needs. They are on the modules disk, because every guest would have to
- * unpack them from the initramfs.
+ * Programs that guest/docker_disk.sh needs. They are stored on the disk with the kernel modules, which only
+ * privileged guests get. In the initramfs, every guest would have to unpack them.
  */
 const TOOLS = ["mke2fs", "resize2fs"];
 

@@ -52,7 +52,8 @@ export function guestSpec(spec: RuntimeSpec, { isPrivileged = false } = {}): Rec
     root: { ...spec.root, path: SHARED_ROOT },
     mounts: [...mounts, bindMount("/bin", GUEST_TOOLS, "ro")],
     linux: {
-      // Use a child cgroup, because the counters of the parent remain after the container has exited.
+      // Run the container in a child cgroup. crun removes it when the container exits, but the parent cgroup
+      // remains, so that its counters can still be read.
       cgroupsPath: "/workload/main",
       resources: { memory: { limit: memory.limit }, pids },
       namespaces: [
@@ -158,8 +159,9 @@ export function vmmSpec(spec: RuntimeSpec, options: VmmOptions): RuntimeSpec {
 }
 
 /**
- * Returns the spec of the supervisor process in the VMM's container that represents a process of the guest.
- * `args` are the arguments of supervisor.sh.
+ * Returns the spec of a process that runs supervisor.sh in the VMM's container. That process stands in for a
+ * process inside the guest, and forwards its streams, signals and exit code. `args` are the arguments of
+ * supervisor.sh.
  */
 export function supervisorProcess(process: ProcessSpec, args: readonly string[]): SpecProcess {
   const { terminal, consoleSize, oomScoreAdj, apparmorProfile } = process as ProcessSpec & SpecProcess;

@@ -44,7 +44,8 @@ export class VmState {
 
   /**
    * Waits for the start of a process in the guest. Returns undefined if the process has started, and
-   * otherwise the reason. `pid` is the host pid of the supervisor process.
+   * otherwise the reason why it has not. `pid` is the host pid of the supervisor script that stands in for
+   * the process.
    */
   async startFailure(
     name: string,
@@ -61,8 +62,8 @@ export class VmState {
   }
 
   /**
-   * Makes the supervisor forward the next signal that it receives as SIGKILL. Returns false if the guest has
-   * not started its main process.
+   * Makes the supervisor script, which stands in for the guest's main process, forward the next signal that
+   * it receives as SIGKILL. Returns false if the guest has not started its main process.
    */
   requestKill(): boolean {
     const path = `${this.dir}/kill`;

@@ -129,15 +129,16 @@ keep_console() {
   done
 }
 
-# Starts run_machine as the process `machine`. While the file /run/parked exists, the exit of the machine is
-# not reported as an event.
+# Runs `run_machine` in the background, and stores its pid in `machine`. When the VMM exits, that is reported
+# as an event, unless the file /run/parked exists, which marks an intended exit during a suspension.
 start_machine() {
   [[ -z $can_suspend ]] || prepare_machine
   (
     run_machine "$@" 2>&1 3>&- 4>&- 5>&- 6>&- | keep_console
     code=${PIPESTATUS[0]}
     [[ -e /run/parked ]] || echo "died $code" >&4
-    # Write in the background, because unread events of the monitor may have filled the pipe.
+    # Write to QEMU's monitor pipe in the background. Unread monitor events may have filled the pipe, so the
+    # write could block.
     [[ -z $can_suspend ]] || echo ended >&6 &
   ) &
   machine=$!

@@ -155,8 +155,9 @@ resume_guest() {
   rm -f /ram/*
 }
 
-# obey suspend|resume ORDER [ROOM_MIB]: carries out the agent's order. If the guest is already in the
-# requested state, only answers.
+# obey suspend|resume ORDER [ROOM_MIB]: suspends or resumes the guest at the agent's request. ORDER
+# identifies the request in the answer, and ROOM_MIB limits the size of the memory file. If the guest is
+# already in the requested state, only answers.
 obey() {
   if [[ $1-$suspension == suspend-awake || $1-$suspension == resume-suspended ]]; then
     printf '%-*s\n' $MAX_LINE "$2 busy" 1<>/state/suspension

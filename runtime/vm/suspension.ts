@@ -12,7 +12,10 @@ import type { VmState } from "./state.ts";
  */
 export const MAX_WATCHED_FILES = 100_000;
 
-/** How often to check for the supervisor's answer to a suspend or resume order, in milliseconds. */
+/**
+ * How often to check for the supervisor script's answer to a request to suspend or resume a guest, in
+ * milliseconds.
+ */
 const POLL_MS = 10;
 
 /**

@@ -172,16 +172,16 @@ export class ChangeWatch implements Disposable {
       using file = await this.#open("open_by_handle_at", [rootFd, Buffer.from(key, "latin1"), O_PATH]);
       if (file === undefined) continue;
       const { ino, nlink, ctime, isCharDevice, rdev } = await statOf(file);
-      // Ignore files that were only closed and are unchanged, because a database opens all its files for
-      // writing.
+      // Ignore a file that was reported only as closed after being open for writing, if its ctime shows no
+      // change. A database opens all its files for writing, so these would otherwise all count as changed.
       const isOnlyClosed = !(mask & MODIFIED) && ctime!.getTime() < this.#start.wallMs - 2 * TIME_STEP_MS;
       // Ignore whiteouts. An overlayfs on this disk, such as Docker's, creates a hard link to one for each
       // file that a container deletes.
       const isWhiteout = isCharDevice && rdev === 0;
       if (nlink === 0 || isOnlyClosed || isWhiteout) continue;
       const path = pathsByInode.get(ino) ?? this.#pathOf(file.fd);
-      // Give up if the file has several names, or if its name is unknown. The kernel knows the name only
-      // while it is cached.
+      // Give up on listing the changes if a changed file has several hard links, or if its path is unknown.
+      // The kernel can resolve a file handle to a path only while that path is in its cache.
       if (nlink !== 1 || path === "/" || path.endsWith(" (deleted)")) throw new UnknownChanges();
       if (isInside(path)) changes.files.add(path.slice(root.length));
     }

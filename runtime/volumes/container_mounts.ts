@@ -126,7 +126,8 @@ export class ContainerMounts {
 
   async #prepare(mount: ContainerMount, request: VolumeRequest): Promise<SpecMount> {
     if (mount.type === "docker-socket") {
-      // `rslave` lets a restarted agent replace the socket; see `DockerSockets`.
+      // With the propagation `rslave`, a restarted agent can mount a new Docker socket on the host, and the
+      // running container sees it; see `DockerSockets`.
       const options = ["bind", "rslave"];
       return { destination: mount.target, type: "bind", source: request.dockerSocketPath!, options };
     }
@@ -136,7 +137,8 @@ export class ContainerMounts {
       return { destination: mount.target, type: "bind", source, options, isOfImage: true };
     }
     if (mount.type === "share") {
-      // Not `rbind`, which marks the mounts whose files the agent opens; see `isDirectoryMount`.
+      // Use `bind` and not `rbind`. The engine treats every mount with `rbind` as a volume or host path,
+      // whose source it must open and check; see `isDirectoryMount`.
       const options = ["bind", "rprivate", ...FLAGS, ...mount.isReadOnly ? ["ro"] : []];
       return { destination: mount.target, type: "bind", source: request.sharePath!(mount), options };
     }
@@ -295,8 +297,8 @@ export function isDirectoryMount({ options }: Partial<SpecMount>): boolean {
 }
 
 /**
- * Returns the files of a container that are held in memory. This excludes the files that only seed a file in
- * a volume.
+ * Returns those of a container's configured files, such as secrets, that are mounted from memory. Excludes
+ * the files that only provide the initial content of a file in a volume.
  */
 export function filesInMemory(
   { files = [], mounts = [] }: Pick<ContainerSpec, "files" | "mounts">,

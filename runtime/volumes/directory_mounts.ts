@@ -76,8 +76,9 @@ export class DirectoryMounts {
   }
 
   /**
-   * Predicts whether {@linkcode mount} will give a container the setuid filter. The answer is needed earlier,
-   * to choose the container's range of host ids.
+   * Predicts whether {@linkcode mount} will give a container the seccomp filter that forbids creating setuid
+   * files. This must be known before the mounts are made, because such containers get their host user ids
+   * from a separate pool.
    */
   needsFilter({ mounts = [], labels }: Pick<ContainerSpec, "mounts" | "labels">): boolean {
     const { allowlist } = this.#options;
@@ -126,8 +127,8 @@ export class DirectoryMounts {
     spec: Record<string, unknown>,
     { dir, hasHostKernel, hasHostUsers, application, isFiltered }: {
       /**
-       * Whether the containers that share this container's host ids have the setuid filter. If absent, only
-       * the container's mounts decide.
+       * Whether the containers that share this container's host user ids have the seccomp filter that forbids
+       * creating setuid files. If absent, the container's own mounts decide whether it gets that filter.
        */
       isFiltered?: boolean;
       application?: string;
@@ -205,8 +206,9 @@ export class DirectoryMounts {
     using outer = openWithoutLinks(directory);
     using inner = directory === path ? undefined : outer.open(posix.relative(directory, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
-    // Also check the mount of the allowed directory itself. A `nosuid` submount is not enough: if a container
-    // renames its parent, the submount is missing after the next boot.
+    // Also check whether the mount that contains the allowed directory has `nosuid`. It is not enough if only
+    // a mount further down has it: a container could rename that mount's parent directory, so that it is
+    // missing after the next boot and files land on the outer file system.
     const outerId = mountId(outer.fd);
     return {
       copy,
@@ -215,8 +217,9 @@ export class DirectoryMounts {
   }
 
   /**
-   * Mounts a host path that is inside a managed directory, or contains managed directories. The mounts of
-   * managed directories are unbindable, so the files are mounted from the underlying volumes.
+   * Mounts a host path that is inside a managed directory, or contains managed directories. A managed
+   * directory shows the files of a volume, and its mount is unbindable. So these files are mounted directly
+   * from the volume.
    */
   #mountWithManagedDirectories(
     given: SpecMount,
@@ -233,8 +236,9 @@ export class DirectoryMounts {
     using root = openRoot(target);
     for (const [index, managed] of outer ? [] : managedDirectories.entries()) {
       const subpath = posix.relative(path, managed.path);
-      // Unmount the managed directory's layers from the bind mount: the failing mount, which cannot be
-      // ID-mapped, and possibly the live mount.
+      // Remove the copies of the managed directory's mounts from the new bind mount. One is the FUSE
+      // placeholder that fails every access, which cannot be ID-mapped. The volume's mount may be on top of
+      // it.
       for (const _ of tree.filter((each) => each.path === `${tree[0].path}/${subpath}`)) {
         using top = root.open(subpath);
         calls.unmount(top.path);
@@ -294,9 +298,11 @@ export class DirectoryMounts {
 }
 
 /**
- * Returns a mount with the propagation that it actually gets. Only a privileged container may propagate
- * mounts to the host. A source that contains `dir` gets `rslave`, as in Docker, so that it follows the host's
- * unmounts and does not keep the file systems of other containers busy.
+ * Returns a mount with the propagation mode that it actually gets. Only a privileged container may propagate
+ * mounts to the host.
+ *
+ * `dir` is the agent's directory for containers' mounts. A source that contains `dir` gets `rslave`, as in
+ * Docker. It then follows the host's unmounts, and does not keep the file systems of other containers busy.
  */
 function withPropagation(
   mount: SpecMount,

@@ -86,7 +86,8 @@ export async function* packFiles(
   signal: AbortSignal,
 ): AsyncGenerator<Uint8Array> {
   const isPath = typeof source === "string";
-  // The sandbox, and with it `OPENED_DIRECTORY`, is used only when running as root.
+  // The path under which tar sees the directory. As root, tar runs in a sandbox in which the opened directory
+  // appears at `OPENED_DIRECTORY`. Otherwise, as in tests, there is no sandbox.
   const path = isPath ? source : Deno.uid() === 0 ? OPENED_DIRECTORY : source.path;
   const access = isPath ? { readable: [source] } : { opened: source, isOpenedReadOnly: true };
   const args = ["--create", ...TAR_METADATA_OPTIONS, "--directory", path, "."];
@@ -117,7 +118,8 @@ export async function unpackFiles(
   await using process = new FileHelper("tar", [...args, "--ignore-zeros"], { writable: [path], signal });
   const fed = process.feed(data);
   await process.end();
-  // tar does not detect truncation between two files, so an error of the data source is thrown here.
+  // Rethrow any error of the archive's data source. tar cannot be relied on for that, because it reports
+  // success if the archive is cut off exactly between two files.
   const failure = await fed;
   if (failure !== undefined) throw failure;
 }

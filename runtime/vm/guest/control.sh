@@ -79,8 +79,9 @@ while read -r command first second third; do
       else
         echo "failed $(cat "$own/log" "$own/reason" | tail -n 1)"
       fi
-      # Hold the container's mount namespace open, so that the submounts of the directories that init.sh
-      # keeps mounted stay mounted too.
+      # Keep the container's mount namespace open after its main process has started. init.sh keeps the
+      # shared virtiofs directories mounted to avoid a kernel bug, and this keeps the mounts below them from
+      # being unmounted too.
       [ "$first" != main ] || command exec 3<"/proc/$(cat "$own/pid")/ns/mnt"
       ;;
     release) groups= ;;

@@ -1,7 +1,10 @@
 #!/bin/sh -e
-# docker-disk DIRECTORY: mounts an ext4 image over the shared directory in which the image is stored, because
-# overlayfs cannot write to virtiofs. The host never mounts the image. Backups read its holes and moves send
-# them, so the image starts small and grows.
+# docker-disk DIRECTORY: gives Docker in a guest an ext4 file system for its data, because overlayfs cannot
+# write to virtiofs. The ext4 image is a file in the shared DIRECTORY, and is mounted over that directory.
+# The host never mounts the image.
+#
+# The image starts small and grows on demand, because backups and moves between nodes would read and send
+# even its unused parts.
 readonly FOLDER="$1" FILE=disk.ext4 TOOLS=/lib/modules/.tools MIN_FREE_MIB=1024 MIN_GROWTH_MIB=64
 # List all features explicitly, because the image can move to a node with older programs.
 readonly FEATURES=none,has_journal,ext_attr,meta_bg,dir_index,filetype,extent,64bit,flex_bg,sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum
@@ -56,8 +59,9 @@ old=$(($(stat -c %s $FILE) >> 20))
 while sleep 1; do
   grow || true
 done >/dev/null 2>&1 &
-# Flush periodically, because the host cannot flush this kernel's cache to a volume's mirrors. Pure name
-# changes dirty no page, and are covered by the mount option `commit`.
+# Flush this guest's page cache periodically, because the host cannot do that before it flushes a volume to
+# its mirrors. Renames and deletions alone dirty no page, and are made durable by the mount option `commit`
+# instead.
 while sleep 2; do
   echo >/proc/sys/vm/stat_refresh || true
   grep -q '^Dirty: *0 ' /proc/meminfo || sync -f "$FOLDER" || true

@@ -24,7 +24,7 @@ code=$?
 if [ -t 0 ] && [ -s "$dir/pid" ] && [ -s "$dir/log" ]; then
   awk '{ if (sub(/\r$/, "")) print; else printf "%s", $0 }' "$dir/log"
 fi
-# Flush after the main process, because the VMM is killed next.
+# After the container's main process has exited, flush the guest's caches, because the VMM is killed next.
 [ "$1" != main ] || flush
 true 2>/dev/null >"$dir/ended"
 exit $code

@@ -40,9 +40,9 @@ echo 1048576 >/proc/sys/kernel/threads-max
 ulimit -u unlimited
 ulimit -i 65536
 
-# virtiofsd keeps every file open that this kernel has in its cache. So this drops the unused files from the
-# cache after every vm_cached_files new ones. If virtiofsd reached its limit of open files, this kernel would
-# detach volumes, and the container would write below their mount points.
+# Drops unused files from the guest kernel's cache after every `vm_cached_files` new ones. virtiofsd on the
+# host keeps a descriptor open for every file in that cache. If it reached its limit of open files, the guest
+# would lose the mounts of its volumes, and the container would write into the bare mount points instead.
 limit_cached_files() {
   set +e
   least=0
@@ -76,8 +76,9 @@ if [ -n "${vm_docker_data-}" ] && [ -d "/share/mounts/$vm_docker_data" ]; then
     give_up "cannot mount disk.ext4 of the volume at /var/lib/docker; free some space, repair that file with e2fsck, or use a new volume"
 fi
 
-# Move eth0 to the container's network namespace, from which the control link eth1 cannot be reached. eth0
-# stays down if there is no address. For 127.0.0.11, see runtime/network/docker_resolver.ts.
+# Move eth0 into the container's network namespace. eth1, over which the host controls the guest, stays
+# outside, so that the container cannot reach it. eth0 stays down if there is no address. For 127.0.0.11, see
+# runtime/network/docker_resolver.ts.
 : >/run/net
 unshare --net=/run/net sh -ec '
   ip link set lo up
@@ -100,7 +101,8 @@ fi
 ifconfig eth1 "$vm_control" netmask 255.255.255.252
 
 nc -ll -p 23 -e /bin/control &
-# SSH needs no password, because only the supervisor is on the control link.
+# SSH needs no password, because it listens only on the private link between the guest and the supervisor
+# script on the host.
 dropbear -B -m -W 262144 -r /etc/host_key -p "$vm_control:22"
 until grep -q ':0017 ' /proc/net/tcp*; do usleep 10000; done
 echo "the guest is ready"
