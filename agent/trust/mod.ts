@@ -46,8 +46,8 @@ export async function openLocalTrust(node: NodeContext, options: LocalTrustOptio
 }
 
 /**
- * Starts recording the resource use of workloads. Call this before the workloads are adopted, so that no
- * workload event is missed.
+ * Starts recording the resource use of workloads. Call this before the agent takes over the containers that
+ * are already running, so that no workload event is missed.
  */
 export function recordUsage(
   { config, stack, registry, log }: NodeContext,
@@ -63,8 +63,8 @@ export function recordUsage(
 }
 
 /**
- * Applies the network policies to the adopted workloads, now and after each policy change. Resumes recording
- * the workloads' proofs once the node has started.
+ * Applies the network policies to the workloads that were already running when the agent started, now and
+ * after each policy change. Resumes recording their proofs of resource use once the node has started.
  */
 export function resumeTrust(
   { stack }: NodeContext,

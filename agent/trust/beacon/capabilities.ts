@@ -15,7 +15,10 @@ export interface MachineInfo {
   gpus: readonly string[];
 }
 
-/** Maximum number of capabilities in a beacon. */
+/**
+ * Maximum number of capabilities, such as `kvm`, that a node lists in its beacon (the signed measurements
+ * that it publishes).
+ */
 export const MAX_CAPABILITIES = 32;
 /** Maximum length of a capability, characters. */
 export const MAX_CAPABILITY_LENGTH = 64;

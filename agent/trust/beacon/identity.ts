@@ -71,7 +71,7 @@ export function verify(
   try {
     return verifyBytes(null, inContext(context, bytes), publicKeyObject(publicKey), signature);
   } catch {
-    return false; // the public key is not a point on the curve
+    return false; // The public key is not a point on the curve.
   }
 }
 

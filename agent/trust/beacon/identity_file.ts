@@ -166,7 +166,7 @@ export async function rotateIdentity(
 export async function readIdentity(path: string): Promise<FileIdentity | undefined> {
   const before = await Deno.lstat(path).catch(ignoreMissing);
   if (before === undefined) return undefined;
-  // Checked before opening: opening a pipe would block.
+  // Check the file type before opening, because opening a pipe would block.
   if (!before.isFile) throw new Error("it is not a regular file");
   using file = await Deno.open(path);
   const info = await file.stat();

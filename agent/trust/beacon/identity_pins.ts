@@ -17,11 +17,13 @@ export type PinVerdict =
   | { accepted: false; reason: string };
 
 /**
- * Public keys of peers, pinned at the first contact (trust on first use). A different key is accepted only if a chain of key
- * rotations leads to it from the pinned key. An attacker therefore cannot use a stolen older key or a forged rotation history.
+ * Public keys of peers, pinned at the first contact (trust on first use). A different key is accepted only if
+ * a chain of key rotations leads to it from the pinned key. An attacker therefore cannot use a stolen older
+ * key or a forged rotation history.
  *
- * At the limit, the least recently seen peer that has never rotated its key is evicted first. Such a peer can be pinned again
- * safely, because its node id is derived from its current key.
+ * At the limit, the least recently seen peer that has never rotated its key is evicted first. Forgetting such
+ * a peer is safe: its node id is a hash of its only key, so no other key can be pinned for that id later
+ * without a rotation.
  */
 export class PinnedPeers {
   /** Pinned keys by node id, least recently seen first. */
@@ -44,8 +46,8 @@ export class PinnedPeers {
   accept(claim: IdentityClaim, nowMs: number): PinVerdict {
     const verdict = this.check(claim);
     if (!verdict.accepted) return verdict;
-    // Keeps the stored rotation count for a known key, because the claimed rotations are verified only when
-    // the key changes.
+    // If the key is already pinned, keep its stored number of rotations instead of the claimed one. The
+    // claimed rotations are verified only when the key changes.
     const known = verdict.change === "none" ? this.#pins.get(claim.nodeId) : undefined;
     this.#put({
       nodeId: claim.nodeId,

@@ -21,11 +21,13 @@ export interface BeaconStatus extends LineMetrics {
 /** Precision of the measurements in a beacon: they are rounded to thousandths. */
 const UNIT = 1_000;
 /**
- * Minimum relative change of a measurement that triggers a new beacon, as a fraction of the published value. The change must also
- * reach {@linkcode ABSOLUTE_STEP}.
+ * A node signs and publishes its measurements anew if one of them changes by this fraction of the published
+ * value. The change must also reach {@linkcode ABSOLUTE_STEP}.
  */
 const RELATIVE_STEP = 0.5;
-/** Minimum absolute change of each value that triggers a new beacon. */
+/**
+ * Minimum absolute change of each measurement after which a node signs and publishes its measurements anew.
+ */
 const ABSOLUTE_STEP = { latencyMs: 2, jitterMs: 5, packetLoss: 2, queueDepth: 16, reputation: 0.02 };
 
 /**
@@ -101,7 +103,7 @@ export function beaconBytes(beacon: BeaconMetadata): Uint8Array | undefined {
       starting_reputation: String(startingReputation),
     });
   } catch {
-    return undefined; // a string contains a lone surrogate, which cannot be encoded
+    return undefined; // A string contains a lone surrogate, which cannot be encoded.
   }
 }
 

@@ -1,7 +1,8 @@
 /**
- * Node identity and performance: identities, signed states and commands, measurements and reputation. The
- * beacon opens before the node joins the cluster, because policies evaluate the beacon. Attestations and
- * services open afterwards. identity.ts has the keys, and node_beacon.ts has the measurements.
+ * Node identity and performance: identities, signed states and commands, measurements and reputation. A
+ * beacon is the set of signed measurements that a node publishes about itself. It is opened before the node
+ * joins the cluster, because policies evaluate it. Attestations and services open afterwards. identity.ts has
+ * the keys, and node_beacon.ts has the measurements.
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
@@ -48,8 +49,8 @@ export interface Beacon extends Feature {
    */
   refused(effect: ClusterEffect & { kind: "refused" }): void;
   /**
-   * Starts measuring the network paths to other nodes and spot-checking the proofs that they publish, and
-   * opens the services.
+   * Starts measuring the network paths to other nodes, and spot-checking the proofs of resource use that they
+   * publish. Also opens the API services.
    */
   join(
     options: { cluster: Cluster; manager: WorkloadManager; sampleProof: BeaconSources["sampleProof"] },

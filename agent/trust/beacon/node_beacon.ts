@@ -25,14 +25,17 @@ import {
   type SharedObservation,
 } from "./reputation.ts";
 
-/** Default settings of a node's beacon. */
+/**
+ * Default settings of a node's beacon, the signed measurements that it publishes: its price and its initial
+ * reputation.
+ */
 export const DEFAULT_BEACON: BeaconConfig = { pricePerGb: 0, reputation: 0.5 };
 
 /** Interval at which this node updates its measurements and its beacon, in milliseconds. */
 const BEACON_REFRESH_MS = 5_000;
 /**
- * Interval between spot checks, in milliseconds. Each check verifies the published proof of a random workload
- * on another node.
+ * Interval between spot checks, in milliseconds. Each check verifies the proof of resource use that another
+ * node has published for a random workload.
  */
 export const SAMPLE_MS = 60_000;
 /** Interval at which the machine's capabilities are detected again, milliseconds. */
@@ -56,8 +59,8 @@ export interface MeasuredMembership {
 export interface BeaconSources {
   nodes(): readonly NodeSummary[];
   /**
-   * Verifies the published proof of a random workload on another node. Returns the node's id and the result; undefined if no node
-   * has published a proof.
+   * Verifies the proof of resource use that another node has published for a random workload. Returns the
+   * node's id and the result, or undefined if no node has published a proof.
    */
   sampleProof?(): { nodeId: string; reputationEvent: ReputationEvent } | undefined;
 }
@@ -68,7 +71,10 @@ export interface NodeBeaconOptions {
   version: string;
   engine: DetectingEngine;
   config?: BeaconConfig;
-  /** Called after the beacon or the shared observations have changed. Must announce this node's new state. */
+  /**
+   * Called after this node's signed measurements or its published ratings of other nodes have changed. Must
+   * announce this node's new state.
+   */
   onChange: () => void;
   observe?: (observation: BeaconObservation) => void;
   log: Log;
@@ -136,8 +142,8 @@ export class NodeBeacon implements AsyncDisposable {
   }
 
   /**
-   * Returns the observations about other nodes that this node publishes in its state. The array is replaced only when the
-   * observations change.
+   * Returns this node's ratings of other nodes, which it publishes in its state. The array is replaced only
+   * when the ratings change.
    */
   observations(): PeerObservation[] {
     return this.#observations;
@@ -191,7 +197,10 @@ export class NodeBeacon implements AsyncDisposable {
     });
   }
 
-  /** Updates the beacon and the shared observations; runs every {@linkcode BEACON_REFRESH_MS}. */
+  /**
+   * Updates this node's signed measurements and its published ratings of other nodes. Runs every {@linkcode
+   * BEACON_REFRESH_MS}.
+   */
   refresh(): void {
     if (performance.now() - this.#detectedMs >= DETECT_MS) this.detectAgain();
     this.#listen();
@@ -252,7 +261,7 @@ export class NodeBeacon implements AsyncDisposable {
     if (sample !== undefined) this.note(sample.nodeId, sample.reputationEvent);
   }
 
-  /** Updates the observations that this node shares, if they have changed significantly. */
+  /** Updates the ratings of other nodes that this node publishes, if they have changed significantly. */
   #observe(): void {
     const shared = this.#reputation.share(performance.now()).filter(({ nodeId }) =>
       idBytes(nodeId) !== undefined

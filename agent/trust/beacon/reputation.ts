@@ -7,11 +7,11 @@ export type ReputationEvent =
   /** The node offered to start a workload, but failed to start it. */
   | "spawn-broken"
   | "proof-valid"
-  /** A proof in the node's signed state is invalid. */
+  /** A proof of resource use in the node's signed state is invalid. */
   | "proof-invalid"
   /**
-   * A proof log received from the node's address is invalid. Weighs less than `proof-invalid`, because an impostor could have sent
-   * it.
+   * A log of proofs of resource use that was received from the node's address is invalid. Weighs less than
+   * `proof-invalid`, because an impostor could have sent it.
    */
   | "log-invalid"
   | "attested"
@@ -34,13 +34,16 @@ export const EVENT_WEIGHTS: Readonly<Record<ReputationEvent, { good: number } | 
   contradiction: { bad: 200 },
 };
 
-/** Weight of a node's initial reputation, in the unit of {@linkcode DEEDS}. */
+/**
+ * Weight of a node's initial reputation, compared with the weights of observed events in {@linkcode
+ * EVENT_WEIGHTS}.
+ */
 export const START_WEIGHT = 10;
 /** Maximum total weight of a node's events. The cap ensures that new failures still count after a long good record. */
 export const MAX_EVIDENCE = 200;
-/** Maximum total weight of the observations that other nodes share about one node. */
+/** Maximum total weight that the ratings by other nodes can have in one node's reputation. */
 export const MAX_PEER_WEIGHT = 20;
-/** Maximum weight of one observer's observation of a node. */
+/** Maximum weight that the rating by a single other node can have in a node's reputation. */
 const MAX_WEIGHT_PER_PEER = 4;
 /** Half-life of an event's weight, milliseconds. */
 export const HALF_LIFE_MS = 86_400_000;
@@ -49,9 +52,14 @@ export const HALF_LIFE_MS = 86_400_000;
  * node is evicted.
  */
 export const MAX_RATED_NODES = 16_384;
-/** Maximum number of observations that a node shares. The worst scores take precedence, then the highest weights. */
+/**
+ * Maximum number of other nodes whose ratings a node publishes. The worst scores take precedence, then the
+ * ratings that are based on the most events.
+ */
 export const MAX_SHARED_OBSERVATIONS = 12;
-/** Minimum weight that an observation needs in order to be shared with other nodes. */
+/**
+ * A node publishes its rating of another node only if the observed events have at least this total weight.
+ */
 const MIN_SHARED_WEIGHT = 1;
 
 /**

@@ -20,8 +20,9 @@ export class SignedCalls {
   }
 
   /**
-   * Throws `denied` unless the caller has signed the command. The audit log keeps the signature for non-repudiation: it
-   * proves which node has started or stopped a workload here. Clusters without enrolment require no signature.
+   * Throws `denied` unless the calling node has signed the command. The audit log keeps the signature, which
+   * proves which node has started or stopped a workload here. A cluster that does not enrol its members with
+   * join tokens requires no signature.
    */
   require(command: Omit<Command, "to">, context: HandlerContext): void {
     const { nodeId: to, enrolled, publicKeyOf } = this.#options;

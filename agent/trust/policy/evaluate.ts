@@ -90,7 +90,10 @@ export function evaluate(
   };
 }
 
-/** Returns a policy, followed by the permissive policies that are combined with it. */
+/**
+ * Returns a policy, followed by the permissive policies that are evaluated in addition to it, and whose
+ * violations are only reported.
+ */
 export function layersOf(policy: Policy): Policy[] {
   return policy.advisory === undefined ? [policy] : [policy, ...layersOf(policy.advisory)];
 }

@@ -36,9 +36,9 @@ export interface PolicyGateOptions {
 
 /** Policy fields of a spawn request. */
 export interface PolicyChoice {
-  /** Name of a policy in the policy directory; empty for none. */
+  /** Name of a policy in the policy directory. Empty if the request names none. */
   policy: string;
-  /** Policy as JSON text; empty for none. */
+  /** Policy as JSON text. Empty if the request contains none. */
   policyJson: string;
 }
 

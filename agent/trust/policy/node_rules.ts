@@ -117,8 +117,9 @@ export function nodeChecks(
 }
 
 /**
- * Returns the node checks for spread rules with a maximum skew (see `SpreadRule`). The skew is measured against the tag value with
- * the fewest workloads. Tag values without a node that passes all other rules are ignored.
+ * Returns the node checks for the spread rules that limit how unevenly workloads are distributed over the
+ * values of a tag (`SpreadRule.maxSkew`). A node is compared with the tag value that has the fewest
+ * workloads. Tag values without a node that passes all other rules are ignored.
  */
 export function spreadChecks(
   policy: Policy,
@@ -217,7 +218,8 @@ function besideCheck(
   const text = selectorText(selector);
   return (node) => {
     const domain = domainOf(node);
-    // A node without the tag belongs to no topology domain, so no workload counts for the node.
+    // Workloads are counted per value of the tag, such as per zone. A node without the tag is in no such
+    // group, so its count is zero.
     const found = domain === undefined ? 0 : count(domain);
     if (wanted ? found > 0 : found === 0) return undefined;
     return {

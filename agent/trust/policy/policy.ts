@@ -31,9 +31,9 @@ export interface Policy {
   onFailure: "refuse" | "permissive";
   rules: NodeRules;
   permissions: Permissions;
-  /** Network restrictions; absent for none. */
+  /** Restrictions on the workload's network traffic. If absent, the traffic is not restricted. */
   network?: NetworkRules;
-  /** Weights for scoring nodes; absent for the default weights. */
+  /** Weights for scoring nodes. If absent, the default weights apply. */
   scoring?: Scoring;
   /**
    * A permissive policy that is evaluated in addition to this policy. Violations of the permissive policy are
@@ -111,7 +111,10 @@ export interface SpreadRule {
   maxSkew?: number;
 }
 
-/** Limits for spawn requests. An absent limit or an empty outer list permits everything. */
+/**
+ * Limits for spawn requests. An absent limit permits everything. Allowlists are lists of lists, in which a
+ * value must match every inner list, so an empty outer list permits everything too.
+ */
 export interface Permissions {
   allowedImages: readonly (readonly string[])[];
   deniedImages: readonly string[];
@@ -151,7 +154,7 @@ export interface Permissions {
 /** Quota for workloads that have a label. The quota applies separately to each value of the label. */
 export interface Quota {
   label: string;
-  /** Pattern of the label values to which the quota applies; absent for all values. */
+  /** Pattern of the label values to which the quota applies. If absent, it applies to all values. */
   value?: string;
   maxWorkloads?: number;
   maxCores?: number;

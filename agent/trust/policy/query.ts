@@ -36,7 +36,10 @@ export interface PolicyQueriesOptions {
   find: (idOrName: string) => Promise<KnownWorkload | undefined>;
   /** Validates a request. Throws an Error with the reason. */
   parse: (request: VmSpawnRequest) => PlacementRequest;
-  /** Returns the policy that applies to a request; undefined for none. Throws if the request's own policy is invalid. */
+  /**
+   * Returns the policy that applies to a request, or undefined if none applies. Throws if the request's own
+   * policy is invalid.
+   */
   policyOf: (request: VmSpawnRequest) => Promise<Policy | undefined>;
   /** Evaluates a policy for a workload on this node. */
   judge: (policy: Policy, request: PlacementRequest) => Evaluation;

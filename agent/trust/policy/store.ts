@@ -9,7 +9,7 @@ import type { ParsedPolicy, PolicyParser } from "./parse.ts";
 export const POLICY_POLL_MS = 1_000;
 
 export interface PolicyStoreOptions {
-  /** File of the cluster's policy; absent for none. */
+  /** Path of the file with the cluster's policy. Absent if the cluster has no policy. */
   clusterPolicyFile?: string;
   /** Directory with the policies that spawn requests can name: `NAME.json`. */
   policyDir: string;
@@ -65,7 +65,7 @@ export class PolicyStore implements AsyncDisposable {
     this.#watch();
   }
 
-  /** The cluster's policy; undefined for none. */
+  /** The cluster's policy, or undefined if there is none. */
   get current(): LoadedPolicy | undefined {
     return this.#current;
   }

@@ -62,13 +62,17 @@ export interface ProofBody {
   /** CPU limit in thousandths of a CPU; 0 if the workload may use all idle CPUs. */
   readonly milli_cpus: number;
   readonly memory_limit_bytes: number;
-  /** Source of the measured values: a running workload (`live`), the last measurement of an ended run (`last`), or none. */
+  /**
+   * Where the measured values come from: the running workload (`live`), or the last measurement before the
+   * workload exited (`last`). With `none`, there was no measurement.
+   */
   readonly measured: "live" | "last" | "none";
 }
 
 /**
- * Checkpoint that replaces removed proofs in a compacted log. It follows the first proof, which is always kept. The next proof's
- * `prev` is still the hash of the last removed proof, not of the checkpoint.
+ * A log entry that replaces the old proofs that were removed when a proof log was compacted. It follows the
+ * first proof, which is always kept. The next proof's `prev` is still the hash of the last removed proof, not
+ * of the checkpoint.
  */
 export interface CheckpointBody {
   readonly v: 1;
@@ -208,7 +212,10 @@ export interface RunInfo {
   node: string;
   generation: number;
   startedAtMs: number;
-  /** How long the container's process existed before the run began, in milliseconds. */
+  /**
+   * How long the container's process had existed before the workload was started in it, in milliseconds. This
+   * time does not count toward the workload's running time.
+   */
   waitedMs?: number;
   restarts: number;
   image: string;
@@ -250,8 +257,8 @@ export interface ProofTail {
 export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
   const { kind, nowMs, exitCode } = moment;
   const previous = tail?.body;
-  // The constant fields are not carried over after a stop, because the workload may have moved back from
-  // another node with a different image.
+  // A proof normally repeats fields such as the image from the previous proof. Do not repeat them after the
+  // workload was stopped, because it may have moved back from another node with a different image.
   const spawned = previous?.kind === "stop" ? undefined : previous;
   const before = previous?.generation === run.generation ? previous : undefined;
   const metrics = moment.metrics?.pid === run.pid || run.pid === 0 ? moment.metrics : undefined;
@@ -309,9 +316,9 @@ type GrowingField =
   | "oom_kills";
 
 /**
- * Returns the duration of a run, in milliseconds. While the process runs, this is the process's age according
- * to the kernel, minus the wait before the run began. Afterwards the duration is calculated from the previous
- * proof.
+ * Returns how long a workload has run since its last start, in milliseconds. While the process runs, this is
+ * its age according to the kernel, minus the time that it existed before the workload was started. After the
+ * exit, the duration is calculated from the previous proof.
  */
 function wallMs(
   run: RunInfo,
@@ -322,7 +329,7 @@ function wallMs(
   const { kind, nowMs, sinceLastMs, endedAtMs } = moment;
   if (ageMs !== undefined) return Math.max(before?.wall_ms ?? 0, ageMs - (run.waitedMs ?? 0));
   if (kind === "gone") return before?.wall_ms ?? 0;
-  // The run has ended; the backoff before the restart does not count.
+  // The workload has already exited. The backoff before its restart does not count as running time.
   if (before?.kind === "exit") return before.wall_ms;
   if (before !== undefined && sinceLastMs !== undefined) {
     return before.wall_ms + Math.max(0, Math.round(sinceLastMs));
@@ -395,7 +402,8 @@ export function contradictionBetween(previous: ProofBody, next: ProofBody): stri
     // After a stop, only a run with a higher generation may follow, for example when the workload moves back to this node.
     if (next.generation <= previous.generation) return "it follows the end of the workload";
   } else {
-    // The accelerator of a virtual machine is chosen at each start.
+    // Allow the hypervisor type to change at a new start, because a virtual machine's accelerator (KVM or
+    // emulation) is chosen at each start.
     const isNewBoot = next.generation > previous.generation &&
       [previous, next].every((body) => runtimeOf(body.hypervisor_type) === VM_RUNTIME);
     const changed = CONSTANT.find((field) =>
