@@ -16,8 +16,9 @@ export function filesUnavailableError({ path }: ManagedMount): RuntimeError {
 }
 
 /**
- * Returns the location of a managed directory's files in `volumesDir`. Unlike the directory's live mount,
- * this location can be bind-mounted. Throws {@linkcode filesUnavailableError}.
+ * Returns the location of a managed directory's files inside their volume, below `volumesDir`. This location
+ * can be bind-mounted, whereas the managed directory's own mount is unbindable. Throws {@linkcode
+ * filesUnavailableError}.
  */
 export function backingVolumePart(
   managed: ManagedMount,

@@ -20,18 +20,22 @@ import { createHash } from "node:crypto";
 import { MAX_GENERATED_LENGTH, shortNodeId } from "./names.ts";
 
 const ANONYMOUS = /^[0-9a-f]{12}\..+--anonymous$/;
-/** Matches the name of a slot's volume. Captures `APP.SERVICE`, and the slot's number or node id. */
+/**
+ * Matches the name of a volume that an image declares and that belongs to one replica slot of a service, such
+ * as `shop.db..var.lib.mysql--1`. Captures `APP.SERVICE`, and the slot's number or node id.
+ */
 const OF_SLOT = /^([a-z0-9-]+\.[\w-]+)\.\..+--([a-z0-9]{1,8})$/;
 /**
  * Maximum length of `APP.SERVICE` in a volume's name, in characters. This fits the longest application name,
- * and leaves space for a path and a slot.
+ * and leaves space for the mount path and the replica's slot number.
  */
 const MAX_SERVICE_LENGTH = 78;
 /** Number of hexadecimal digits of the hash that replaces the end of a name that is too long. */
 const DIGEST_LENGTH = 10;
 /**
- * Matches the characters to escape in a part of a volume's name: characters that are not allowed, a `_` that
- * would look like an escape, and a `-` that would look like the start of a kind suffix or a timestamp.
+ * Matches the characters to escape in a part of a volume's name. These are characters that are not allowed, a
+ * `_` that would look like an escape, and a `-` that would look like the start of a suffix such as `--node`
+ * or of a timestamp.
  */
 const ESCAPED = /[^\w-]|_(?![A-Za-z0-9])|_(?=[0-9A-F]{2})|-(?=-|\d{8}-\d{6})/gu;
 
@@ -60,7 +64,10 @@ export function slotVolumeName(slotId: string, target: string): string {
   return fitted(`${stem}..${pathParts(target)}`, `--${slot}`);
 }
 
-/** Returns the slot id of a {@linkcode slotVolumeName}; undefined for other names, also for data that was set aside. */
+/**
+ * Returns the id of the replica slot that a volume belongs to, given a name from {@linkcode slotVolumeName}.
+ * Returns undefined for other names, including the timestamped names under which a volume's old data is kept.
+ */
 export function slotOfVolume(name: string): string | undefined {
   return OF_SLOT.exec(name)?.slice(1).join("/");
 }

@@ -1,6 +1,7 @@
 /**
- * Makes restored files sparse again. A restore skips only long runs of zeros, and fallocate(1) takes one file per process, so the agent
- * makes the system calls itself, outside its main thread.
+ * Makes files sparse again after they were restored from a backup. A restore leaves holes only for long runs
+ * of zeros. The agent makes the system calls itself, outside its main thread, because fallocate(1) would need
+ * one process per file.
  *
  * @module
  */

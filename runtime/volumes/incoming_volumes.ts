@@ -10,18 +10,24 @@ import {
 } from "../lib/files.ts";
 import { type StoredVolume, TAKEN_FROM_FILE, type VolumeStore } from "./mod.ts";
 
-/** Prefix of the directories of incomplete copies; no valid volume name begins with it. */
+/**
+ * Name prefix of the directories of volumes that are still being received from another node. No valid volume
+ * name begins with it.
+ */
 const INCOMING = ".incoming-";
-/** Retention period of an abandoned copy, in milliseconds. */
+/**
+ * How long the partly received data of a volume is kept after its move to this node was abandoned, in
+ * milliseconds.
+ */
 const KEPT_MS = 7 * 24 * 3_600_000;
 
 /**
- * Copies of volumes that this node receives while a workload moves here. The sender owns a volume until the
- * handover.
+ * Copies of volumes that this node receives while a workload moves here. The sending node owns a volume until
+ * the handover, the step at which ownership passes to this node.
  *
- * The directory of an incomplete or withdrawn copy has a prefix that is not valid in volume names. The
- * directory of a complete copy is named after the volume, and contains a file with the sender's id until the
- * handover.
+ * While a copy is incomplete or withdrawn, its directory has a prefix that is not valid in volume names, so
+ * no workload can mount it. The directory of a complete copy is named after the volume, and contains a file
+ * with the sender's id until the handover.
  */
 export class IncomingVolumes {
   readonly #store: VolumeStore;
@@ -36,16 +42,19 @@ export class IncomingVolumes {
     const dir = this.#incoming(name);
     await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });
     await removeAll(`${dir}/${TAKEN_FROM_FILE}`);
-    await Deno.utime(dir, new Date(), new Date()); // so that `clean` does not treat the copy as abandoned
+    await Deno.utime(dir, new Date(), new Date()); // update the directory's time, so that `clean` does not delete it as an abandoned transfer
     return this.dataPath(name);
   }
 
-  /** Returns the directory of an incomplete copy's files. */
+  /** Returns the directory that holds the files of a volume while it is being received from another node. */
   dataPath(name: string): string {
     return `${this.#incoming(name)}/data`;
   }
 
-  /** Makes a complete copy available to the workload that moves here. `from` is the id of the sending node. */
+  /**
+   * Makes a completely received volume available to the workload that moves here. `from` is the id of the
+   * sending node.
+   */
   async complete(volume: StoredVolume, from: string): Promise<void> {
     const dir = this.#incoming(volume.name);
     await writeAtomically(`${dir}/${TAKEN_FROM_FILE}`, from);
@@ -55,8 +64,8 @@ export class IncomingVolumes {
   }
 
   /**
-   * Returns the complete copy of a volume that node `from` has sent and that has not been accepted yet, even
-   * if the copy was withdrawn.
+   * Returns the completely received copy of a volume that node `from` has sent, if this node has not taken
+   * ownership of it yet. Also finds a copy that {@linkcode withdraw} has hidden from workloads.
    */
   async received(name: string, from: string): Promise<StoredVolume | undefined> {
     const path = this.#store.path(name);
@@ -75,8 +84,9 @@ export class IncomingVolumes {
       if (await markOf(dir) !== from) return false;
       await Deno.rename(dir, path);
     }
-    // Sync the new directory name to disk before removing the marker file. Otherwise, a power failure could
-    // leave a copy with neither the marker nor its final name.
+    // Sync the directory's new name to disk before removing the file that names the sending node. Otherwise,
+    // after a power failure the directory could have its temporary name and lack that file, and would look
+    // like an incomplete transfer.
     await syncDirectory(this.#store.dir);
     const mark = await markOf(path);
     if (mark === undefined) return true;
@@ -87,10 +97,12 @@ export class IncomingVolumes {
   }
 
   /**
-   * Makes a complete copy unavailable to workloads, unless the sender has already handed over the volume.
+   * Hides a completely received copy of a volume from workloads, unless the sending node has already passed
+   * ownership to this node.
    *
-   * With `isRefused`, the sender keeps the volume: this node can no longer accept the copy, but a later move can resume with it.
-   * Otherwise, the handover is undecided, and {@linkcode accept} can still take ownership of the copy.
+   * Set `isRefused` if it is certain that the sender keeps the volume. This node can then no longer accept
+   * the copy, but a later move can reuse its files. Without `isRefused`, the outcome of the move is still
+   * open, and {@linkcode accept} can still take ownership of the copy.
    */
   async withdraw(name: string, { isRefused }: { isRefused: boolean }): Promise<void> {
     const path = this.#store.path(name);
@@ -102,8 +114,10 @@ export class IncomingVolumes {
   }
 
   /**
-   * Hides abandoned copies after their retention period. Returns a function that deletes their data, which may take long;
-   * {@linkcode VolumeStore.clean} finds them too. Keeps the copies of undecided moves, which may have the newest data.
+   * Removes the partly received volumes of abandoned moves once their retention period is over, by renaming
+   * them. Returns a function that deletes their data, which may take long. If it is not called, {@linkcode
+   * VolumeStore.clean} deletes the data later. Keeps the copies of moves whose outcome is still open, because
+   * they may have the newest data.
    */
   async clean(nowMs: number): Promise<() => Promise<void>> {
     const deletions: (() => Promise<void>)[] = [];

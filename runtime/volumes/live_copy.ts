@@ -28,8 +28,9 @@ const FIND_LINKS =
   /* sh */ `for path; do shift; if [ -e "$path" ] || [ -L "$path" ]; then set -- "$@" "$path"; fi; done
 [ $# = 0 ] || find "$@" ! -type d -links +1 -printf 1 -quit`;
 /**
- * Name of the directory with mode 0 that each overlayfs mount creates. It reveals an overlay, whose writes
- * older kernels do not report to fanotify.
+ * Name of the directory with mode 0 that each overlayfs mount creates in its work directory. If a copied tree
+ * has such a directory, it contains an overlay, and older kernels do not report writes through an overlay to
+ * fanotify.
  */
 const OVERLAY_WORK = "work";
 /** Exit codes of rsync that are expected while the source is still being written. */
@@ -37,7 +38,10 @@ const WHILE_WRITTEN = [...CHANGED, BROKEN_OFF];
 /** Options of rsync for {@linkcode LiveCopyOptions.omitsSetuidAndDevices}. */
 const WITHOUT_SETUID_AND_DEVICES = ["--no-devices", "--chmod=Fug-s,Du-s", "--filter=-x security.capability"];
 
-/** An operation that copies files that are in use, in the three steps of {@linkcode LiveCopy}. */
+/**
+ * An operation that copies files while they are in use. Like {@linkcode LiveCopy}, it copies everything, then
+ * the changes since, and finally the last changes after the writers have stopped.
+ */
 export interface StagedCopy extends Disposable {
   begin(signal: AbortSignal): Promise<void>;
   catchUp(signal: AbortSignal): Promise<void>;
@@ -48,8 +52,8 @@ export interface LiveCopyOptions {
   /** Absolute path of the target directory. It must exist, and nothing else may write to it. */
   target: string;
   /**
-   * An ancestor of `target`, for cases in which only the ancestor's path is known to contain no symbolic
-   * links. Nothing outside of `root` is written.
+   * An ancestor directory of `target`. Set it if the path from this ancestor to `target` might contain
+   * symbolic links. Nothing outside of `root` is written, wherever such links lead.
    */
   root?: string;
   /** Whether `target` is in a volume's disk image. Not needed if the image is mounted at `target` itself. */
@@ -85,8 +89,8 @@ export class LiveCopy implements StagedCopy {
   readonly #onProgress: OnProgress | undefined;
   readonly #changed = new ChangedFiles();
   /**
-   * Watch for changes of the source. Set only if a complete pass ran after the watch started, so that the
-   * watch knows all remaining changes.
+   * Watches the source directory for changes. Set only if all files were copied once after the watch started,
+   * so that the watch knows everything that remains to be copied.
    */
   #watch: ChangeWatch | undefined;
   /** Whether the whole target has been synced to disk. */
@@ -150,11 +154,13 @@ export class LiveCopy implements StagedCopy {
   }
 
   /**
-   * Makes the target identical to the source, durably. Returns whether it visited only the changed files or
-   * all files. It visits all files if {@linkcode prepare} was not called, if the kernel has not reported
-   * every change, or if a changed file has hard links. A changed file is read in full, and written only where
-   * it differs. After {@linkcode prepare}, only the changed files are synced, so this does not wait for the
-   * writes of other programs.
+   * Makes the target directory identical to the source, durably. Returns "changed" if it had to visit only
+   * the changed files, and "all" if it visited all files.
+   *
+   * It visits all files if {@linkcode prepare} was not called, if the kernel has not reported every change,
+   * or if a changed file has hard links. A changed file is read in full, and written only where it differs.
+   * After {@linkcode prepare}, only the changed files are synced, so this does not wait for the writes of
+   * other programs.
    */
   async finish(signal: AbortSignal): Promise<"changed" | "all"> {
     using watch = this.#watch;
@@ -188,13 +194,15 @@ export class LiveCopy implements StagedCopy {
   }
 
   /**
-   * Runs a pass over all files while the source is still being written. Another pass must follow. Returns the
-   * result of `#copyAll`.
+   * Copies all changed files with rsync while the source directory is still being written. The result may be
+   * inconsistent, so another rsync run must follow. Returns the result of `#copyAll`.
    */
   async #copyWhileWritten(signal: AbortSignal): Promise<boolean> {
     this.#isSynced = false;
     const start = passStart();
-    // Only the first write to a memory-mapped page updates the file's times. After the flush, the next write updates them again.
+    // Flush the source's file systems before copying, so that later writes can be detected. Only the first
+    // write to a memory-mapped page updates the file's times. After the flush, the next write updates them
+    // again.
     for (const path of [this.#source.outside, ...await this.#innerMounts()]) {
       await syncFileSystem(path, signal);
     }
@@ -235,8 +243,9 @@ export class LiveCopy implements StagedCopy {
     const target = this.#target;
     if (changes.replaced.keys().some((path) => path.endsWith(`/${OVERLAY_WORK}`))) return undefined;
     const skipped = new Set(changes.replaced.keys());
-    // Skip paths below a replaced path. The parents of all remaining paths are directories on both sides, so
-    // no path leads through a symbolic link.
+    // Returns whether a changed path must be copied by itself. A path below a directory that was created,
+    // deleted or renamed need not be, because that directory is copied as a whole. For all remaining paths,
+    // the parents are directories in both source and target, so no path leads through a symbolic link.
     const isDue = (path: string): boolean =>
       path === "" || (!skipped.has(parentOf(path)) && isDue(parentOf(path)));
     const replaced = [...changes.replaced.keys()].filter(isDue);

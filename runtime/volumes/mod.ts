@@ -25,8 +25,9 @@ import { isVolumeName, VOLUME_NAME_RULE } from "./names.ts";
 export const VOLUMES_DIR = "volumes";
 
 /**
- * Name of the file that marks a received volume as still owned by the sender. The file contains the sender's
- * node id, and is removed after the handover; see `IncomingVolumes`.
+ * Name of the file that marks a volume which was received from another node as still owned by that node. The
+ * file contains the sender's node id, and is removed when ownership passes to this node; see
+ * `IncomingVolumes`.
  */
 export const TAKEN_FROM_FILE = "taken-from";
 
@@ -41,7 +42,10 @@ export interface VolumeCopy {
   /** Id of this copy. */
   id: string;
   volumeId: string;
-  /** Generation and epoch of the volume for which the copy was made. */
+  /**
+   * The volume's generation and epoch at the time when this copy was made. The cluster uses these counters to
+   * decide which node's copy of a volume is the current one.
+   */
   generation: number;
   epoch: number;
 }
@@ -63,13 +67,16 @@ export interface StoredVolume {
   /** Id of the node that sent this copy and still owns the volume; absent if this node owns it. */
   takenFrom?: string;
   /**
-   * Whether this copy was restored from a backup, and has never been the volume's current copy. {@linkcode
-   * VolumeStore.put} resets the flag.
+   * Whether this copy was restored from a backup, and the cluster has not yet accepted it as the volume's
+   * current data. {@linkcode VolumeStore.put} resets the flag.
    */
   isProvisional?: boolean;
   /** Whether this node has allowed another node to take over the volume. */
   isReleased?: boolean;
-  /** Whether this node has proposed to the cluster that serving the volume requires a lease. */
+  /**
+   * Whether this node has proposed to the cluster that it may use the volume only while it holds a lease,
+   * which allows another node to take over safely.
+   */
   isLeased?: boolean;
   /** Whether the volume's data is, or may be, in a disk image, which is mounted at the volume's data path. */
   isMirrored?: boolean;

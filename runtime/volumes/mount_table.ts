@@ -63,8 +63,9 @@ export function mountsAt(path: string, all: readonly HostMount[] = readMountTabl
 }
 
 /**
- * Returns whether a mount is the failing mount of a managed directory: the lower layer, on which every access
- * fails. Also checks that root owns the mount, because any user can mount FUSE with this type.
+ * Returns whether a mount is the placeholder of a managed directory: a FUSE mount below the volume's mount,
+ * on which every access fails. Also checks that root owns the mount, because any user can mount FUSE with
+ * this type.
  */
 export function isFailingMount({ type, superOptions }: HostMount): boolean {
   return type.startsWith("fuse.cover_") && superOptions.includes("user_id=0");
@@ -127,8 +128,9 @@ export function managedMounts(table = readMountTable()): ManagedMount[] {
 }
 
 /**
- * Returns whether a mount on top of a failing mount may be a managed directory's live mount, and not a disk
- * that someone mounted there. A volume's files are never the root of their file system.
+ * Returns whether a mount on top of a managed directory's placeholder mount may show the files of its volume,
+ * and is not a disk that someone mounted there. The two differ because a volume's files are always a
+ * subdirectory of their file system, never its root.
  */
 export function mayBeLive(mount: HostMount): boolean {
   return mount.root !== "/" && !honorsSetuidOrDevices(mount);

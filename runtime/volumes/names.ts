@@ -5,8 +5,8 @@ const NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/;
 /** Length to which a volume's name is truncated before a timestamp is appended, in characters. */
 const MAX_STEM_LENGTH = 112;
 /**
- * Maximum length of a generated volume name, in characters. Such a name is not truncated in a {@linkcode
- * divergedName}.
+ * Maximum length of a generated volume name, in characters. It leaves space for the suffix that {@linkcode
+ * divergedName} appends, so that the name never has to be truncated.
  */
 export const MAX_GENERATED_LENGTH = MAX_STEM_LENGTH - "-diverged".length;
 
@@ -40,7 +40,8 @@ export function nodeSuffix(nodeId: string): string {
 }
 
 /**
- * Returns `NAME-YYYYMMDD-HHMMSS`, with the time in UTC. A volume's older data is set aside under such a name.
+ * Returns `NAME-YYYYMMDD-HHMMSS`, with the time in UTC. When a volume's data is replaced, the old data is
+ * kept as a separate volume with such a name.
  */
 export function nameWithTime(name: string, atMs: number): string {
   const time = new Date(atMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");
@@ -161,8 +162,10 @@ export function volumePart(
 
 /**
  * Validates a mount path in a container. Returns the reason if nothing can be mounted there, or undefined if
- * the path is valid. `source` is the host path of a bind mount. Paths in /sys and /dev may come from the same
- * path on the host, but not from a workload's files, because runtimes would trust these files.
+ * the path is valid. `source` is the host path of a bind mount.
+ *
+ * A path in /sys or /dev is valid only for a bind mount of the same path on the host. A workload's own files
+ * must not be mounted there, because OCI runtimes trust the files at these paths.
  */
 export function targetProblem(path: string, source?: string): string | undefined {
   if (!path.startsWith("/") || /\p{Cc}/u.test(path)) return "it is not an absolute path";
@@ -187,8 +190,8 @@ export function kernelDirectory(path: string): string | undefined {
 }
 
 /**
- * Name of the directory that keeps the old directories, which were set aside when they were converted to
- * managed directories.
+ * Name of the directory that keeps the original host directories after they were replaced by managed
+ * directories.
  */
 export const OLD_DIRECTORIES = ".hypercore-originals";
 /**

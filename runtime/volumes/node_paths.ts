@@ -36,9 +36,12 @@ export interface Containment {
 }
 
 /**
- * Returns the bind mounts with symbolic links in their sources resolved, provided that all of them could be
- * mounted now. Omits public files that this node lacks. Throws `precondition`, with a single command that
- * allows all missing paths. The paths can still change until they are opened at the container's start.
+ * Returns the bind mounts with the symbolic links in their sources resolved, provided that all of them could
+ * be mounted now. Omits a mount of a file that all containers may read, such as /etc/localtime, if this node
+ * lacks the file.
+ *
+ * Throws `precondition` if paths are not allowed; the error has a single command that allows them all. The
+ * paths can still change until they are opened at the container's start.
  */
 export async function resolveSources<M extends Source>(
   mounts: readonly M[],
@@ -102,7 +105,7 @@ export async function findSources(
 ): Promise<string[]> {
   const found = [];
   for (const path of paths.slice(0, MAX_MOUNTS)) {
-    const [mount] = await resolveSources([{ source: path, isReadOnly: true }], allowed).catch(() => []); // admission reports the reason later
+    const [mount] = await resolveSources([{ source: path, isReadOnly: true }], allowed).catch(() => []); // skip a path that cannot be mounted; the reason is reported later, when the workload is started
     if (mount !== undefined && !await isEmptyDirectory(mount.source)) found.push(path);
   }
   return found;
@@ -222,8 +225,8 @@ export async function requireLiveFiles(paths: readonly string[]): Promise<void> 
 }
 
 /**
- * Resolves the symbolic links in a path, whose last components may be missing. Throws `precondition` for a
- * link inside an allowed directory, where a workload could have created it.
+ * Resolves the symbolic links in a host path, whose last components may be missing. Throws `precondition` for
+ * a link inside a directory that workloads may mount, because a workload could have created it.
  */
 export async function follow(
   source: string,

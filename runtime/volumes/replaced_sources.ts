@@ -109,8 +109,8 @@ export function oldSourceOf(
   // The mount may be missing because the process has called chroot, and then does not list mounts outside of
   // its new root.
   if (own === undefined) return undefined;
-  // Ignore a remount of a volume or managed directory. The agent itself remounts these, and restarts the
-  // containers that use them.
+  // If the source is in a volume or a managed directory, do not report that its file system was mounted anew.
+  // The agent itself remounts these, and restarts the containers that use them.
   const isManaged = isInVolume || managedMounts([...node]).some(({ path }) => isWithin(source, path));
   if (own.device !== present.device && isManaged) return undefined;
   if (around.some((mount) => shows(own, mount))) return { cause: "hidden", location: present.path };
@@ -169,9 +169,10 @@ function contains(mount: HostMount, { device, root }: Pick<HostMount, "device" |
 }
 
 /**
- * Returns whether the old source at `location` had been bind-mounted at `source`, and was then unmounted. In
- * the mount tables this looks like a rename, but a rename would have changed the ctime of a directory on the
- * path to the source.
+ * Returns whether a container's source path `source` was a bind mount of the directory at `location`, and has
+ * been unmounted on the host since the container started. In the mount tables, this looks the same as a
+ * rename of `source` to `location`. But a rename would have changed the ctime of a directory on the path to
+ * `source`.
  */
 async function wasBindMount(
   source: string,
@@ -204,9 +205,10 @@ async function compareFiles(
   if (old === undefined) return "none";
   if (old.dev === present?.dev && old.ino === present.ino) return "same";
   if (old.isDirectory) return cause === "deleted" || await isEmptyDirectory(mounted) ? "none" : "some";
-  // Editors save by replacing a file, so the old version matters only if it is newer than the replacement. An
-  // empty file or a directory does not count as a new version: it may be a placeholder for a deleted database
-  // that only the container still has.
+  // Decide whether the container's deleted file has merely been replaced by a newer version, as editors do
+  // when they save. In that case, no data is at risk. An empty file or a directory at the source path does
+  // not count as a newer version: it may be a placeholder for a deleted database that only the container
+  // still has.
   const isSuperseded = cause === "deleted" && present?.isFile && present.size > 0 &&
     old.mtime! <= present.mtime!;
   return old.isFile && old.size > 0 && !isSuperseded ? "some" : "none";

@@ -61,22 +61,23 @@ export const LIVE_ATTEMPTS = 3;
 const VERSION_MS = 60_000;
 
 /**
- * The kind of an rsync pass: `live` while the workload runs, `final` after it has stopped, and `attributes`
- * after that, to fix metadata without comparing any content.
+ * The kind of an rsync run while a volume is copied to another node. `live` runs happen while the workload is
+ * still running. The `final` run happens after it has stopped. An `attributes` run can follow, to fix
+ * metadata without comparing any content.
  */
 type Pass = "live" | "final" | "attributes";
 
-/** Byte stream between the sender and the receiver of a pass. */
+/** Byte stream between the sending and the receiving node during one rsync run. */
 export interface PassStream {
   data(): AsyncIterable<Uint8Array>;
   send(data: AsyncIterable<Uint8Array>): Promise<void>;
 }
 
-/** What the receiver asks of the sender in one pass. */
+/** What the receiving node asks of the sending node for one rsync run of a volume's transfer. */
 export interface PassRequest {
   /**
-   * Time from which changes are listed, in milliseconds since the epoch on the sender's clock. Zero in the
-   * first pass.
+   * The sender lists the files that have changed since this time, in milliseconds since the epoch on the
+   * sender's clock. Zero in the first rsync run of a transfer.
    */
   sinceMs: number;
   /** Whether the workload has stopped. */
@@ -104,7 +105,10 @@ export async function requireRsync(run: RunCommand = runCommand): Promise<{ canC
   return { canCompress: /\bzstd\b/.test(stdout) };
 }
 
-/** Sends one pass to a {@linkcode FileReceiver} on another node: the list of changes since `sinceMs`, then the files. */
+/**
+ * Runs the sending side of one rsync run to a {@linkcode FileReceiver} on another node. Sends the list of
+ * files that have changed since `sinceMs`, and then the files.
+ */
 export async function sendFiles(
   path: string,
   peer: PassStream,
@@ -135,8 +139,9 @@ export class FileReceiver {
   readonly #isCompressed: boolean;
   readonly #changes = new ChangedFiles();
   /**
-   * Whether the files that changed before the current pass have been marked for comparison in the local copy.
-   * Only then can a failed pass be retried.
+   * Whether the local files that the sender has listed as changed were already given a dummy modification
+   * time, which makes rsync compare them. Only then can a failed rsync run be retried, because the sender
+   * does not list these changes again.
    */
   #isMarked = false;
   /** Whether the whole local copy has been synced to disk. */
@@ -149,17 +154,17 @@ export class FileReceiver {
   }
 
   /**
-   * Runs one pass. Throws `exhausted` if the disk is full. With `isFinal`, also throws if files changed
-   * during the pass, and returns only when the copy is on disk. After a failure, continue with a new
-   * receiver.
+   * Runs rsync once to update the local directory from the sending node. Throws `exhausted` if the disk is
+   * full. With `isFinal`, also throws if files changed during the run, and returns only when the data is on
+   * disk. After a failure, continue with a new receiver.
    */
   async receive({ isFinal, signal }: { isFinal: boolean; signal: AbortSignal }): Promise<void> {
     const unsynced = isFinal && this.#isSynced ? new UnsyncedChanges(this.#path) : undefined;
     this.#isSynced = false;
     if (isFinal) await this.#receiveFinal(signal);
     else await this.#receiveLive(signal);
-    // Sync the whole file system after each live pass, so that the final pass has to sync only its own
-    // changes.
+    // Sync the whole file system after each rsync run during which the workload is still running. The final
+    // run, during the workload's downtime, then has to sync only its own changes.
     if (unsynced === undefined) await syncFileSystem(this.#path, signal);
     else await unsynced.sync(signal);
     this.#isSynced = true;
@@ -203,8 +208,9 @@ export class FileReceiver {
   }
 
   /**
-   * Sends the output of the local rsync to the sender, and yields the output of the sender's rsync. The local
-   * rsync waits for that data before it examines the local copy.
+   * Connects the local rsync with the rsync on the sending node: forwards the local output, and yields the
+   * sender's output. The sender's list of changed files is processed before anything is yielded, and the
+   * local rsync waits for input before it examines any file.
    */
   async *#exchange(
     pass: Pass,
@@ -221,7 +227,7 @@ export class FileReceiver {
       stream.send(output).catch(() => {}); // rsync itself reports a broken stream
       const data = stream.data()[Symbol.asyncIterator]();
       const rest = await this.#changes.read(data, { senderMs, askedMs, answeredMs: performance.now() });
-      if (rest === undefined) continue; // the stream ended early; the call or rsync reports the error
+      if (rest === undefined) continue; // the stream ended before the list of changed files was complete; the RPC or rsync reports the error
       if (pass !== "attributes") await this.#changes.markForComparison(this.#path, { signal });
       this.#isMarked = true;
       yield rest;
@@ -272,15 +278,15 @@ export async function* listChanges(
 }
 
 /**
- * Tracks which files of a copy may differ from the sender's files, over the passes of one transfer.
+ * Tracks which received files may differ from the sender's files, over the rsync runs of one volume transfer.
  *
  * rsync skips a file if its size and modification time are the same on both sides. But programs can set
  * modification times, rename files with equal size and time, or write to memory-mapped pages. So the sender
  * lists its changes by the inode change time (ctime), which no program can set. Renaming a directory does not
  * change the ctime of its files, so the inode numbers of directories are compared too.
  *
- * One sequence goes unnoticed: during a pass a directory is swapped with another that has the same file
- * names, and before the next pass it is swapped back and gains or loses an entry. Only a snapshot of the file
+ * One sequence goes unnoticed. During a run, a directory is swapped with another that has the same file
+ * names. Before the next run, it is swapped back and gains or loses an entry. Only a snapshot of the file
  * system could rule that out.
  *
  * Paths are Latin-1 strings, because file names can contain any bytes.
@@ -288,17 +294,20 @@ export async function* listChanges(
 export class ChangedFiles {
   readonly #maxChanges: number;
   /**
-   * Start time of the last pass that had a complete list of changes, on the sender's clock and on this
-   * process's monotonic clock.
+   * Start time of the last rsync run for which the sender's list of changed files was complete, on the
+   * sender's clock and on this process's monotonic clock.
    */
   #last: PassStart | undefined;
-  /** Inode numbers of the sender's directories in the last pass, by path. */
+  /** Inode numbers of the sender's directories at the last rsync run, by path. */
   #inodes = new Map<string, string>();
   #hasAllDirectories = false;
   #hasSpecialFiles = false;
   #lacksDirectories = false;
   #changedFiles = new Set<string>();
-  /** Directories that have not been renamed since the last pass. The root directory is the empty path. */
+  /**
+   * The sender's directories that have not been renamed since the last rsync run. The root directory is the
+   * empty path.
+   */
   #steadyDirectories = new Set<string>();
 
   constructor({ maxChanges = MAX_CHANGES } = {}) {
@@ -306,8 +315,8 @@ export class ChangedFiles {
   }
 
   /**
-   * Time from which the sender must list changes, in milliseconds since the epoch on the sender's clock. Zero
-   * in the first pass.
+   * Time from which the sender must list changed files for the next rsync run, in milliseconds since the
+   * epoch on the sender's clock. Zero before the first run.
    */
   get sinceMs(): number {
     return this.#last === undefined ? 0 : this.#last.senderMs - 2 * TIME_STEP_MS;
@@ -318,14 +327,18 @@ export class ChangedFiles {
     return this.#hasAllDirectories;
   }
 
-  /** Whether the pass that {@linkcode distrust} has prepared may create directories, FIFOs, sockets or devices. */
+  /**
+   * Whether the rsync run that {@linkcode markForComparison} has prepared may create directories, FIFOs,
+   * sockets or devices.
+   */
   get mayCreateNonRegular(): boolean {
     return !this.#hasAllDirectories || this.#lacksDirectories || this.#hasSpecialFiles;
   }
 
   /**
-   * Reads the sender's list of changes for a new pass from `data`. Returns the bytes that follow the list in
-   * the last chunk that was read, or undefined if the data ends before the list does.
+   * Reads from `data` the sender's list of the files that have changed since the last rsync run. Returns the
+   * bytes that follow the list in the last chunk that was read, or undefined if the data ends before the list
+   * does.
    */
   async read(data: AsyncIterator<Uint8Array>, start: PassStart): Promise<Uint8Array | undefined> {
     const [last, former, { sinceMs }] = [this.#last, this.#inodes, this];
@@ -403,16 +416,17 @@ export class ChangedFiles {
       await runOn(goneDirectories, ["rm", "--recursive"], { path, root, signal });
     }
     if (!hasLinks) return;
-    // find reads the link count again for each name, so the last hard link of each file is kept.
+    // `find` conditions that select the hard links to delete from the received files. find reads the link
+    // count again for each name, so the last remaining link of each file is kept.
     const linked = ["!", "-type", "d", "-links", "+1", "!", "-newermt", NEVER];
     await using unlink = new FileHelper("find", [path, ...linked, "-delete"], { writable: [root], signal });
     await unlink.end();
   }
 }
 
-/** Time at which the sender began a pass. */
+/** Time at which the sending node began an rsync run. */
 export interface PassStart {
-  /** Start of the pass on the sender's clock, in milliseconds since the epoch. */
+  /** Start of the rsync run on the sending node's clock, in milliseconds since the epoch. */
   senderMs: number;
   /** Times of `performance.now()` before and after the sender read its clock. */
   askedMs: number;

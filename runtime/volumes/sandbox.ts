@@ -69,8 +69,9 @@ export interface Access {
    */
   isOnNetwork?: boolean;
   /**
-   * Whether the program is prevented from setting setuid bits, setgid bits and file capabilities. It then
-   * runs with a reserved group, so it should set the group of the files that it creates.
+   * Whether the program is prevented from setting setuid bits, setgid bits and file capabilities. The program
+   * then runs with a reserved group id that has no members, so it should explicitly set the group of the
+   * files that it creates.
    */
   dropsSetId?: boolean;
 }

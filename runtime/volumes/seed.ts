@@ -23,8 +23,8 @@ import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 import { contentDigest, isEdited, isWritten, markName, markOf } from "./seed_mark.ts";
 
 /**
- * Number of bytes that are read from a file in a volume to compare it with deployed files. All deployed files
- * are smaller.
+ * Number of bytes that are read from a file in a volume, to compare it with the project file that was
+ * deployed there. Reading more is unnecessary, because deployed project files are always smaller.
  */
 const COMPARED_BYTES = 1 << 20;
 
@@ -91,8 +91,8 @@ export async function seedIfEmpty(
     await seedVolume(draft, options);
   }
   const { uid, gid, mode } = await Deno.stat(draft);
-  // The suffix `/.` makes these calls fail if the path is a file, which must not get a directory's setgid
-  // bit.
+  // Append `/.`, so that these calls fail if a container has replaced the directory with a file. A regular
+  // file must not get the setgid bit that the image's directory may have.
   await Deno.chown(`${path}/.`, uid, gid);
   await Deno.chmod(`${path}/.`, mode! & 0o7777);
   const forEntries = (...command: string[]) => ({

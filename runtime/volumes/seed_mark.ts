@@ -1,11 +1,12 @@
 /**
- * The marker that records what was last deployed to a single file in a volume. It distinguishes a user's
- * edits in the project from a service's writes. The marker is the target of a symbolic link next to the file,
- * so it moves, fails over and is restored together with the file. This module performs no I/O.
+ * The marker that records what was last deployed to a single file in a volume. With it, a deployment can tell
+ * whether the user has edited the file in the project, or a service has written to it. The marker is stored
+ * as the target of a symbolic link next to the file, so it moves, fails over and is restored together with
+ * the file. This module performs no I/O.
  *
- * The format is `DIGEST UID:GID:MODE`, with the SHA-256 of the content. The suffix ` written` is added once a
- * service is known to have written the file. This protects data that a user has copied into the project from
- * the next rollback.
+ * The format is `DIGEST UID:GID:MODE`, with the SHA-256 of the deployed content. The suffix ` written` is
+ * added once a service is known to have written the file. The suffix stays even if the user then copies that
+ * content into the project, so that a rollback to older project files does not overwrite the service's data.
  */
 
 import { createHash } from "node:crypto";
@@ -14,7 +15,9 @@ import type { RamFile } from "../container_options.ts";
 /** A file of a project as it is deployed. */
 export type SeededFile = Pick<RamFile, "data" | "uid" | "gid" | "mode">;
 
-/** Returns the name of the symbolic link that holds the deployment marker of the file `name`. */
+/**
+ * Returns the name of the symbolic link that records what was last deployed to the file `name` in a volume.
+ */
 export function markName(name: string): string {
   return `.${name}.deployed`;
 }
@@ -29,8 +32,9 @@ export function isEdited(file: SeededFile, mark: string): boolean {
 }
 
 /**
- * Returns whether a service may have written the file in the volume. `content` is the file's {@linkcode
- * contentDigest}, or empty.
+ * Returns whether a service may have written to a deployed file in a volume. `mark` records what was
+ * deployed. `content` is the {@linkcode contentDigest} of the file's current content, or empty if it is not a
+ * regular file.
  */
 export function isWritten({ content }: { content: string }, mark: string): boolean {
   return mark.endsWith(" written") || !mark.startsWith(`${content} `);

@@ -8,12 +8,15 @@ import { FileHelper } from "./file_helper.ts";
 import { openedPath } from "./sandbox.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 
-/** Label that gives a container the setuid filter from its next start on, regardless of what it mounts. */
+/**
+ * Label that gives a container the seccomp filter that forbids creating setuid files, from its next start on,
+ * regardless of what it mounts.
+ */
 export const FILTER_LABEL = "hypercore.setuid-filter";
 
 /**
- * Error for a container with the setuid filter that would share the user namespace of a container without the
- * filter.
+ * Error for a container that is forbidden to create setuid files, but would join the network, and so the user
+ * namespace, of a container that is not.
  */
 export class UnfilteredNetworkError extends RuntimeError {
   constructor(ownerId: string) {

@@ -1,7 +1,7 @@
 /**
- * Makes the final pass of a copy durable while the workload is stopped, by syncing only the changed files. A
- * sync of the whole file system would also wait for everything that other programs have written, which can
- * take minutes.
+ * Makes the last step of copying a volume durable, while the workload is stopped, by syncing only the changed
+ * files. A sync of the whole file system would also wait for everything that other programs have written,
+ * which can take minutes.
  *
  * @module
  */

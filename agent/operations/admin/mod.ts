@@ -52,7 +52,10 @@ export interface AdminOptions {
   explicitMove: Mover["move"];
   addresses: AdminServiceOptions["addresses"];
   tunnel: NodeTunnel | undefined;
-  /** Returns the pin of the API's certificate if that is self-signed. */
+  /**
+   * Returns the fingerprint with which clients can pin the API's TLS certificate, or undefined if that
+   * certificate is not self-signed.
+   */
   apiPin: () => Promise<string | undefined>;
   /** Called before this node joins another cluster. */
   prepareJoin: () => Promise<void>;
@@ -124,11 +127,13 @@ function adminApi(methods: ServiceImpl<typeof ClusterAdminService>): ClientApi {
     methods,
     access: {
       members: READ,
-      // The addresses are not recorded, because a malformed one may contain a join token or gossip key.
+      // The addresses are not recorded in the audit log, because a malformed one may contain a join token or
+      // gossip key.
       join: changes("admin"),
       leave: changes("admin"),
       forceLeave: changes("admin", "node"),
-      // Events and queries reach all members, and queries can start and stop workloads.
+      // Requires the role "admin", because gossip events and queries reach all members, and queries can start
+      // and stop workloads.
       sendEvent: changes("admin", "name"),
       query: changes("admin", "name"),
       // The operations "show" and "list" also require the role "admin", because they return the gossip keys.

@@ -28,7 +28,7 @@ const LOCK = "cluster-keys";
 export interface RevocationOptions extends UnconfirmedRecordsOptions {
   nodeName: string;
   enrolled: EnrolledNodes;
-  /** Absent in a cluster without enrolment. */
+  /** The cluster's secrets and gossip keys. Absent in a cluster whose nodes do not join with tokens. */
   keyring: ClusterKeyring | undefined;
   records: RecordStore;
   requestRecords: Pick<StoredRequests, "ofNode">;
@@ -45,7 +45,10 @@ export interface Revoked {
   missing: string[];
   /** The secrets that the revoked node could read, each with instructions for replacing it. */
   exposed: { subject: string; remedy: string }[];
-  /** Members that an attacker on the revoked node may have added, see `Enrollers.isFrom`. */
+  /**
+   * Members that joined the cluster through the revoked node, and so may belong to an attacker; see
+   * `Enrollers.isFrom`.
+   */
   enrolled: Joiner[];
   /** The records that the revoked node was the last to write, which an operator must review. */
   unconfirmed: UnconfirmedItem[];
@@ -59,8 +62,9 @@ export interface Revoked {
  */
 export interface Retirement {
   /**
-   * Resolves once the other members have the re-signed records. Otherwise, they would briefly quarantine the
-   * records of the retiring node. If this throws, the retiring node stays a member.
+   * Resolves once the other members have received the retiring node's records with this node's signature
+   * instead of the retiring node's. Without that, they would briefly quarantine these records as written by a
+   * revoked node. If this throws, the retiring node stays a member.
    */
   spreadRecords(): Promise<void>;
   /** Gives the node time to leave gossip, which it cannot do after the keys have changed. */
@@ -82,12 +86,13 @@ export class Revocation {
   }
 
   /**
-   * Puts a node on the deny list, removes all join tokens, and distributes new keys to the other members.
-   * Throws `not-found` for an unknown node, and `precondition` for the local node or if the cluster has no
-   * enrolment. An interrupted revocation can be retried.
+   * Revokes a node's membership: puts the node on the deny list, removes all join tokens, and distributes new
+   * keys to the other members. Throws `not-found` for an unknown node, and `precondition` for the local node
+   * or if the cluster does not use join tokens. An interrupted revocation can be retried.
    *
-   * Depending on their kind, the records that the node wrote are quarantined. The API token `by` of the
-   * calling operator stays valid, because that token could confirm itself anyway.
+   * Depending on their kind, the cluster records that the node wrote are quarantined until an operator
+   * confirms them. The calling operator's own API token, named `by`, is exempt, since the operator could
+   * confirm it anyway.
    */
   async revoke(
     nameOrId: string,
@@ -104,8 +109,9 @@ export class Revocation {
     const node = enrolled.find(nameOrId);
     if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
     const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
-    // Trust only the current revision of the operator's token. The revoked node can learn of its revocation
-    // from the lock, and could then replace the token.
+    // Read the record of the operator's API token now, and exempt only this version of it from quarantine.
+    // The revoked node can notice its revocation as soon as the cluster-wide lock is taken, and could then
+    // overwrite the token.
     const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
     return await this.#alone(refuse, async () => {
       const exposed = this.#exposed();
@@ -119,14 +125,15 @@ export class Revocation {
         isTrusted: (record) => retirement !== undefined || record === token,
         log,
       });
-      // Distribute the re-signed member records first. Members drop the member records that a revoked node
-      // signed, and without replacements they would briefly ignore those members and withdraw the routes to
-      // them.
+      // The membership records that the revoked node had signed were just re-signed by this node. Send them
+      // to all members before the revocation takes effect. Members drop the records that a revoked node
+      // signed, so without replacements they would briefly ignore the affected members and withdraw the
+      // routes to them.
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
       await retirement?.spreadRecords();
       await enrolled.deny(node);
-      // Re-sign what the node has written in the meantime. Otherwise, those records would be dropped, and the
-      // revisions that they replaced would be lost too.
+      // Re-sign the records that the revoked node has written since the first re-signing above. Otherwise,
+      // members would drop those records, and the earlier versions that they overwrote would be lost too.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
         isTrusted: () => retirement !== undefined,
@@ -148,8 +155,9 @@ export class Revocation {
   }
 
   /**
-   * Rotates the cluster's secret, and replaces its gossip key by `gossipKey`. Only members receive the new keys. Returns the names
-   * of the members that have not received them yet. Throws `precondition` in a cluster without enrolment.
+   * Rotates the cluster's secret, and replaces its gossip key by `gossipKey`. Only members receive the new
+   * keys. Returns the names of the members that have not received them yet. Throws `precondition` in a
+   * cluster that does not use join tokens.
    */
   async rotate(gossipKey: Uint8Array): Promise<string[]> {
     const { keyring } = this.#options;
@@ -180,8 +188,8 @@ export class Revocation {
       if (remedy !== undefined) remedies.set(subject, remedy);
     }
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
-      // Skip replicas and scheduled jobs, because the records of their applications and schedules are already
-      // listed.
+      // Skip replicas and scheduled jobs. Their environment variables come from their application or
+      // schedule, which is already listed among the exposed secrets.
       if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
       remedies.set(
         `workload/${request.name || id}`,
@@ -236,8 +244,8 @@ async function distributeMembers(
 ): Promise<void> {
   const install = installer(options);
   const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
-  // The member records are sent along with keys. Sending the current keys has no effect on a member that
-  // already has them.
+  // Use the call that installs keys, because it also carries the membership records. Sending the current keys
+  // has no effect on a member that already has them.
   await Promise.all(others.map(({ id, name }) =>
     install(id, keyring.current).catch((error) => {
       options.log.debug("cannot send the list of members to a member", {
@@ -256,7 +264,8 @@ function aliveOthers({ membership }: KeyDistributionOptions): ClusterMember[] {
 
 /** Returns a function that installs keys on another member. */
 function installer({ records, network }: KeyDistributionOptions): KeyRotationOptions["install"] {
-  // Sent together with the new keys. Members merge these records first, so that they refuse revoked nodes before they use the keys.
+  // The membership records, which are sent together with the new keys. A member merges these records first,
+  // so that it already refuses revoked nodes when it starts to use the keys.
   const known = memberRecords(records);
   const places = new Semaphore(MAX_INSTALLS);
   return (nodeId, keys) =>

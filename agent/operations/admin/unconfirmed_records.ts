@@ -5,7 +5,10 @@ import type { SignedRecord, StoredRecord } from "../../cluster/records/core/reco
 import type { RecordStore } from "../../cluster/records/records.ts";
 import type { RecordKinds, RecordSubject } from "../../rpc/mod.ts";
 
-/** An item that a revoked node was the last to write; see the protobuf message `Unconfirmed`. */
+/**
+ * A setting or other cluster record that a revoked node was the last to write, and that an operator must
+ * review; see the protobuf message `Unconfirmed`.
+ */
 export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
 
 export interface UnconfirmedRecordsOptions {
@@ -45,7 +48,7 @@ export class UnconfirmedRecords {
     const { records } = this.#options;
     const chosen = choose(this.#of(node), { action: "confirm", node, subjects });
     const all = chosen.flatMap((found) => found.records);
-    for (const record of all) records.open(record); // throws before any change if the sealing key is missing
+    for (const record of all) records.open(record); // decrypt all records first, so that a missing key throws before anything is changed
     await Promise.all(all.map((record) => records.signAgain(record)));
     return chosen.map(({ item }) => ({ ...item, suspended: false }));
   }

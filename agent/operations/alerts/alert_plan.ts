@@ -9,8 +9,8 @@ import type { Assessment } from "../loss/list/finding_list.ts";
  */
 export const BATCH_MS = 600_000;
 /**
- * Topics whose alerts are batched. A single cause makes these problems start or resolve one by one, as
- * backups become due and volume copies resync.
+ * Topics whose alerts are batched. A single cause, such as a dead node, makes these problems start or resolve
+ * one after another over minutes, as backups become due and volume copies resync.
  */
 const BATCHED = ["copies", "backup"];
 
@@ -55,8 +55,9 @@ export class AlertPlan {
     const ageOf = (alert: Alert) => nowMs - this.#sinceMs.get(changeOf(alert))!;
     const lasting = alerts.filter((alert) => ageOf(alert) >= afterMs);
     const likeTold = Map.groupBy(reported, causeOf);
-    // Hold back only alerts whose cause is already known. A new cause is reported immediately, and so is the
-    // recovery of the last affected subject.
+    // Find the alerts to hold back for batching. A new problem is held back only if a similar problem was
+    // already reported for another subject. A recovery is held back only if other subjects still have that
+    // problem.
     const held = Map.groupBy(lasting, (alert) => `${alert.state} ${causeOf(alert)}`).values().filter(
       (like) => {
         const [first] = like;
@@ -70,7 +71,10 @@ export class AlertPlan {
     return lasting.filter((alert) => !waiting.has(alert));
   }
 
-  /** Forgets how long each difference has lasted. Called when this node stops checking for a while. */
+  /**
+   * Forgets how long each problem has been present or resolved without being reported. Called when this node
+   * stops checking for a while.
+   */
   reset(): void {
     this.#sinceMs.clear();
   }

@@ -8,8 +8,8 @@ import { identityOf } from "../loss/core/finding.ts";
 const SETTINGS = "webhook/settings";
 const PROBLEM = "webhook/problem";
 /**
- * Key prefix of the reported problems. Each problem has its own record, so that the reports from both sides
- * of a partition are kept when it heals.
+ * Key prefix of the cluster records of the problems that were reported to the webhook. Each problem has its
+ * own record, so that the reports from both sides of a partition are kept when it heals.
  */
 const REPORTED = "alert/";
 

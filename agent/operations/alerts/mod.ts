@@ -1,7 +1,8 @@
 /**
  * Alerts: a webhook that reports when `hypercore check` finds a problem, and when the problem is resolved.
- * Each alert is sent once per cluster. The highest-ranked live node sends it (notifier.ts), and all members
- * store what was reported (alert_records.ts). See docs/explanations/history.md.
+ * Each alert is sent once per cluster. The live node that comes first in a fixed order of all nodes sends it
+ * (notifier.ts), and all members store what was reported (alert_records.ts). See
+ * docs/explanations/history.md.
  */
 
 import type { ServiceImpl } from "@connectrpc/connect";
