@@ -196,7 +196,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       log,
     }),
   );
-  proxy.open().catch(() => {}); // the error is thrown by the second `open` call, after the runtime has been opened
+  proxy.open().catch(() => {}); // Ignore the error here. The second `open` call throws it, after the runtime has been opened.
   const { engine, images, networks, check: runtimeCheck, processes, watchResolvers } = stack.use(
     await openRuntime<NodeImages>({
       ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
@@ -264,8 +264,8 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
   stack.use(watchResolvers());
-  // Stop the garbage collection now, but wait for it only after the node has closed, because the node's
-  // background work would slow down its last step.
+  // At shutdown, stop the periodic garbage collection first, but wait for it to finish only after the node
+  // has closed. The node's background work would slow down the collection's last step.
   stack.defer(afterNode.use(collectPeriodically(engine, log)).stop);
   if (config.insecure) log.warn("the API requires no token: every client that reaches it controls this node");
   log.info("ready", {
@@ -304,8 +304,8 @@ export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<
 }
 
 /**
- * Flushes and unmounts the mirrored volumes that an earlier agent left mounted, and closes that agent's block
- * exports.
+ * Flushes and unmounts the mirrored volumes that an earlier agent left mounted, and stops the QEMU storage
+ * daemons that serve their disk images.
  */
 async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<void> {
   using blocks = new QemuBlockStore({ stateDir, log });
@@ -319,8 +319,8 @@ async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<vo
  */
 async function checkNewIngress({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
   if (entry === undefined) return;
-  // In a cluster, another member may legitimately hold the address. Only the cluster's states can tell, so
-  // that is checked when the ingress starts.
+  // In a cluster, another member may legitimately hold the floating address already. Only the members' states
+  // can tell, so the check for a conflict is then left to the start of the ingress.
   const hasCluster = cluster.joins.length > 0 || await exists(`${dataDir}/${SECRETS_FILE}`);
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld: () => hasCluster });
 }

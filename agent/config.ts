@@ -32,16 +32,17 @@ export interface AgentConfig {
   /** Certificate of the reverse proxy in front of the workloads; absent means plain HTTP. */
   proxyTls?: TlsFiles;
   /**
-   * `acmeCaCerts` and `acmeDnsCommand` are the same as `caCerts` and `dnsCommand` in {@linkcode AcmeConfig}.
-   * They apply to any certificate authority, including one that is set for the whole cluster.
+   * Root certificates for HTTPS connections to a private certificate authority; see {@linkcode
+   * AcmeConfig.caCerts}. Like `acmeDnsCommand`, this applies to any authority, including one that is set for
+   * the whole cluster.
    */
   acmeCaCerts?: string;
   acmeDnsCommand?: string;
   /** Local addresses on which the proxy listens for requests to workloads' host ports. */
   proxyBindHosts: readonly string[];
   /**
-   * Ingress configuration, which lets clients find a live node. Absent if this node takes no part in the
-   * ingress.
+   * Configuration of the floating IP addresses and the ingress command, which direct outside clients to a
+   * live node. Absent if this node uses neither.
    */
   entry?: IngressConfig;
   /**
@@ -72,8 +73,8 @@ export interface AgentConfig {
    */
   subnetPool?: string;
   /**
-   * Network of this node's virtual addresses, a /16 in CIDR notation. If absent, the node keeps its current
-   * network, uses the cluster's, or chooses one.
+   * Network of the virtual IP addresses that service names resolve to on this node, a /16 in CIDR notation.
+   * If absent, the node keeps its current network, uses the cluster's, or chooses one.
    */
   virtualNetwork?: string;
   /** DNS servers for workloads that specify none. If empty, the node's own DNS servers are used. */
@@ -119,9 +120,12 @@ export interface AgentConfig {
   /** Maximum number of rotated log files per workload, in addition to the current one. */
   logMaxFiles: number;
   cluster: ClusterConfig;
-  /** Settings of the node's beacon; `DEFAULT_BEACON` by default. */
+  /**
+   * Settings of the node's beacon, which publishes its measurements, price and reputation. `DEFAULT_BEACON`
+   * by default.
+   */
   beacon?: BeaconConfig;
-  /** File with the placement policy of the cluster; absent for none. */
+  /** File with the placement policy of the cluster. Absent if the cluster has no policy. */
   clusterPolicyFile?: string;
   /**
    * Directory of additional placement policies, which spawn requests can select by name; by default `policies` in the data
@@ -173,7 +177,7 @@ export interface ClusterConfig {
    */
   quorum: "any" | "majority";
   /**
-   * Whether nodes that run the upstream Go implementation can join without enrolment. If so, every
+   * Whether nodes that run the upstream Go implementation can join without a join token. If so, every
    * participant in gossip can publish states, and start and stop workloads.
    */
   allowsOriginals: boolean;
@@ -207,7 +211,10 @@ export interface AcmeConfig {
   caCerts?: string;
   /** Program that creates the DNS records for DNS-01 challenges; absent to use HTTP-01 challenges. */
   dnsCommand?: string;
-  /** Wildcard domain for which the cluster orders a certificate, `*.<base domain>`; absent for none. */
+  /**
+   * Wildcard domain for which the cluster orders a certificate, `*.<base domain>`. If absent, no wildcard
+   * certificate is ordered.
+   */
   wildcard?: string;
 }
 

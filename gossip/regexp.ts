@@ -26,9 +26,12 @@ export function compileRegExp(source: string): RE2JS {
 }
 
 /**
- * Estimates the size of the compiled program without parsing the expression. The estimate is at least half the actual size. The
- * start of a group is unknown, so a repetition count after a group, such as `(ab){3}`, multiplies the estimate for everything
- * before it. A count after `\E` does the same, because it can apply to a group: in `(ab)\Q\E{3}`, the quoted text is empty.
+ * Estimates the size of the compiled program without parsing the expression. The estimate is at least half
+ * the actual size.
+ *
+ * Without parsing, the start of a group is unknown. So a repetition count after a group, such as `(ab){3}`,
+ * multiplies the estimate for everything before it. A count after `\E` is treated the same way, because it
+ * can apply to a group: in `(ab)\Q\E{3}`, the quoted text is empty.
  */
 function sizeOf(source: string): number {
   let size = 0;

@@ -92,11 +92,14 @@ export function parseEntry(line: string): AuditEntry | undefined {
 }
 
 /**
- * Returns whose share an entry counts toward when a full audit log is trimmed (see `fairShare`).
+ * Returns whose share of the audit log an entry counts toward. A full log is trimmed fairly: first among
+ * parties, then among each party's groups (see `fairShare`).
  *
- * The party is the client or, for a forwarded call, the forwarding node, which could otherwise invent client
- * names to get a larger share. Within a party, each client has two groups. One contains the results of the
- * client's accepted calls, which the token's rate limit keeps few. The other contains all remaining entries.
+ * The party is the client. For a forwarded call it is the forwarding node, which could otherwise invent
+ * client names to get a larger share.
+ *
+ * Each client has two groups. One has the results of the client's accepted calls, which the token's rate
+ * limit keeps few. The other has all remaining entries, such as refusals.
  */
 export function accountOf({ who, via, from, result }: NewEntry): { party: string; group: string } {
   const group = [STARTED, NAMED, ...Object.values(REFUSED)].includes(result) ? `${who} other` : who;
@@ -109,7 +112,7 @@ function truncatedText(text: string): string {
   for (;;) {
     const excess = Buffer.byteLength(JSON.stringify(kept)) - '""'.length - MAX_AUDIT_TEXT;
     if (excess <= 0) return kept;
-    // A character takes up to six bytes in JSON.
+    // A character takes up to six bytes in JSON, so removing a sixth of the excess never removes too much.
     kept = kept.slice(0, -Math.ceil(excess / 6));
   }
 }

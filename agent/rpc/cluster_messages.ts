@@ -82,6 +82,6 @@ export function unwrap<S extends DescMessage>(
   try {
     return message.wrappedMessage && anyUnpack(message.wrappedMessage, schema);
   } catch {
-    return undefined; // the content does not match its type
+    return undefined; // The content does not match its declared type.
   }
 }

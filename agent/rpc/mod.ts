@@ -19,15 +19,15 @@ export interface Feature extends Partial<AsyncDisposable> {
 }
 
 /**
- * Functions that describe a feature's records to operators after a revocation. They are keyed by the first
- * segment of the record key, or by the whole key. `name` is the rest of the key. A function may throw if the
- * value is damaged.
+ * Functions that describe a feature's cluster records to an operator who reviews what a revoked node wrote or
+ * could read. They are keyed by the first segment of the record key, or by the whole key. `name` is the rest
+ * of the key. A function may throw if the value is damaged.
  */
 export type RecordKinds = Readonly<
   Record<string, (record: { key: string; name: string; value: Uint8Array }) => Partial<RecordSubject>>
 >;
 
-/** A record as operators see it after a revocation. */
+/** A cluster record as it is shown to an operator after a node was revoked. */
 export interface RecordSubject {
   /**
    * The record's key, or for an image the image's name. All records of an application have the subject

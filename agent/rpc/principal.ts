@@ -93,17 +93,17 @@ export function forwarded(context: Pick<HandlerContext, "values" | "signal">): C
 }
 
 /**
- * Returns the name of the token whose share of `Slots` (a concurrency limit) a call counts toward, even if
- * another node has forwarded the call. Returns undefined for the token in a data directory and for a node's
- * own calls, which may use all slots.
+ * Returns the name of the token against which a call is counted in a concurrency limit (`Slots`), even if
+ * another node has forwarded the call. Returns undefined for root's token from a data directory and for a
+ * node's own calls, which may use all slots.
  */
 export function slotHolder(context: Pick<HandlerContext, "values" | "requestHeader">): string | undefined {
   return holderOf(clientName(context) ?? clientOfCall(context.requestHeader));
 }
 
 /**
- * Returns the name under which a client's use of `Slots` is counted; undefined for clients that may use all
- * slots.
+ * Returns the name under which a client's calls are counted in a concurrency limit (`Slots`). Returns
+ * undefined for clients that may use all slots.
  */
 export function holderOf(name: string | undefined): string | undefined {
   return name === LOCAL.name || name === ANYONE.name ? undefined : name;

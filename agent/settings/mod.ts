@@ -118,7 +118,8 @@ function effectiveSettings(flags: Flags, { inForce, suspended, isComplete }: Clu
   const values = { ...flags.settings, ...inForce, ...own };
   const [baseDomain = DEFAULT_BASE_URL] = values["cluster-base-url"] ?? [];
   const [hsts] = values.hsts ?? [];
-  // Use the cluster's external account binding only with the cluster's certificate authority.
+  // Use the cluster's ACME external account binding only if this node also uses the cluster's certificate
+  // authority, because the binding is valid only there.
   if (inForce.acme !== undefined && inForce.acme[0] !== values.acme![0]) values["acme-eab"] = own["acme-eab"];
   const mirrors = Map.groupBy((values["registry-mirror"] ?? []).map(mirrorOf), ({ registry }) => registry);
   return {

@@ -12,8 +12,9 @@ const CACHE_SLOTS = 2_048;
 const BLOCK_BYTES = 4_096;
 
 /**
- * Decoded alive message, by which a node announces itself. Immutable, so that several gossip nodes in one process can share it.
- * While the node is alive, it also serves as the node's push/pull entry.
+ * Decoded alive message, by which a node announces itself. Immutable, so that several gossip nodes in one
+ * process can share it. While the node is alive, this also serves as its entry when two nodes exchange their
+ * full states (push/pull).
  */
 export class AliveRecord implements PushPullNode {
   readonly state: typeof NodeState.alive = NodeState.alive;

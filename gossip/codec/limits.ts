@@ -15,9 +15,11 @@ export const LIMITS = {
   decompressedPacketBytes: 256 * 1024,
   /** Maximum nesting depth of compound and compress messages. A deeper packet is dropped. */
   nesting: 4,
-  /** Maximum number of nodes in a push/pull. */
+  /** Maximum number of nodes in one exchange of full states between two nodes (push/pull). */
   pushPullNodes: 1_048_576,
-  /** Maximum size of the Serf state in a push/pull, and of a user message on a stream. */
+  /**
+   * Maximum size of Serf's part in an exchange of full states (push/pull), and of a user message on a stream.
+   */
   userStateBytes: 20 * 1024 * 1024,
   /** Maximum size of a Serf message. Larger messages are dropped. */
   serfMessageBytes: 64 * 1024,
@@ -27,9 +29,12 @@ export const LIMITS = {
   nameBytes: 1_024,
   /** Maximum size of a node's meta data. A message with more is dropped. */
   metaBytes: 512,
-  /** Maximum number of user event slots in a push/pull. A slot contains the events with one Lamport time. */
+  /**
+   * Maximum number of user event slots in an exchange of full states (push/pull). A slot contains the events
+   * with one Lamport time.
+   */
   eventSlots: 65_536,
-  /** Maximum number of user events with the same Lamport time in a push/pull. */
+  /** Maximum number of user events with the same Lamport time in an exchange of full states (push/pull). */
   eventsPerSlot: 4_096,
   /** Maximum number of filters of a query. */
   filters: 64,

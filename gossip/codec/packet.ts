@@ -13,7 +13,7 @@ export interface WrapOptions {
   random: Random;
   /** Key ring for encryption. Absent: no encryption. */
   keyring?: Keyring;
-  /** Label of the cluster; empty for none. */
+  /** Label that identifies the cluster in every message. If empty, messages have no label. */
   label?: string;
   /** Whether to compress messages. A packet is sent uncompressed if compression does not make it smaller. */
   compression?: boolean;

@@ -9,7 +9,10 @@ import { type Draft, MessageType, NodeState, type PushPullNode } from "./types.t
 
 /** Push/pull message. In a push/pull, two nodes exchange their full states: all known nodes, and Serf's state as opaque bytes. */
 export interface PushPull {
-  /** Whether the push/pull is part of a join or reconnect, not of periodic anti-entropy. */
+  /**
+   * Whether this exchange of full states (push/pull) is part of a join or reconnect, rather than one of the
+   * periodic exchanges.
+   */
   join: boolean;
   nodes: PushPullNode[];
   /** Serf's state; empty if there is none. Shares memory with the input when decoded. */

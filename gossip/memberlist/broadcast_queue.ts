@@ -2,8 +2,8 @@
 export type BroadcastEnd = "sent" | "replaced" | "dropped";
 
 /**
- * Compaction threshold. A {@linkcode Stack} is compacted when the number of ended broadcasts in it exceeds
- * half of its size plus this number.
+ * Broadcasts that have left the queue are removed from their {@linkcode Stack} lazily. A stack is compacted
+ * when they outnumber half of its size plus this number.
  */
 const SPARE_REMOVED = 16;
 

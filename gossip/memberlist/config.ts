@@ -13,7 +13,10 @@ export interface MemberlistTiming {
   pushPullIntervalMs: number;
   probeTimeoutMs: number;
   probeIntervalMs: number;
-  /** Exclusive upper bound of Lifeguard's local health score. */
+  /**
+   * Exclusive upper bound of this node's health score, by which the Lifeguard extension of SWIM stretches
+   * timeouts when the node itself seems slow.
+   */
   awarenessMaxMultiplier: number;
   gossipNodes: number;
   gossipIntervalMs: number;

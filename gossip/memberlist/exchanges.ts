@@ -65,7 +65,10 @@ export class Exchanges {
 
 /** Cluster size up to which the push/pull interval is constant. */
 const SCALE_THRESHOLD = 32;
-/** Threshold for an early push/pull: minimum number of joins and leaves since the last push/pull. */
+/**
+ * Minimum number of joins and leaves since the last exchange of full states (push/pull) that triggers the
+ * next exchange early.
+ */
 const CATCH_UP_CHANGES = 32;
 /** Like {@linkcode CATCH_UP_CHANGES}, but as a fraction of the cluster size. The higher of the two thresholds applies. */
 const CATCH_UP_SHARE = 1 / 32;

@@ -426,7 +426,8 @@ function versionConflict(remote: readonly PushPullNode[], local: readonly Node[]
     if (conflict !== undefined) return conflict;
   }
   for (const node of local) {
-    // Skips nodes that never sent their versions. Otherwise, they would cause every push/pull to be rejected.
+    // Skip nodes that never sent their protocol versions. They would otherwise look incompatible, and make
+    // every exchange of full states fail.
     if (node.vsn === last || node.vsn.length < 6) continue;
     last = node.vsn;
     const conflict = check(node.name, node.vsn);

@@ -12,13 +12,14 @@ import type { Prober } from "./prober.ts";
 /** Maximum number of nodes in the table. At the limit, alive messages of unknown nodes are ignored. */
 export const MAX_NODES = 65_536;
 /**
- * Maximum number of final probes per suspicion. Each answered probe extends the suspicion. A node that answers all of them, but
- * never refutes the suspicion, is declared dead.
+ * Maximum number of last-chance probes that a suspected node gets before it is declared dead. Each answered
+ * probe extends the suspicion. A node that answers all of them, but never refutes the suspicion with an alive
+ * message, is declared dead anyway.
  */
 const MAX_FINAL_PROBES = 3;
 /**
- * Factor for Lifeguard's suspicion timeout if final probes are enabled. The timeout can then be shorter, because a probe is
- * stronger evidence than a longer wait.
+ * Factor by which the suspicion timeout is shortened if a suspected node gets one last probe before it is
+ * declared dead. A probe is stronger evidence than a longer wait.
  */
 const FINAL_PROBE_TIMEOUT_FACTOR = 0.75;
 /** Like {@linkcode FINAL_PROBE_TIMEOUT_FACTOR}, but for the minimum timeout, which applies once enough nodes have confirmed the suspicion. */
@@ -26,8 +27,8 @@ const CONFIRMED_TIMEOUT_FACTOR = 0.5;
 /** Maximum number of alive messages from one push/pull that are forwarded by gossip. */
 const MAX_FORWARDED_PER_MERGE = 64;
 /**
- * Expected number of nodes that send the final probe to a suspected node immediately. All other nodes wait first, to avoid a burst
- * of probes.
+ * Expected number of nodes that immediately send the last probe to a suspected node before declaring it dead.
+ * All other nodes wait first, to avoid a burst of probes.
  */
 const IMMEDIATE_FINAL_PROBERS = 64;
 /** How many of its own former addresses the local node remembers. */
@@ -42,8 +43,9 @@ export class MergeRules {
   #passOn = Infinity;
   #prober: Prober | undefined;
   /**
-   * Broadcast subject of this node's refutations. Refutations have a separate subject, so that other
-   * broadcasts about this node do not replace a queued refutation.
+   * Queue key for the alive messages with which this node refutes a suspicion about itself. A broadcast
+   * replaces the queued one with the same key, so a separate key keeps other broadcasts about this node from
+   * replacing a refutation.
    */
   readonly #refutation: Subject = { queued: undefined };
   readonly #goodbye: Subject = { queued: undefined };
@@ -335,11 +337,12 @@ export class MergeRules {
   }
 
   /**
-   * Handles a dead message: the node has failed or, if it sent the message about itself, has left. `onSent` is called once enough
-   * nodes have been notified.
+   * Handles a dead message: the node has failed or, if it sent the message about itself, has left. `onSent`
+   * is called once enough nodes have been notified.
    *
-   * A leave without a preceding leave intent only makes the node suspected, because the node may have moved to another address. If
-   * the intent is merely delayed, the node counts as left once the leave is received again.
+   * A node that leaves normally announces that first with Serf's leave intent. Without that announcement, the
+   * node is only suspected, because it may just have moved to another address. If the announcement was merely
+   * delayed, the node counts as left once the dead message is received again.
    */
   dead(message: Dead, options: { onSent?: () => void } = {}): void {
     const { table, self, nowMs, delegate, left, counters, config } = this.#ctx;
@@ -430,8 +433,9 @@ const HIGH_INCARNATION = 0xff00_0000;
 /** Maximum accepted increase of an incarnation above {@linkcode HIGH_INCARNATION}. */
 const MAX_HIGH_INCARNATION_STEP = 64;
 /**
- * Margin above {@linkcode HIGH_INCARNATION} that is reserved for a node's own alive messages. It lets the node refute any suspect or dead
- * message that other nodes have accepted.
+ * Range of incarnation numbers above {@linkcode HIGH_INCARNATION} that only a node's own alive messages may
+ * use. The node can then always refute a suspect or dead message that other nodes have accepted, because that
+ * needs a higher incarnation.
  */
 const REFUTATION_MARGIN = 0x1_0000;
 

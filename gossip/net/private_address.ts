@@ -123,8 +123,7 @@ export function usableAddresses<T extends InterfaceAddress>(addresses: readonly 
 }
 
 /**
- * Reports whether an address is in a private range of RFC 1918, or in the carrier-grade NAT range of RFC
- * 6598.
+ * Reports whether an address is in a private range (RFC 1918) or in the carrier-grade NAT range (RFC 6598).
  */
 export function isPrivateIpv4(address: string): boolean {
   return /^(10\.|192\.168\.|172\.(1[6-9]|2\d|3[01])\.|100\.(6[4-9]|[7-9]\d|1[01]\d|12[0-7])\.)/.test(address);

@@ -97,7 +97,7 @@ export class SnapshotFile implements AsyncDisposable {
   async leave(): Promise<void> {
     this.#pending += this.#lines.leave();
     this.#flush();
-    await this.#writing.runExclusive(() => {}); // waits for earlier writes only
+    await this.#writing.runExclusive(() => {}); // Wait for the writes that were queued earlier.
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

@@ -2,8 +2,9 @@ import { plainAddress } from "../../runtime/lib/hosts.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 
 /**
- * Weight of the connections of an IPv6 /64 when choosing the connection to evict; those of a single address have weight 1. Below 1,
- * because the nodes of one LAN share a /64.
+ * Factor by which the connection count of a whole IPv6 /64 is multiplied before it is compared with the
+ * counts of single addresses, to choose the connection to evict. It is below 1, because the nodes of one LAN
+ * share a /64.
  */
 const NETWORK_SHARE = 1 / 2;
 

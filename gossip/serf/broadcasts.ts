@@ -16,20 +16,20 @@ import type { Members } from "./members.ts";
 /** Overhead of a compound message with one part, in bytes. */
 const COMPOUND_HEADS = 4;
 /**
- * Maximum number of transmissions of a user event with a subject (see `SerfConfig.eventSubject`). Low, because only the newest
- * event of each subject matters.
+ * Maximum number of transmissions of a user event that later events about the same subject supersede (see
+ * `SerfConfig.eventSubject`). The number is low, because only the newest event of each subject matters.
  */
 const SUBJECT_SENDS = 2;
 /**
- * Range of cluster sizes in which the sender of a message in `SerfConfig.sentToAll` sends it to every member
- * directly. Each member then receives one packet instead of about ten. In a smaller cluster gossip is cheap
- * anyway, and in a larger one the sender would take too long.
+ * Range of cluster sizes in which the messages named in `SerfConfig.sentToAll` are sent to every member
+ * directly, instead of only being gossiped. Each member then receives one packet instead of about ten. In a
+ * smaller cluster gossip is cheap anyway, and in a larger one the sender would take too long.
  */
 export const [MIN_SENT_TO_ALL, MAX_SENT_TO_ALL] = [6, 64];
 /**
- * Extra members above {@linkcode MAX_SENT_TO_ALL} for which a sender still sends directly. A receiver may
- * count fewer members than the sender. Without this margin, the receiver could assume direct delivery while
- * the sender relies on gossip.
+ * A sender still sends a message directly to all members if the cluster exceeds {@linkcode MAX_SENT_TO_ALL}
+ * by up to this many. Receivers gossip less if they assume direct delivery, and they may count fewer members
+ * than the sender. Without this margin, they could assume direct delivery while the sender relies on gossip.
  */
 const COUNT_MARGIN = 8;
 /**
@@ -92,7 +92,10 @@ export class Broadcasts {
     };
   }
 
-  /** Queues an intent. `onEnd` is called after its last transmission, or when it is dropped. */
+  /**
+   * Queues a join or leave announcement (an intent) for gossip. `onEnd` is called after its last
+   * transmission, or when it is dropped.
+   */
   intent(message: Uint8Array, onEnd?: () => void): void {
     this.#queue(this.#intents, message, { onEnd });
   }
@@ -174,7 +177,7 @@ export class Broadcasts {
   }
 
   #prune(queue: BroadcastQueue): void {
-    // Not counted as dropped: without other members, these messages have no receiver.
+    // Do not count these messages as dropped. Without other members, they have no receiver anyway.
     if (this.#members.size <= 1 && queue.size > SINGLE_NODE_QUEUE_DEPTH) queue.prune(SINGLE_NODE_QUEUE_DEPTH);
     if (queue.size > this.#config.maxQueueDepth) this.#dropped += queue.prune(this.#config.maxQueueDepth);
   }

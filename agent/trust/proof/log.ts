@@ -180,7 +180,7 @@ export class ProofLog {
       await file.syncData();
       if (this.#size === 0) await syncDirectory(dirname(this.path));
     } catch (error) {
-      await file.truncate(this.#size).catch(() => {}); // if this fails, the next opening removes the partial line
+      await file.truncate(this.#size).catch(() => {}); // If this fails, the partial line is removed the next time that the log is opened.
       throw error;
     }
     this.#size += line.length;
@@ -235,7 +235,8 @@ export class ProofLog {
         this.#signature = entry.signature;
         break;
       }
-      // Removes an incomplete or invalid line, or a checkpoint at the end of the log.
+      // Remove the log's last line, because it is incomplete or invalid, or is a checkpoint without a proof
+      // after it.
       const kept = isLast ? start : end + 1;
       this.#size -= bytes.length - kept;
       bytes = bytes.subarray(0, kept);

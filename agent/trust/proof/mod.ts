@@ -38,8 +38,8 @@ import { type ProofObservation, ProofRecorder } from "./recorder.ts";
 /** Timeout for fetching a proof log from another node, milliseconds. */
 const EXPORT_MS = 10_000;
 /**
- * The reputation event for each result of verifying a node's proof log. `UNKNOWN` means that the log is
- * unavailable, and causes no event.
+ * How the result of verifying another node's proofs of resource use affects that node's reputation. `UNKNOWN`
+ * means that the proofs are unavailable, and has no effect.
  */
 const EVENT_OF_VERDICT = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
 
@@ -56,7 +56,10 @@ export interface ProofsOptions {
 
 /** The proofs of this node's workloads. */
 export interface Proofs extends Feature {
-  /** Call `start` before the workloads of a previous agent process are adopted, and `resume` afterwards. */
+  /**
+   * Records the resource use of workloads. Call its `start` before the agent takes over the containers that
+   * are already running, and its `resume` afterwards.
+   */
   recorder: ProofRecorder;
   /** Gives access to the proofs of all nodes. */
   join(options: { cluster: Cluster; network: PeerNetwork; beacon: NodeBeacon }): ClusterProofs;
@@ -170,7 +173,7 @@ function findWorkload(view: ClusterView, id: string): ListedInstance | undefined
   try {
     return view.find(id);
   } catch (error) {
-    if (error instanceof RuntimeError) return undefined; // the workload id is invalid, unknown or ambiguous
+    if (error instanceof RuntimeError) return undefined; // The workload id is invalid, unknown or ambiguous.
     throw error;
   }
 }

@@ -216,7 +216,8 @@ export class ProofRecorder implements AsyncDisposable {
         if (workload === undefined) return;
         return void this.#note({
           id,
-          // A suspended virtual machine continues its run, with the same counters.
+          // A suspended virtual machine has not exited: it resumes later with the same usage counters. So
+          // record an ordinary periodic proof for it.
           kind: type === "sleeping" && workload.container?.status === "suspended" ? "interval" : "exit",
           workload,
           run: this.#runOf(workload),
@@ -234,7 +235,8 @@ export class ProofRecorder implements AsyncDisposable {
       workload: id,
       node: this.#options.identity.nodeId,
       generation: record.generation,
-      // For a virtual machine, the run starts at boot, because the measurements include the boot and the VMM.
+      // For a virtual machine, count the running time from its boot, because the measured usage includes the
+      // boot and the hypervisor process.
       startedAtMs: bootedFromMs ?? record.startedAtMs,
       waitedMs: record.waitedMs,
       restarts: record.restarts,
@@ -281,7 +283,7 @@ export class ProofRecorder implements AsyncDisposable {
     const kind = kindOf(proofEvent, tail);
     if (kind === undefined) return;
     const run = proofEvent.run ?? tracked.run ?? (tail && runOf(tail));
-    if (run === undefined) return; // the workload never ran
+    if (run === undefined) return; // The workload never ran, so there is nothing to record.
     tracked.run = run;
     const running = (kind === "interval" || kind === "start") &&
       { pid: run.pid, runtime: runtimeOf(run.hypervisorType) };
@@ -353,8 +355,8 @@ export class ProofRecorder implements AsyncDisposable {
 }
 
 /**
- * Reports whether a queued proof is still needed. A periodic proof is obsolete once the run has ended,
- * because a separate proof records the exit.
+ * Reports whether a queued proof of resource use is still needed. A periodic proof is obsolete once the
+ * workload has exited, because a separate proof records the exit.
  */
 function isCurrent({ kind, workload, run }: ProofEvent): boolean {
   if (kind !== "interval" && kind !== "resume") return true;
@@ -367,7 +369,8 @@ function kindOf({ kind, run }: ProofEvent, tail: ProofTail | undefined): ProofKi
   const isOver = tail !== undefined && hasEnded(tail);
   if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;
   const isNewRun = tail === undefined || isOver || tail.body.generation < (run?.generation ?? 0);
-  // The timer may fire before the start event arrives.
+  // The timer for periodic proofs may fire before the workload's start event arrives. That proof then records
+  // the start.
   if (kind === "interval") return isNewRun ? "start" : kind;
   return kind === "start" && !isNewRun ? undefined : kind;
 }
@@ -376,7 +379,10 @@ function hasEnded({ body }: ProofTail): boolean {
   return body.kind === "stop" || body.kind === "gone";
 }
 
-/** Restores the constant properties of a run from the newest proof. */
+/**
+ * Restores from the newest proof the properties that stay constant from a workload's start to its exit, such
+ * as its image.
+ */
 function runOf({ body }: ProofTail): RunInfo {
   return {
     workload: body.workload,
