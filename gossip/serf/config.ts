@@ -7,8 +7,8 @@ export interface SerfConfig {
   /** Delay between a node's leave message and its shutdown, in milliseconds. The message spreads during this time. */
   leavePropagateDelayMs: number;
   /**
-   * Number of recent Lamport times whose user events are stored, for deduplication and push/pulls. Events with older times are
-   * dropped.
+   * Number of recent Lamport times whose user events are stored, for deduplication and for the exchanges of
+   * full state between nodes (push/pull). Events with older times are dropped.
    */
   eventBuffer: number;
   /** Number of recent Lamport times whose queries are stored, for deduplication. Queries with older times are dropped. */
@@ -45,8 +45,8 @@ export interface SerfConfig {
    */
   eventSubject?: EventSubject;
   /**
-   * Names of user events that are left out of push/pulls, because the application recovers from the loss of
-   * these events by itself.
+   * Names of user events that are left out when two nodes exchange their full states (push/pull), because the
+   * application recovers from the loss of these events by itself.
    */
   transientEvents?: readonly string[];
   /**

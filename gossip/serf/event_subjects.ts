@@ -23,8 +23,8 @@ export class EventSubjects {
   }
 
   /**
-   * Records an event. Returns its subject for the queue, undefined if it has none, or false if a newer event
-   * with the same subject is known.
+   * Records a user event. Returns the subject under which to queue it, so that a newer event can replace it,
+   * or undefined if it has no subject. Returns false if a newer event with the same subject is already known.
    */
   take(event: { ltime: number; name: string; payload: Uint8Array }): Subject | undefined | false {
     const name = this.#of?.(event);

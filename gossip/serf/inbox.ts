@@ -78,8 +78,8 @@ export class Inbox {
     const { userEvents, broadcasts, seen, counters } = this.#options;
     const verdict = userEvents.accept(message);
     if (verdict === "too-many") counters.limited++;
-    // An event whose time is too far ahead is not marked as seen: it may be accepted once the clock has
-    // caught up.
+    // Remember the event as a duplicate only if its Lamport time was accepted. An event whose time is too far
+    // ahead may still be accepted later, once the local clock has caught up.
     if (queued !== undefined && message.ltime < userEvents.clock.time) seen.add(queued);
     if (verdict !== "new") return;
     counters.userEvents++;

@@ -6,15 +6,15 @@ import { Member, MemberStatus } from "./member.ts";
 import type { MemberEvent } from "./events.ts";
 
 /**
- * Maximum number of stored join and leave intents about nodes that are not in the member list yet; the oldest are
- * dropped.
+ * Maximum number of stored join and leave announcements (intents) about nodes that are not in the member list
+ * yet. The oldest are dropped.
  */
 export const MAX_INTENTS = 8_192;
 
 interface Intent {
   /**
-   * Kind of the intent. `prune` is a forced leave that also removes the member. When the node joins, a stored `leave` marks it as
-   * leaving; a stored `prune` does not.
+   * Kind of the stored announcement. `prune` is a forced leave that also removes the member. When the node
+   * later joins, a stored `leave` marks it as leaving, but a stored `prune` does not.
    */
   type: "join" | "leave" | "prune";
   ltime: number;
@@ -26,7 +26,10 @@ export interface MembersOptions {
   /** Returns the node table, which keeps members after memberlist has removed them. */
   table(): NodeTable;
   emit(event: MemberEvent): void;
-  /** Broadcasts a join intent with a higher Lamport time, to refute a newer intent about this node. */
+  /**
+   * Broadcasts that this node has joined, with a higher Lamport time, to override another node's announcement
+   * about this node.
+   */
   contradict(): void;
   /** Calls `run` after a delay that gives a leaving member time to complete its leave. */
   later(run: () => void): void;
@@ -130,8 +133,8 @@ export class Members {
     if (member === undefined) return this.#remember("join", intent, nowMs);
     if (intent.ltime <= member.statusLTime) return false;
     if (this.#concernsThisNode(intent)) {
-      // An intent from a push/pull does not show whether its Lamport time is that of an earlier join or of an earlier leave of this
-      // node. A new join intent supersedes either.
+      // Announce this node's join again. A peer's full state has a newer Lamport time for this node, which
+      // may belong to an earlier join or an earlier leave. The new announcement supersedes either.
       this.#options.contradict();
       return false;
     }
@@ -150,8 +153,9 @@ export class Members {
     if (!this.clock.witness(intent.ltime)) return false;
     const member = this.get(intent.node);
     if (member === undefined) return this.#remember(intent.prune ? "prune" : "leave", intent, nowMs);
-    // Accept a prune of a member that has left, whatever its Lamport time. Each push/pull raises such a
-    // member's time, so a new prune can look outdated.
+    // Accept a request to remove a member that has already left, even if the request's Lamport time looks
+    // outdated. Each exchange of full states (push/pull) raises such a member's time, which can overtake a
+    // new request.
     const prunesLeft = intent.prune && member.status === MemberStatus.left;
     if (intent.ltime <= member.statusLTime && !prunesLeft) return false;
     if (this.#concernsThisNode(intent)) {
@@ -177,7 +181,10 @@ export class Members {
     if (self !== undefined) self.statusLTime = ltime;
   }
 
-  /** Reports whether this node must refute an intent: the intent is about this node, and this node is not leaving. */
+  /**
+   * Reports whether this node must contradict a join or leave announcement (intent), because it is about this
+   * node, and this node is not leaving.
+   */
   #concernsThisNode({ node }: JoinIntent): boolean {
     return node === this.#options.selfName && !this.leaving;
   }

@@ -39,9 +39,9 @@ export const MAX_UNANSWERED = 4_096;
  */
 const DIRECT_TARGETS = 16;
 /**
- * Every this many Lamport times, a direct query is broadcast to all members anyway. That keeps the query
- * clocks of all members close together, which matters because a member ignores queries that are far behind
- * its own clock.
+ * A query that is addressed directly to some nodes is broadcast to all members anyway once in this many
+ * Lamport times. That keeps the query clocks of all members close together, which matters because a member
+ * ignores queries that are far behind its own clock.
  */
 export const CLOCK_SYNC_INTERVAL = 64;
 /** Name prefix of Serf's internal queries, which are not delivered to applications. */
@@ -165,9 +165,9 @@ export class Queries {
   }
 
   /**
-   * Broadcasts an empty query once after a restart, to advance the other members' query clocks. A restarted
-   * node ignores all queries up to the clock value in its snapshot, and direct queries may have left other
-   * members' clocks behind that value.
+   * Broadcasts an empty query once after a restart, to advance the other members' Lamport clocks for queries.
+   * A restarted node ignores all queries up to the clock value in its snapshot. Other members' clocks may be
+   * behind that value, because they have not seen the queries that were sent directly to single nodes.
    */
   announceClock(): void {
     const isNeeded = this.log.minTime > 0 && this.#options.members.aliveCount >= MIN_SENT_TO_ALL;

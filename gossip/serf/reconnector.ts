@@ -15,8 +15,8 @@ const MAX_SEED_PAUSE = 16;
  */
 const FAILED_SHARE = 0.8;
 /**
- * Delays before each round of {@linkcode Reconnector.hurry}, in milliseconds. There are several rounds,
- * because an interface gets its routes some time after its address.
+ * Delays before each round of quick reconnect attempts ({@linkcode Reconnector.hurry}), in milliseconds.
+ * There are several rounds, because a network interface gets its routes some time after its address.
  */
 const HURRY_DELAYS_MS = [0, 1_000, 2_000, 4_000, 8_000];
 

@@ -7,8 +7,8 @@ import { LamportClock } from "./lamport.ts";
 import type { DedupVerdict } from "./query_log.ts";
 
 /**
- * Maximum number of events per Lamport time that are stored in full, for push/pulls. For each further event, only a digest is
- * stored, for deduplication.
+ * Maximum number of user events per Lamport time that are stored in full, so that they can be sent in
+ * exchanges of full state (push/pull). For each further event, only a digest is stored, for deduplication.
  */
 export const MAX_EVENTS_PER_TIME = 256;
 /**
