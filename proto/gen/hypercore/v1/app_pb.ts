@@ -61,8 +61,8 @@ export type Application = Message<"hypercore.v1.Application"> & {
   project?: Project | undefined;
 
   /**
-   * The directories that this deployment converts to managed directories, and the complete list of excluded
-   * directories. Absent for no change.
+   * The host directories that this deployment converts to volumes (managed directories), and the complete
+   * list of host directories that are excluded from mirroring and backups. If absent, both stay as they are.
    *
    * @generated from field: hypercore.v1.AppFolders folders = 10;
    */
@@ -82,15 +82,16 @@ export type Application = Message<"hypercore.v1.Application"> & {
   wantsCopies: boolean;
 
   /**
-   * Set if the services bind-mount paths of the called node. Setting it needs the token in that node's data directory.
+   * Set if the services bind-mount paths of the called node. Only a client with the token from that node's
+   * data directory, normally root, may set this field.
    *
    * @generated from field: hypercore.v1.ProjectHome home = 12;
    */
   home?: ProjectHome | undefined;
 
   /**
-   * New value for AppFolders.trusts_tokens; absent for no change. Setting it needs the token in the called
-   * node's data directory.
+   * New value for AppFolders.trusts_tokens. If absent, the value stays as it is. Only a client with the token
+   * from the called node's data directory, normally root, may set this field.
    *
    * @generated from field: optional bool trusts_tokens = 13;
    */
@@ -140,31 +141,33 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   home?: ProjectHome | undefined;
 
   /**
-   * Whether root has ever given the application bind mounts. If so, nodes may still permit paths that root's
-   * deployments no longer mount.
+   * Whether a deployment by root has ever given the application bind mounts. This stays true after the mounts
+   * are removed, because nodes may still permit the application to mount those host paths.
    *
    * @generated from field: bool had_real_paths = 31;
    */
   hadRealPaths: boolean;
 
   /**
-   * Whether root has granted the application host paths, or is about to, even with `--no-in-place`. API
-   * tokens can then use only the mounts in root_mounts.
+   * Whether root has granted the application host paths, or is about to, even for a deployment with
+   * `--no-in-place`. If so, a client with an API token can deploy only the mounts that root has deployed,
+   * which root_mounts lists.
    *
    * @generated from field: bool has_reserved_paths = 35;
    */
   hasReservedPaths: boolean;
 
   /**
-   * Whether root has decided that the application's writable bind mounts do not count as a host privilege.
+   * Whether root has decided that the application's writable bind mounts do not count as a host privilege, so
+   * that API tokens with the role "operate" may manage its services.
    *
    * @generated from field: bool trusts_tokens = 33;
    */
   trustsTokens: boolean;
 
   /**
-   * The bind mounts, and the mounts in managed directories, of root's latest deployment. API tokens can mount
-   * no other part of a project.
+   * The mounts of host paths in the latest deployment by root: bind mounts, and mounts inside managed
+   * directories. A client with an API token cannot mount any other part of the Compose project's directory.
    *
    * @generated from field: repeated hypercore.v1.ServiceMount root_mounts = 32;
    */
@@ -188,7 +191,8 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   mounts: GuardedMount[];
 
   /**
-   * Id of the latest BeginCopy, until it is completed or canceled.
+   * Id of the seeding of volumes that BeginCopy has started. Cleared once the seeding is completed or
+   * canceled.
    *
    * @generated from field: string copy_id = 7;
    */
@@ -207,14 +211,16 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   keptBackup?: KeptBackup | undefined;
 
   /**
-   * Whether the application, while it exists, was created by a migration from Docker.
+   * Whether the currently deployed application was created by a migration from Docker. Has no meaning once
+   * the application has been removed.
    *
    * @generated from field: bool is_from_docker = 70;
    */
   isFromDocker: boolean;
 
   /**
-   * Set while a deployment that completes the seeding of volumes is being stored.
+   * The new values that a deployment applies when it completes the seeding of volumes. Set only while that
+   * deployment is being stored.
    *
    * @generated from field: hypercore.v1.PendingFolders pending = 71;
    */
@@ -236,7 +242,9 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   dockerMigration?: DockerMigration | undefined;
 
   /**
-   * Ids of purged volumes that offsite backups may still have, and whose names do not begin with the application's name.
+   * Ids of the application's volumes that a purge has deleted, but that offsite backups may still contain.
+   * Lists only the volumes that cannot be found by name, because their names do not begin with the
+   * application's name.
    *
    * @generated from field: repeated string purged_volume_ids = 62;
    */
@@ -285,8 +293,8 @@ export const PendingFoldersSchema: GenMessage<PendingFolders> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 2);
 
 /**
- * The DeployRequest.backup policy of a removed application. The next deployment inherits the policy as long
- * as one of these volumes exists.
+ * Keeps the default backup policy (DeployRequest.backup) of an application after its removal. The next
+ * deployment inherits the policy if at least one of the volumes listed here still exists.
  *
  * @generated from message hypercore.v1.KeptBackup
  */
@@ -387,8 +395,8 @@ export type ServiceMount = Message<"hypercore.v1.ServiceMount"> & {
   mount?: Mount | undefined;
 
   /**
-   * Where the mount's files are after a checkout, as "NODE:PATH". Cleared by the next deployment of the
-   * service.
+   * Where the mount's files were left, as "NODE:PATH", when root deployed the application from another
+   * directory or node. Cleared by the next deployment of the service.
    *
    * @generated from field: string left_at = 3;
    */
@@ -549,7 +557,8 @@ export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
   home?: AppHome | undefined;
 
   /**
-   * The managed directories of other applications. Empty if the caller's token has a scope.
+   * The managed directories (host directories that were converted to volumes) of other applications. Empty if
+   * the caller's token is limited to a scope.
    *
    * @generated from field: repeated hypercore.v1.SharedFolder shared = 25;
    */
@@ -577,7 +586,7 @@ export const GetFoldersResponseSchema: GenMessage<GetFoldersResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_app, 12);
 
 /**
- * A node on which a service has used pinned directories.
+ * A node on which a service has written to bind-mounted host directories, which pin the service to that node.
  *
  * @generated from message hypercore.v1.FolderHome
  */
@@ -646,7 +655,8 @@ export type Service = Message<"hypercore.v1.Service"> & {
   name: string;
 
   /**
-   * Spawn request of each replica, without name, replica and request id.
+   * Template for the spawn request of each replica. The fields `name`, `replica` and `request_id` are left
+   * out, and are filled in for each replica.
    *
    * @generated from field: cluster.services.api.VmSpawnRequest template = 2;
    */
@@ -756,16 +766,20 @@ export type Service = Message<"hypercore.v1.Service"> & {
   excludedFolders: string[];
 
   /**
-   * The labels that only the Docker socket shows: those with credentials, and those beyond the limits of
-   * `template`. They are stored only in the encrypted revision, and a change replaces no replica.
+   * Labels that are visible only through the Docker-compatible API socket: labels that contain credentials,
+   * and labels that exceed the limits of `template`. They are stored only in the encrypted revision. Changing
+   * them does not replace the replicas.
    *
    * @generated from field: map<string, string> private_labels = 71;
    */
   privateLabels: { [key: string]: string };
 
   /**
-   * Set in revisions: whether the Docker socket lists the service. False if version 0.4.0 has deployed it, which
-   * dropped labels, or if a scoped token has created it or changed its labels.
+   * Whether the service appears in the Docker-compatible API socket that the agent offers to containers. Set
+   * only in stored revisions.
+   *
+   * False if version 0.4.0 has deployed the service, because that version dropped labels. Also false if a
+   * token with a limited scope has created the service or changed its labels.
    *
    * @generated from field: bool is_listed = 72;
    */
@@ -885,7 +899,8 @@ export const DependencySchema: GenMessage<Dependency> = /*@__PURE__*/
  */
 export type Content = Message<"hypercore.v1.Content"> & {
   /**
-   * First 32 hexadecimal digits of the SHA-256 of `data`. The agent stores and publishes a keyed name instead.
+   * First 32 hexadecimal digits of the SHA-256 of `data`. The agent does not store or publish this digest,
+   * but a name that it derives with a secret key.
    *
    * @generated from field: string digest = 1;
    */
@@ -921,7 +936,8 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   dryRun: boolean;
 
   /**
-   * Deploys only these services, and leaves all others as they are. Empty for the whole application.
+   * Deploys only these services, and leaves all others as they are. If empty, the whole application is
+   * deployed.
    *
    * @generated from field: repeated string services = 4;
    */
@@ -949,7 +965,8 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   pullPolicy: string;
 
   /**
-   * Whether built images without a digest stay as they are deployed, instead of taking their latest build.
+   * Whether a service whose image was built locally, and is given without a digest, keeps the deployed image
+   * instead of switching to the latest build.
    *
    * @generated from field: bool keeps_builds = 6;
    */
@@ -964,16 +981,17 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   backup?: BackupPolicy | undefined;
 
   /**
-   * Default number of volume copies for the services that declare none. Later revisions inherit the number. 1
-   * converts the volumes back to a single copy and removes the default. Zero changes nothing.
+   * Default number of volume copies for the services that declare none. Later revisions inherit the number.
+   * The value 1 converts the volumes back to a single copy, and removes the default. If zero, the default
+   * stays as it is.
    *
    * @generated from field: uint32 copies = 11;
    */
   copies: number;
 
   /**
-   * Like a dry run, but converts the volumes in use to disk images if they get mirrors or snapshots. For a
-   * client that stops services before it deploys.
+   * Deploys nothing, but converts the volumes in use to disk images if the deployment will give them mirrors
+   * or snapshots. A client that must stop services before it deploys calls this first, while they still run.
    *
    * @generated from field: bool only_converts = 12;
    */
@@ -989,8 +1007,8 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
 
   /**
    * Grants that the client will give to the application before it deploys, such as "host-network",
-   * "device:/dev/dri" or "docker-socket". A dry run treats them as given; devices and privileges only on the
-   * called node.
+   * "device:/dev/dri" or "docker-socket". A dry run assumes that these grants exist. It assumes grants of
+   * devices and host privileges only for the called node.
    *
    * @generated from field: repeated string pending_grants = 41;
    */
@@ -1014,7 +1032,8 @@ export type GetProtectionRequest = Message<"hypercore.v1.GetProtectionRequest"> 
   application: string;
 
   /**
-   * Names of the services of the deployment that declare no copies, and of the volumes that they mount.
+   * Names of the services in the planned deployment that do not declare a number of volume copies. The next
+   * field lists the volumes that they mount.
    *
    * @generated from field: repeated string services = 2;
    */
@@ -1061,9 +1080,11 @@ export const ProtectionSchema: GenMessage<Protection> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 22);
 
 /**
- * What an application inherits from the containers that it replaces in a migration from Docker. A dry run
- * places the volumes on the called node where possible. Services with pinned directories start on that node.
- * Clients reach the application only once the rollout has succeeded.
+ * What an application inherits from the Docker containers that it replaces in a migration. If this message is
+ * present:
+ * - a dry run places the volumes on the called node where possible;
+ * - services that write to host directories start on that node;
+ * - clients can reach the application only once the rollout has succeeded.
  *
  * @generated from message hypercore.v1.TakeOver
  */
@@ -1077,23 +1098,24 @@ export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
   ports: number[];
 
   /**
-   * Host names that the replicas inherit, by slot id. Each has 12 hexadecimal digits, and stays with the slot
-   * when the replica is replaced.
+   * Host names that the replicas inherit from Docker's containers, by slot id such as "shop.db/1". Each name
+   * has 12 hexadecimal digits, and passes on to the replica's replacements.
    *
    * @generated from field: map<string, string> hostnames = 2;
    */
   hostnames: { [key: string]: string };
 
   /**
-   * Image digests to use for the tags, by service name. Only for the role admin, because policies check only
-   * the tag.
+   * Image digests to run instead of resolving the images' tags, by service name. Requires the role admin:
+   * policies check only the tag, so a digest could run an image that they forbid.
    *
    * @generated from field: map<string, string> image_digests = 3;
    */
   imageDigests: { [key: string]: string };
 
   /**
-   * Another application, which is migrated after this one. Clients reach neither application until the other's rollout has succeeded too.
+   * Name of another application that is migrated from Docker right after this one. Clients can reach neither
+   * application until the rollouts of both have succeeded.
    *
    * @generated from field: string opens_with = 4;
    */
@@ -1177,7 +1199,7 @@ export type RestartAppRequest = Message<"hypercore.v1.RestartAppRequest"> & {
   application: string;
 
   /**
-   * Empty for all services.
+   * Name of the service. If empty, the request applies to all services.
    *
    * @generated from field: string service = 2;
    */
@@ -1256,7 +1278,8 @@ export type SourceChange = Message<"hypercore.v1.SourceChange"> & {
   path: string;
 
   /**
-   * The content that nodes other than the home node mount from now on; see Mount.home. Absent for no change.
+   * A stored copy of the new source's files, which the service mounts when it runs on a node other than its
+   * home node; see Mount.home. If absent, the previous copy stays.
    *
    * @generated from field: cluster.services.api.ContentFile copy = 4;
    */
@@ -1338,7 +1361,8 @@ export type StartAppRequest = Message<"hypercore.v1.StartAppRequest"> & {
   reruns: boolean;
 
   /**
-   * Whether the services are dependencies that the user has not named. A service that a restore has left stopped is then rejected.
+   * Whether the client starts these services only as dependencies of others, without the user having named
+   * them. The call then refuses to start a service that was left stopped after a restore from a backup.
    *
    * @generated from field: bool are_dependencies = 4;
    */
@@ -1573,15 +1597,16 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
   application: string;
 
   /**
-   * Also removes the application's own volumes with their data, but not the volumes that hold the project's directories.
+   * Also removes the application's own volumes with their data. Volumes that hold directories of the Compose
+   * project are kept.
    *
    * @generated from field: bool remove_volumes = 2;
    */
   removeVolumes: boolean;
 
   /**
-   * Fails with ALREADY_EXISTS unless the application is a migration from Docker (see TakeOver) that has never
-   * been exposed to clients.
+   * Removes the application only if it was migrated from Docker (see TakeOver) and has never been reachable
+   * by clients. Otherwise the call fails with ALREADY_EXISTS.
    *
    * @generated from field: bool only_if_withheld = 10;
    */
@@ -1717,7 +1742,7 @@ export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*
  */
 export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsResponse"> & {
   /**
-   * Oldest first.
+   * The restore points, oldest first.
    *
    * @generated from field: repeated hypercore.v1.AppMoment moments = 1;
    */
@@ -1732,14 +1757,16 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
   unreachable: string[];
 
   /**
-   * Whether the cluster is a single machine with an offsite target, and so makes no other backups.
+   * Whether the cluster is a single machine that has an offsite repository. With no other node to store
+   * backups on, all its backups are offsite.
    *
    * @generated from field: bool is_only_offsite = 3;
    */
   isOnlyOffsite: boolean;
 
   /**
-   * Paths of the managed directories, by the names of their volumes. A restore replaces all their files.
+   * Host paths at which the application's volumes are mounted as managed directories, by volume name. A
+   * restore replaces all files at these paths.
    *
    * @generated from field: map<string, string> covered_folders = 4;
    */
@@ -1906,7 +1933,7 @@ export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*
  */
 export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppResponse"> & {
   /**
-   * Names of the volumes whose restore notice was dismissed.
+   * Names of the volumes whose notice "restored from a backup" was dismissed.
    *
    * @generated from field: repeated string volumes = 1;
    */
@@ -2036,9 +2063,11 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
   warnings: string[];
 
   /**
-   * For each volume of a new replica, the name of a node that can run the volume's services. Clients create
-   * missing volumes on that node. In a migration from Docker, the map also has the node of each new replica
-   * by slot id, for the volumes that images declare.
+   * The node on which a client should create each missing volume, by volume name. The node can run all
+   * services that use the volume.
+   *
+   * In a migration from Docker, the map also has the node of each new replica, by slot id. The client creates
+   * the replica's anonymous volumes there.
    *
    * @generated from field: map<string, string> volume_nodes = 8;
    */
@@ -2097,7 +2126,7 @@ export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 55);
 
 /**
- * A changed setting. Values of environment variables are not included.
+ * A setting that a deployment changes. For an environment variable, the old and new values are left out.
  *
  * @generated from message hypercore.v1.FieldChange
  */
@@ -2185,15 +2214,15 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
   urls: string[];
 
   /**
-   * The host name or address that stands for the responding node in `urls`.
+   * The host name or address of the responding node, as it appears in `urls`.
    *
    * @generated from field: string node_host = 10;
    */
   nodeHost: string;
 
   /**
-   * The base domain if it is only the default, so that names below it do not resolve to the cluster;
-   * otherwise empty.
+   * The cluster's base domain, if the operator has not configured one and the default is in use. Host names
+   * below the default domain do not resolve to the cluster. Empty if a base domain is configured.
    *
    * @generated from field: string unregistered_domain = 11;
    */
@@ -2226,7 +2255,7 @@ export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
  */
 export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
   /**
-   * Only this application, with its revisions; all if empty.
+   * Lists only this application, together with its revisions. If empty, all applications are listed.
    *
    * @generated from field: string application = 1;
    */
@@ -2267,7 +2296,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   name: string;
 
   /**
-   * Number of the revision that serves requests; zero before the first.
+   * Number of the revision that serves requests. Zero if no revision has served yet.
    *
    * @generated from field: uint64 revision = 2;
    */
@@ -2295,7 +2324,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   services: ServiceState[];
 
   /**
-   * Newest first; only if one application was requested.
+   * The application's revisions, newest first. Set only if the request named a single application.
    *
    * @generated from field: repeated hypercore.v1.RevisionState revisions = 6;
    */
@@ -2317,7 +2346,8 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   troubles: string[];
 
   /**
-   * See DeployRequest.copies; zero for none.
+   * The application's default number of volume copies, as set by DeployRequest.copies. Zero if there is no
+   * default.
    *
    * @generated from field: uint32 copies = 11;
    */
@@ -2407,7 +2437,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
 
   /**
    * Names of the service's existing anonymous volumes that are mounted inside bind mounts. A client that
-   * removes the service sets these volumes aside.
+   * removes the service sets these volumes aside, so that a later deployment starts with fresh ones.
    *
    * @generated from field: repeated string renewed_volumes = 31;
    */
@@ -2500,23 +2530,24 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
   removesVolumes: boolean;
 
   /**
-   * Whether the node that wrote the record could not reach a majority of the members. A controller without a
-   * majority acts only on such records.
+   * Whether the node that wrote the record could not reach a majority of the members. A rollout controller
+   * that cannot reach a majority itself acts on the record only if this is true.
    *
    * @generated from field: bool by_minority = 4;
    */
   byMinority: boolean;
 
   /**
-   * Names, domains, volumes and ports that no other application or workload can have, such as "domain/shop.example.com".
+   * The names, domains, volumes and ports that this application claims exclusively, such as
+   * "domain/shop.example.com". No other application or workload can use them.
    *
    * @generated from field: repeated string addresses = 5;
    */
   addresses: string[];
 
   /**
-   * If the application was created from a single workload: that workload's id. The workload became the first
-   * replica of the service that has the application's name.
+   * Set if the application was created by converting a standalone workload: that workload's id. The workload
+   * became the first replica of a service with the same name as the application.
    *
    * @generated from field: string adopted_id = 6;
    */
@@ -2566,8 +2597,9 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   cause: string;
 
   /**
-   * Key of the previous desired revision; empty for the first. In a partial revision (the result of a failed
-   * rollout), the key of the last revision that served completely.
+   * Key of the revision that was the desired one before this revision; empty in the first revision. If this
+   * is a partial revision, which a failed rollout leaves behind, the key is that of the last revision that
+   * served completely.
    *
    * @generated from field: string previous = 6;
    */
@@ -2581,8 +2613,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   backup?: BackupPolicy | undefined;
 
   /**
-   * Secret key for deriving the record names of the application's contents. Each revision inherits the key
-   * from the previous revision.
+   * Secret key from which the names of the records that store the application's configs and files are
+   * derived. Each revision inherits the key from the previous revision.
    *
    * @generated from field: bytes content_key = 8;
    */
@@ -2604,8 +2636,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   plannedNodes: { [key: string]: string };
 
   /**
-   * Whether the revision only adapts the global services of the serving revision to the current set of nodes.
-   * Such a rollout waits for nothing.
+   * Whether the revision was created only because nodes joined or left, to give each global service one
+   * replica per node again. Its rollout does not wait for replicas to become ready.
    *
    * @generated from field: bool follows_nodes = 20;
    */
@@ -2620,8 +2652,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   optionalServices: string[];
 
   /**
-   * Whether the revision only replaces replicas of the previous revision, as when a completed service runs
-   * again.
+   * Whether the revision has the same settings as the previous one and only replaces replicas, for example to
+   * run a completed service again.
    *
    * @generated from field: bool is_repetition = 51;
    */
@@ -2636,13 +2668,15 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   forcedOrders: { [key: string]: string };
 
   /**
-   * See DeployRequest.copies; zero for none. Absent if that is unknown.
+   * The application's default number of volume copies, as set by DeployRequest.copies. Zero if there is no
+   * default, and absent if the default is unknown.
    *
    * @generated from field: optional uint32 copies = 22;
    */
   copies?: number | undefined;
 
   /**
+   * Whether the application is hidden from clients until a revision serves, as in a migration from Docker.
    * See AppRollout.is_withheld.
    *
    * @generated from field: bool is_withheld = 30;
@@ -2650,7 +2684,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   isWithheld: boolean;
 
   /**
-   * See TakeOver.opens_with.
+   * Name of another application that must serve before this one is exposed to clients. See
+   * TakeOver.opens_with.
    *
    * @generated from field: string opens_with = 39;
    */
@@ -2665,7 +2700,8 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   sharedData: SharedData[];
 
   /**
-   * See MountSources.stopped_services.
+   * The services that the client has stopped in order to finish copying their data into volumes. See
+   * MountSources.stopped_services.
    *
    * @generated from field: repeated string stopped_services = 61;
    */
@@ -2693,7 +2729,7 @@ export type SharedData = Message<"hypercore.v1.SharedData"> & {
   service: string;
 
   /**
-   * Name of a service that had the files when the revision was deployed.
+   * Name of the service that was writing to the same files when this revision was deployed.
    *
    * @generated from field: string earlier_service = 2;
    */
@@ -2785,7 +2821,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   logs: string;
 
   /**
-   * Key of the revision whose replicas receive requests; empty before the first.
+   * Key of the revision whose replicas receive requests. Empty if no revision has served yet.
    *
    * @generated from field: string serving = 5;
    */
@@ -2863,7 +2899,8 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
 
   /**
    * Whether the application is hidden from clients (no ports or URLs) until a revision serves. Used in a
-   * migration from Docker, because a failed migration is deleted with its data.
+   * migration from Docker: a failed migration is deleted with its data, so clients must not have written
+   * anything to it.
    *
    * @generated from field: bool is_withheld = 20;
    */
@@ -2937,7 +2974,8 @@ export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 70);
 
 /**
- * Record "app-hostnames/NAME". It outlives the application, as its volumes do.
+ * Record "app-hostnames/NAME": the host names of an application's replicas. The record outlives the
+ * application, as the application's volumes do.
  *
  * @generated from message hypercore.v1.AppHostnames
  */
@@ -2958,7 +2996,8 @@ export const AppHostnamesSchema: GenMessage<AppHostnames> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 71);
 
 /**
- * Record "app-images/NAME". It outlives the application.
+ * Record "app-images/NAME": the image versions that an application has pulled and run. The record outlives
+ * the application.
  *
  * @generated from message hypercore.v1.AppImages
  */
@@ -2978,7 +3017,8 @@ export type AppImages = Message<"hypercore.v1.AppImages"> & {
   lastRun: ServiceImage[];
 
   /**
-   * Written by a restore, and by a removal.
+   * The images that last ran on the application's data. Written when the application is restored from a
+   * backup, and when it is removed.
    *
    * @generated from field: hypercore.v1.DataImages data = 3;
    */
@@ -3004,8 +3044,9 @@ export type DataImages = Message<"hypercore.v1.DataImages"> & {
   images: ServiceImage[];
 
   /**
-   * The replicas that ran different images at the time of the restore: the generation of each, by workload
-   * id. Starting a replica increases its generation.
+   * The replicas that a restore has left stopped, because their images differ from those that wrote the
+   * restored data. Maps each workload id to the workload's generation (its count of starts) at the restore,
+   * so a higher generation shows that the replica has been started since.
    *
    * @generated from field: map<string, uint64> stopped = 2;
    */
@@ -3029,7 +3070,7 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
   imageRef: string;
 
   /**
-   * The version that was last pulled, and when.
+   * Digest of the image version that was last pulled. The next field says when.
    *
    * @generated from field: string digest = 2;
    */
@@ -3055,7 +3096,8 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
   latestDigest: string;
 
   /**
-   * Set by a deferred Pull. Cleared once a deployment has resolved the tag at the registry.
+   * Whether the next deployment must ask the registry for the tag's current version. Set by a Pull with
+   * `deferred`, and cleared once a deployment has asked.
    *
    * @generated from field: bool is_due = 6;
    */
@@ -3128,7 +3170,8 @@ export const AppService: GenService<{
     output: typeof ProtectionSchema;
   },
   /**
-   * Returns an application's managed directories and excluded directories. The application need not exist.
+   * Returns an application's managed directories (host directories that were converted to volumes), and the
+   * host directories that are excluded from mirroring and backups. The application need not exist.
    *
    * @generated from rpc hypercore.v1.AppService.GetFolders
    */
@@ -3148,8 +3191,8 @@ export const AppService: GenService<{
     output: typeof InventorySchema;
   },
   /**
-   * Reserves host paths that root is about to grant to an application, so that API tokens cannot mount them.
-   * The application need not exist. Only for root on the called node.
+   * Reserves host paths that root is about to grant to an application, so that clients with an API token
+   * cannot mount these paths. The application need not exist. Only root on the called node may call this.
    *
    * @generated from rpc hypercore.v1.AppService.ReservePaths
    */
@@ -3159,8 +3202,8 @@ export const AppService: GenService<{
     output: typeof ReservePathsResponseSchema;
   },
   /**
-   * Gives or withdraws grants that apply to all nodes, and lists them. The applications need not exist. Only
-   * for root on the called node.
+   * Gives or withdraws cluster-wide permissions of applications, such as access to the Docker socket, and
+   * lists all such grants. The applications need not exist. Only root on the called node may call this.
    *
    * @generated from rpc hypercore.v1.AppService.ChangeGrants
    */
@@ -3170,9 +3213,11 @@ export const AppService: GenService<{
     output: typeof ChangeGrantsResponseSchema;
   },
   /**
-   * Records that the client is about to seed volumes with data, and deletes what an interrupted attempt has
-   * left of these volumes. Sends one message, and locks out other clients until the call ends. Deploy then
-   * marks the seeding as complete.
+   * Records that the client is about to seed volumes, which means to copy initial data into them. Deletes
+   * what an interrupted attempt has left of these volumes.
+   *
+   * Sends one message, and locks out other clients until the call ends. A later Deploy marks the seeding as
+   * complete.
    *
    * @generated from rpc hypercore.v1.AppService.BeginCopy
    */
@@ -3182,8 +3227,8 @@ export const AppService: GenService<{
     output: typeof BeginCopyResponseSchema;
   },
   /**
-   * Deletes the volumes of a BeginCopy, unless Deploy has completed the seeding or another client has begun
-   * it again.
+   * Cancels the seeding that BeginCopy has started, and deletes its volumes. Deletes nothing if Deploy has
+   * completed the seeding, or if another client has called BeginCopy since.
    *
    * @generated from rpc hypercore.v1.AppService.CancelCopy
    */
@@ -3204,8 +3249,9 @@ export const AppService: GenService<{
     output: typeof MarkOutdatedResponseSchema;
   },
   /**
-   * Waits until each of an application's volumes that should be mirrored has a second copy in sync, and the
-   * live nodes with copies have the images. Also returns if either has failed.
+   * Waits until an application can fail over: each volume that should be mirrored has a second copy in sync,
+   * and the live nodes with these copies have the application's images. Also returns if creating a copy or
+   * fetching an image has failed.
    *
    * @generated from rpc hypercore.v1.AppService.AwaitCopies
    */
@@ -3245,7 +3291,8 @@ export const AppService: GenService<{
     output: typeof RolloutEventSchema;
   },
   /**
-   * Restarts the replicas of services in place, one at a time. The stream has no plan, and the restart ends if the call does.
+   * Restarts the replicas of services in place, one at a time. Unlike a rollout, this sends no Plan event,
+   * and stops if the client cancels the call.
    *
    * @generated from rpc hypercore.v1.AppService.Restart
    */
@@ -3255,9 +3302,11 @@ export const AppService: GenService<{
     output: typeof RolloutEventSchema;
   },
   /**
-   * Updates mounts whose source is a symbolic link that now points elsewhere. Changes the stored revisions,
-   * and takes effect at the next start of each replica. The replicas keep their containers, and must be on
-   * the called node. Only for root on that node.
+   * Points a service's mounts at new sources, after the symbolic links that they were deployed with have
+   * changed. Updates the stored revisions, and takes effect at the next start of each replica, without
+   * replacing its container.
+   *
+   * The replicas must be on the called node, and only root on that node may call this.
    *
    * @generated from rpc hypercore.v1.AppService.ChangeSources
    */

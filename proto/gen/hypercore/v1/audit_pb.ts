@@ -108,7 +108,8 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   via: string;
 
   /**
-   * IP address of the caller; "gossip" for a query from a node that runs the upstream project.
+   * IP address of the caller. "gossip" if the call arrived as a gossip query from a node that runs the
+   * upstream Go implementation.
    *
    * @generated from field: string from = 5;
    */
@@ -141,8 +142,8 @@ export type AuditEntry = Message<"hypercore.v1.AuditEntry"> & {
   count: number;
 
   /**
-   * Proof that the node gave the command: the time (milliseconds since the epoch), the workload's generation,
-   * and the node's signature. See docs/reference/proofs.md.
+   * Proof that the node itself gave this command to a workload. Consists of the time (milliseconds since the
+   * epoch), the workload's generation, and the node's signature. See docs/reference/proofs.md.
    *
    * @generated from field: string signed = 10;
    */

@@ -238,8 +238,8 @@ export const BackupCatalogSchema: GenMessage<BackupCatalog> = /*@__PURE__*/
  */
 export type Reading = Message<"hypercore.v1.Reading"> & {
   /**
-   * The part of the repository that was scrubbed last, and when. Initially zero, and the time at which the
-   * catalog was created.
+   * A repository is scrubbed in numbered parts. This is the part that was scrubbed last, or zero if none was.
+   * The next field is the time of that scrub, or else the time at which the catalog was created.
    *
    * @generated from field: uint32 read_part = 1;
    */
@@ -310,8 +310,8 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
   volumes: string[];
 
   /**
-   * Identifies the mount from which the files were read. The next backup skips files with unchanged
-   * timestamps only if it reads from the same mount.
+   * Identifies the mount of the volume from which the files were read. The next backup skips files with
+   * unchanged timestamps only if it reads from this same mount.
    *
    * @generated from field: string mount = 6;
    */
@@ -475,14 +475,15 @@ export type ChangeCatalogRequest = Message<"hypercore.v1.ChangeCatalogRequest"> 
   healed: string[];
 
   /**
-   * Marks all files as due for a scrub. Set after a failure that corruption would explain.
+   * Marks all files of the repository as due for a scrub. Set after an operation on the repository has failed
+   * in a way that suggests corrupt files.
    *
    * @generated from field: bool is_suspect = 7;
    */
   isSuspect: boolean;
 
   /**
-   * Stored under the key added.context.
+   * The context of the backup in `added`. The catalog stores it under the key `added.context`.
    *
    * @generated from field: hypercore.v1.BackupContext context = 8;
    */

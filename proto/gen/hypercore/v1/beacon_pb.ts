@@ -103,8 +103,8 @@ export type AttestResponse = Message<"hypercore.v1.AttestResponse"> & {
   latencyMs: number;
 
   /**
-   * How the statement differs from what the called node knows about the attesting node; empty if there is
-   * nothing to compare.
+   * How the signed statement differs from what the called node knows about the attesting node. Empty if the
+   * called node has nothing to compare it with.
    *
    * @generated from field: string remark = 10;
    */

@@ -107,8 +107,9 @@ export const ReadBlobRequestSchema: GenMessage<ReadBlobRequest> = /*@__PURE__*/
  */
 export type ReadBlobResponse = Message<"hypercore.v1.ReadBlobResponse"> & {
   /**
-   * For a small blob, `data` has the bytes from the requested offset. Otherwise the caller opens a byte
-   * stream with `ticket` and the callee's PEM `certificate`.
+   * The bytes of a small blob, from the requested offset. For a larger blob, the caller instead opens a
+   * separate connection to the callee, presents `ticket`, and verifies the callee against the PEM
+   * `certificate`.
    *
    * @generated from field: bytes data = 1;
    */

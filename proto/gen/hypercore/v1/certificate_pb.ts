@@ -288,8 +288,10 @@ export const DomainCertificateRecordSchema: GenMessage<DomainCertificateRecord> 
   messageDesc(file_hypercore_v1_certificate, 11);
 
 /**
- * Value of the encrypted record certificate-order/NAME: an unfinished certificate order. Also the value of
- * certificate-request/NAME, which says that a client wants a new certificate, and sets only requested_ms.
+ * Value of the encrypted record certificate-order/NAME, which holds an unfinished certificate order.
+ *
+ * The record certificate-request/NAME uses this message too, with only requested_ms set, to say that a client
+ * wants a new certificate.
  *
  * @generated from message hypercore.v1.CertificateOrderRecord
  */
@@ -438,8 +440,8 @@ export const CertificateService: GenService<{
     output: typeof ReplaceAccountKeyResponseSchema;
   },
   /**
-   * Tells a client that is about to deploy domains whether to offer the user to configure a certificate
-   * authority.
+   * Returns which of the domains that a client is about to deploy would lack HTTPS, so that the client can
+   * offer the user to configure a certificate authority.
    *
    * @generated from rpc hypercore.v1.CertificateService.GetOffer
    */

@@ -113,7 +113,8 @@ export type Member = Message<"hypercore.v1.Member"> & {
   tunnel?: TunnelPath | undefined;
 
   /**
-   * The member's ingress roles: one item for each floating address, and one for the ingress command.
+   * The member's roles in receiving traffic from outside: one item for each floating IP address, and one for
+   * the ingress command, an operator's program that directs traffic to a node.
    *
    * @generated from field: repeated hypercore.v1.EntryRole entry = 15;
    */
@@ -139,7 +140,7 @@ export const MemberSchema: GenMessage<Member> = /*@__PURE__*/
  */
 export type EntryRole = Message<"hypercore.v1.EntryRole"> & {
   /**
-   * A floating address, or "command" for the ingress command.
+   * The ingress role: a floating IP address, or "command" for running the operator's ingress command.
    *
    * @generated from field: string subject = 1;
    */
@@ -445,15 +446,16 @@ export const QueryAnswerSchema: GenMessage<QueryAnswer> = /*@__PURE__*/
  */
 export type ManageKeysRequest = Message<"hypercore.v1.ManageKeysRequest"> & {
   /**
-   * "show" (this node's keys), "list", "install", "use", "remove", or "rotate": install, use and remove in this order,
-   * stopping at the first step that an alive member did not confirm.
+   * The operation on the gossip encryption keys: "show" (this node's keys), "list", "install", "use",
+   * "remove" or "rotate". A rotation performs "install", "use" and "remove" in this order, and stops at the
+   * first step that an alive member does not confirm.
    *
    * @generated from field: string operation = 1;
    */
   operation: string;
 
   /**
-   * Base64. If empty, "rotate" generates a key.
+   * The gossip encryption key in Base64. If empty, the operation "rotate" generates a key.
    *
    * @generated from field: string key = 2;
    */
@@ -492,7 +494,8 @@ export type ManageKeysResponse = Message<"hypercore.v1.ManageKeysResponse"> & {
   keys: GossipKey[];
 
   /**
-   * For "rotate": the last step. The rotation is complete if this is "remove" and there are no errors.
+   * For the operation "rotate": the last step that was attempted ("install", "use" or "remove"). The rotation
+   * is complete if this is "remove" and there are no errors.
    *
    * @generated from field: string step = 5;
    */
@@ -746,7 +749,8 @@ export type RevokeResponse = Message<"hypercore.v1.RevokeResponse"> & {
   unconfirmed: Unconfirmed[];
 
   /**
-   * Names or ids of the node's workloads that can start again elsewhere, without the replicas of applications.
+   * Names or ids of the revoked node's standalone workloads that can start again on other nodes. Replicas of
+   * applications are not listed.
    *
    * @generated from field: repeated string workloads = 6;
    */
@@ -860,7 +864,8 @@ export type DecideRequest = Message<"hypercore.v1.DecideRequest"> & {
   node: string;
 
   /**
-   * Empty for all subjects; with Discard, for all quarantined subjects.
+   * The records to confirm or discard, as in Unconfirmed.subject. If empty, Confirm applies to all records of
+   * the revoked node, and Discard to all its quarantined records.
    *
    * @generated from field: repeated string subjects = 2;
    */
@@ -1041,7 +1046,8 @@ export type DrainRequest = Message<"hypercore.v1.DrainRequest"> & {
   node: string;
 
   /**
-   * As in MoveRequest.
+   * How long a workload without a health check must run on its new node for the move to succeed, in
+   * milliseconds. See MoveRequest.
    *
    * @generated from field: optional uint32 min_uptime_ms = 2;
    */
@@ -1334,7 +1340,7 @@ export const ClusterAdminService: GenService<{
     output: typeof ReviewResponseSchema;
   },
   /**
-   * Accepts what a revoked node wrote. Quarantined records apply again.
+   * Accepts the records that a revoked node wrote. Records that were quarantined take effect again.
    *
    * @generated from rpc hypercore.v1.ClusterAdminService.Confirm
    */

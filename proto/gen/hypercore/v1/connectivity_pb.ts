@@ -35,8 +35,8 @@ export type ProbeTargets = Message<"hypercore.v1.ProbeTargets"> & {
   nodeId: string;
 
   /**
-   * IPv4 address of a test network that is set up like a workload's. The test networks of other nodes reach
-   * it through the tunnel. Empty if there is none.
+   * IPv4 address in a temporary test network on the node, which is set up like a workload's network. The test
+   * networks of other nodes probe this address through the tunnel. Empty if the node has no test network.
    *
    * @generated from field: string address = 2;
    */
@@ -57,7 +57,8 @@ export type ProbeTargets = Message<"hypercore.v1.ProbeTargets"> & {
   mirrorPorts: number[];
 
   /**
-   * Published TCP ports whose workloads are on this node, answer there, and never sleep.
+   * Published TCP ports that other nodes can probe, because the port's workload runs on this node, accepts
+   * connections, and is never put to sleep.
    *
    * @generated from field: repeated uint32 published_ports = 5;
    */
@@ -241,15 +242,16 @@ export const ReadFirewallResponseSchema: GenMessage<ReadFirewallResponse> = /*@_
  */
 export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   /**
-   * The kind of connection that is dropped, as in ProbeResult.need. Also "internet" or "lan" for a published
-   * port that is closed to visitors from there.
+   * The kind of connection that is dropped, as in ProbeResult.need. For a published port, this can also be
+   * "internet" or "lan", which says where the blocked clients are.
    *
    * @generated from field: string need = 1;
    */
   need: string;
 
   /**
-   * "tcp", "udp" or "icmp", and the server's ports; zero for all.
+   * Protocol of the dropped connection: "tcp", "udp" or "icmp". The next two fields give the range of server
+   * ports, and are zero if all ports are affected.
    *
    * @generated from field: string protocol = 2;
    */
@@ -317,8 +319,8 @@ export type FirewallBlock = Message<"hypercore.v1.FirewallBlock"> & {
   manager: string;
 
   /**
-   * With firewalld: the zone, empty for the default zone. With ufw: "user" if a user-defined rule drops the
-   * connection, rather than the default policy.
+   * If firewalld manages the chain: the zone, or empty for the default zone. If ufw manages the chain: "user"
+   * if a user-defined rule drops the connection, rather than the default policy.
    *
    * @generated from field: string zone = 13;
    */

@@ -115,8 +115,9 @@ export type SettleCoversRequest = Message<"hypercore.v1.SettleCoversRequest"> & 
   application: string;
 
   /**
-   * Whether to also wait until shells can no longer use the old directories, and the late edits there have
-   * been listed. That requires a scan of all files.
+   * Whether to also wait for the inspection of the old directories, which the conversion to volumes has left
+   * behind. The inspection ends once shells can no longer use them, and lists the files that were edited
+   * there after the copy. That requires a scan of all files.
    *
    * @generated from field: bool awaits_inspection = 2;
    */
@@ -162,22 +163,25 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   volume: string;
 
   /**
-   * "pending" (the path still has the old directory), "live", or "away" (every access fails).
+   * State of the managed directory's path: "pending" (the path still has the directory from before the
+   * conversion), "live" (the volume is mounted there), or "away" (the volume is unavailable, and every access
+   * fails).
    *
    * @generated from field: string state = 4;
    */
   state: string;
 
   /**
-   * Why the directory is not live. Empty if it only waits for a deployment, or for a volume that is on
-   * another node.
+   * Why the volume is not mounted at the managed directory's path. Empty if the mount only waits for a
+   * deployment, or for a volume that is on another node.
    *
    * @generated from field: string problem = 5;
    */
   problem: string;
 
   /**
-   * Path to which the old directory was renamed; empty if there is none.
+   * Path to which the directory from before the conversion to a volume was renamed. Empty if there is no such
+   * directory.
    *
    * @generated from field: string original = 6;
    */
@@ -191,7 +195,8 @@ export type CoverStatus = Message<"hypercore.v1.CoverStatus"> & {
   warning: string;
 
   /**
-   * Files that changed in the old directory after it was copied; see HomeFolder.
+   * Files that changed in the old host directory after it was copied to the volume, so that the volume lacks
+   * these changes. See HomeFolder.
    *
    * @generated from field: repeated string late_changes = 9;
    */
@@ -211,7 +216,9 @@ export const CoverStatusSchema: GenMessage<CoverStatus> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cover, 6);
 
 /**
- * The managed directories of the called node. No call can add one. Implemented in agent/storage/managed_directories/mod.ts.
+ * Reports on the called node's managed directories: host directories that were converted to volumes, which
+ * are mounted at the same paths. No call can add one. Implemented in
+ * agent/storage/managed_directories/mod.ts.
  *
  * @generated from service hypercore.v1.CoverService
  */

@@ -45,7 +45,7 @@ export const CreateLoginRequestSchema: GenMessage<CreateLoginRequest> = /*@__PUR
  */
 export type CreateLoginResponse = Message<"hypercore.v1.CreateLoginResponse"> & {
   /**
-   * Empty if the agent requires no token.
+   * One-time code with which a browser logs in to the dashboard. Empty if the agent requires no token.
    *
    * @generated from field: string code = 1;
    */
@@ -102,7 +102,8 @@ export type DashboardUpdate = Message<"hypercore.v1.DashboardUpdate"> & {
   gone: string[];
 
   /**
-   * Oldest first. The first update contains recent ones.
+   * Cluster events, oldest first. The first update of a stream also contains the recent events from before
+   * the call.
    *
    * @generated from field: repeated hypercore.v1.ClusterEvent events = 5;
    */
@@ -466,7 +467,7 @@ export type WorkloadView = Message<"hypercore.v1.WorkloadView"> & {
   nodeId: string;
 
   /**
-   * As in WorkloadState, or "unreachable".
+   * Status of the workload as in WorkloadState.status, or "unreachable".
    *
    * @generated from field: string status = 5;
    */

@@ -19,7 +19,8 @@ export const file_hypercore_v1_history: GenFile = /*@__PURE__*/
  */
 export type ListIncidentsRequest = Message<"hypercore.v1.ListIncidentsRequest"> & {
   /**
-   * APP, APP/SERVICE, or the name of a workload that belongs to no application (its id if it has none). Empty for all.
+   * Whose incidents to list: APP, APP/SERVICE, or the name of a standalone workload (its id if it has no
+   * name). If empty, all incidents are listed.
    *
    * @generated from field: string name = 1;
    */
@@ -145,16 +146,16 @@ export type Incident = Message<"hypercore.v1.Incident"> & {
   response: string;
 
   /**
-   * Effects that `downtimes` does not cover. Without downtimes, for example: `There was no outage.` Can be
-   * empty.
+   * A sentence about the effects of the incident that `downtimes` does not show, such as `There was no
+   * outage.` Can be empty.
    *
    * @generated from field: string impact = 10;
    */
   impact: string;
 
   /**
-   * The longest total downtime of any affected service so far, in milliseconds. The texts in `downtimes` say
-   * whether this is only an upper or lower bound.
+   * The longest total downtime of any affected service so far, in milliseconds. This may be only an upper or
+   * lower bound, which the texts in `downtimes` then say.
    *
    * @generated from field: int64 outage_ms = 11;
    */
@@ -208,16 +209,17 @@ export const DowntimeSchema: GenMessage<Downtime> = /*@__PURE__*/
  */
 export type ListEventsRequest = Message<"hypercore.v1.ListEventsRequest"> & {
   /**
-   * APP, APP/SERVICE, APP/SERVICE.N, or names or ids of workloads, including removed ones. Empty for all
-   * events. If names are given, the response also has the events of the nodes whose failure affected these
-   * workloads.
+   * Whose events to list: APP, APP/SERVICE, APP/SERVICE.N, or names or ids of workloads, including removed
+   * ones. The response also has the events of the nodes whose failure affected these workloads. If empty, all
+   * events are listed.
    *
    * @generated from field: repeated string names = 1;
    */
   names: string[];
 
   /**
-   * Milliseconds since the epoch, inclusive; zero for no bound.
+   * Earliest time of the events to list, inclusive, in milliseconds since the epoch. If zero, there is no
+   * bound.
    *
    * @generated from field: int64 since_ms = 2;
    */
@@ -248,7 +250,7 @@ export const ListEventsRequestSchema: GenMessage<ListEventsRequest> = /*@__PURE_
  */
 export type ListEventsResponse = Message<"hypercore.v1.ListEventsResponse"> & {
   /**
-   * Oldest first. User events have no payload.
+   * The events, oldest first. The payload of user events is left out.
    *
    * @generated from field: repeated hypercore.v1.ClusterEvent events = 1;
    */
@@ -270,7 +272,8 @@ export const ListEventsResponseSchema: GenMessage<ListEventsResponse> = /*@__PUR
   messageDesc(file_hypercore_v1_history, 5);
 
 /**
- * Times are milliseconds since the epoch on the caller's clock, also in the responses.
+ * Asks another node for its history in the periods that the caller has missed. Times are milliseconds since
+ * the epoch on the caller's clock, also in the responses.
  *
  * @generated from message hypercore.v1.FillGapsRequest
  */
@@ -472,8 +475,8 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   replicas: { [key: string]: number };
 
   /**
-   * Total duration of the past outages in this incident, and the start of the current outage (zero if there
-   * is none).
+   * Total duration of the outages in this incident that have ended. The next field is the start of the
+   * current outage, or zero if the service is not down now.
    *
    * @generated from field: double outage_ms = 11;
    */
@@ -510,22 +513,25 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   hasHealthCheck: boolean;
 
   /**
-   * How well the cluster could be observed when the incident began. With VISIBILITY_NONE, started_at_ms is
-   * only a bound: the earliest possible time for a node failure, and otherwise the latest.
+   * How well the cluster could be observed when the incident began. With VISIBILITY_NONE no agent saw the
+   * start, so started_at_ms is only a bound. For a node failure it is the earliest possible time. For other
+   * incidents it is the latest possible time.
    *
    * @generated from field: hypercore.v1.Visibility visibility = 17;
    */
   visibility: Visibility;
 
   /**
-   * Whether a part of the incident was not observed by any agent, so that the outage is an upper bound.
+   * Whether no agent was observing during a part of the incident. The service may have been up in that time,
+   * so the recorded outage is an upper bound.
    *
    * @generated from field: bool has_gap = 18;
    */
   hasGap: boolean;
 
   /**
-   * For an update: number of the failed revision, and of the one that served before; zero for none.
+   * For a failed update: the number of the failed revision. The next field is the number of the revision that
+   * served before. Each is zero if there is no such revision.
    *
    * @generated from field: uint32 revision = 19;
    */
@@ -537,7 +543,8 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   servingRevision: number;
 
   /**
-   * Whether services with data have kept the version of a failed update.
+   * Whether a failed update was rolled back only in part, because services with persistent data have kept the
+   * new version.
    *
    * @generated from field: bool is_partly_kept = 40;
    */
@@ -560,16 +567,17 @@ export type StoredIncident = Message<"hypercore.v1.StoredIncident"> & {
   isNoticedLate: boolean;
 
   /**
-   * How long the machine kept writing to the mirrors while its agent was down, in milliseconds. This time
-   * does not count as outage.
+   * How long the node's machine kept writing to the mirrors of its volumes while its agent was down, in
+   * milliseconds. The writes show that the containers were running, so this time does not count as outage.
    *
    * @generated from field: double unattended_ms = 23;
    */
   unattendedMs: number;
 
   /**
-   * For a failed update: whether the client had stopped this service for the update. If `service` is empty:
-   * whether the client had stopped Docker's containers for a migration.
+   * For a failed update: whether the client had stopped this service before the update. In the entry for the
+   * update itself, where `service` is empty: whether the client had stopped Docker's containers to migrate
+   * them.
    *
    * @generated from field: bool is_stopped_by_client = 41;
    */

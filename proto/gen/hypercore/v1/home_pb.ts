@@ -103,7 +103,8 @@ export const SendHomeRequestSchema: GenMessage<SendHomeRequest> = /*@__PURE__*/
  */
 export type SendHomeResponse = Message<"hypercore.v1.SendHomeResponse"> & {
   /**
-   * What the failback is waiting for, as in HomeGroup.awaited. If this is not empty, nothing was moved.
+   * What the failback (the move back to the home node) is waiting for, as in HomeGroup.awaited. If this is
+   * not empty, nothing was moved.
    *
    * @generated from field: string awaited = 1;
    */
@@ -145,8 +146,8 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
   rank: number;
 
   /**
-   * The managed directories on this node. Empty once root has released them. The record then remains, so that
-   * a former home node does not become the home node again.
+   * The application's managed directories on this node. The list is empty once root has released them. The
+   * record is kept even then, because without it an older claim of a former home node would win again.
    *
    * @generated from field: repeated hypercore.v1.HomeFolder folders = 4;
    */
@@ -214,7 +215,8 @@ export const HomeNodeSchema: GenMessage<HomeNode> = /*@__PURE__*/
  */
 export type FailbackRecord = Message<"hypercore.v1.FailbackRecord"> & {
   /**
-   * Equal to asked_at_ms in the home node record to which this state belongs.
+   * Identifies the choice of home node to which this failback state belongs: it equals asked_at_ms in that
+   * choice's record.
    *
    * @generated from field: double asked_at_ms = 1;
    */
@@ -252,28 +254,31 @@ export type HomeFolder = Message<"hypercore.v1.HomeFolder"> & {
   volume: string;
 
   /**
-   * Path to which the old directory was renamed; empty if there is none, or if it has been deleted.
+   * Path to which the directory from before the conversion to a volume was renamed. Empty if there was no
+   * such directory, or if it has been deleted.
    *
    * @generated from field: string original = 4;
    */
   original: string;
 
   /**
-   * Why the path does not show the live files although the node has the volume; empty if it does.
+   * Why the managed directory's path does not show the volume's files although this node has the volume.
+   * Empty if the path shows them.
    *
    * @generated from field: string problem = 5;
    */
   problem: string;
 
   /**
-   * Relative paths of some files that changed in the old directory after it was copied.
+   * Relative paths of some files that changed in the old host directory after it was copied to the volume.
    *
    * @generated from field: repeated string late_changes = 6;
    */
   lateChanges: string[];
 
   /**
-   * Absent if nothing has changed, or if version 0.4.0 has set up the directory.
+   * The changes made in the old host directory after it was copied to the volume. Absent if nothing has
+   * changed, or if version 0.4.0 has set up the managed directory.
    *
    * @generated from field: hypercore.v1.LateEdits late_edits = 7;
    */
@@ -326,14 +331,16 @@ export const LateEditsSchema: GenMessage<LateEdits> = /*@__PURE__*/
  */
 export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   /**
-   * Name of the group: the volume of the group's managed directory, or else a replica as "SERVICE.SLOT".
+   * Name of this group of replicas and volumes. If the group has a managed directory, this is the name of
+   * that directory's volume. Otherwise it names one of the replicas, as "SERVICE.SLOT".
    *
    * @generated from field: string name = 8;
    */
   name: string;
 
   /**
-   * Whether the group has a managed directory. Such a group fails back even without a running replica.
+   * Whether one of the group's volumes backs a managed directory on the home node. Such a group moves back to
+   * the home node even if none of its replicas is running.
    *
    * @generated from field: bool is_covered = 9;
    */
@@ -350,8 +357,8 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   volumes: string[];
 
   /**
-   * When the group last arrived on the home node. Zero if a managed directory's volume has not been there
-   * since root chose that node.
+   * When the group's replicas and volumes last arrived on the home node. Zero if the group has a managed
+   * directory whose volume has not been on that node since root made it the home node.
    *
    * @generated from field: double arrived_at_ms = 2;
    */
@@ -377,7 +384,8 @@ export type HomeGroup = Message<"hypercore.v1.HomeGroup"> & {
   returnsAtMs: number;
 
   /**
-   * What else the failback is waiting for, such as "its backup has ended".
+   * The condition that must still be met before the failback to the home node, besides the waiting period,
+   * such as "its backup has ended".
    *
    * @generated from field: string awaited = 6;
    */
@@ -488,7 +496,8 @@ export type SharedVolume = Message<"hypercore.v1.SharedVolume"> & {
   dockerVolume: string;
 
   /**
-   * Path of the volume's SharedFolder; empty while that is not a managed directory.
+   * Host path of the managed directory (SharedFolder) that this volume backs. Empty while the volume backs no
+   * managed directory.
    *
    * @generated from field: string path = 4;
    */
@@ -538,8 +547,8 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
   path: string;
 
   /**
-   * The mounts of the requesting application's deployed services that are tied to a node, and whose source is
-   * this directory, is inside it, or contains it.
+   * The mounts through which the requesting application's deployed services use this directory. Lists each
+   * mount that is tied to a node and whose source is this directory, lies inside it, or contains it.
    *
    * @generated from field: repeated hypercore.v1.GuardedMount mounts = 4;
    */
@@ -561,7 +570,8 @@ export const SharedFolderSchema: GenMessage<SharedFolder> = /*@__PURE__*/
  */
 export const HomeService: GenService<{
   /**
-   * Makes a volume's primary move the volume and its group to the caller, which is their home node. Returns when the move has finished.
+   * Asks a volume's primary node to move the volume, and the volumes that are used together with it, to the
+   * caller, which is their home node. Returns when the move has finished.
    *
    * @generated from rpc hypercore.v1.HomeService.SendHome
    */
@@ -581,7 +591,8 @@ export const HomeService: GenService<{
     output: typeof SendUnusedResponseSchema;
   },
   /**
-   * Has a node with copies in sync take over mirrored volumes from an unreachable node, all or none. Version 0.4.0 lacks this call.
+   * Makes the callee, which has in-sync copies of mirrored volumes, take these volumes over from their
+   * unreachable primary node. Either all volumes are taken over or none. Version 0.4.0 lacks this call.
    *
    * @generated from rpc hypercore.v1.HomeService.TakeOverUnused
    */

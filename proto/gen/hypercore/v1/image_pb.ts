@@ -119,7 +119,8 @@ export type LoadImageRequest = Message<"hypercore.v1.LoadImageRequest"> & {
   data: Uint8Array;
 
   /**
-   * First message only: replaces the names in the archive by this reference (one image) or repository (several).
+   * Replaces the image names in the archive. If the archive has one image, this is its new reference. If it
+   * has several, this is their new repository. Read only from the first message of the stream.
    *
    * @generated from field: string name = 2;
    */

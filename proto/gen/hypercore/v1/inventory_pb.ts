@@ -38,8 +38,9 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   managedDirectories: ManagedDirectory[];
 
   /**
-   * The project's directory and writable bind mounts, unless they are in managed directories. These paths
-   * belong to the owner of the node, not to the cluster.
+   * The Compose project's directory and the sources of writable bind mounts, except for those that were
+   * converted to volumes (managed directories). These paths belong to the owner of the node, not to the
+   * cluster.
    *
    * @generated from field: repeated hypercore.v1.HostPath plain_directories = 4;
    */
@@ -58,16 +59,17 @@ export type Inventory = Message<"hypercore.v1.Inventory"> & {
   schedules: InventorySchedule[];
 
   /**
-   * What the migration left in Docker. Absent if there was no migration, if its node is no longer a member,
-   * or if a purge has cleaned up that node.
+   * What the application's migration from Docker has left behind in Docker. Absent if there was no migration,
+   * if the migration's node is no longer a member, or if a purge has cleaned up that node.
    *
    * @generated from field: hypercore.v1.DockerRemains docker = 7;
    */
   docker?: DockerRemains | undefined;
 
   /**
-   * The paths that have ever been the application's managed directories, unless they have been another application's too. Root on the node
-   * can find their old directories, also after the managed directory has been released. Omits nodes that were declared lost.
+   * The host paths that have ever been converted to volumes (managed directories) of this application. With
+   * these paths, root on the node can find the old directories from before the conversion. Omits paths that
+   * another application has managed too, and paths on nodes that were declared lost.
    *
    * @generated from field: repeated hypercore.v1.HostPath converted_paths = 8;
    */
@@ -113,7 +115,8 @@ export type DockerRemains = Message<"hypercore.v1.DockerRemains"> & {
   node?: InventoryNode | undefined;
 
   /**
-   * Time of the migration, by the clock of that node; milliseconds since the epoch.
+   * Time of the migration from Docker, by the clock of the node on which it took place, in milliseconds since
+   * the epoch.
    *
    * @generated from field: double migrated_at_ms = 2;
    */
@@ -346,7 +349,8 @@ export type ManagedDirectory = Message<"hypercore.v1.ManagedDirectory"> & {
   oldDirectory: string;
 
   /**
-   * Whether another node has become the home node. Every access to this path then fails.
+   * Whether this path is on a former home node of the application. Every access to the path fails once
+   * another node has become the home node.
    *
    * @generated from field: bool is_on_former_home = 5;
    */
@@ -435,8 +439,8 @@ export const InventoryScheduleSchema: GenMessage<InventorySchedule> = /*@__PURE_
   messageDesc(file_hypercore_v1_inventory, 8);
 
 /**
- * The volumes, secrets and paths that an application has used, but whose names do not identify the
- * application. This list outlives the revisions that referred to them.
+ * The volumes, secrets and paths that an application has used, but that cannot be attributed to it by name.
+ * This list is kept even after the revisions that referred to them are deleted.
  *
  * @generated from message hypercore.v1.AppClaims
  */
@@ -468,8 +472,8 @@ export type AppClaims = Message<"hypercore.v1.AppClaims"> & {
   secrets: string[];
 
   /**
-   * The paths that have ever been managed directories of the application. Their old directories remain after
-   * they are released.
+   * The host paths that have ever been converted to volumes (managed directories) of the application. They
+   * stay listed after a release, because the old directories from before the conversion remain on disk.
    *
    * @generated from field: repeated hypercore.v1.HostPath converted_paths = 5;
    */
@@ -567,8 +571,9 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
   offsite: boolean;
 
   /**
-   * Whether root has cleaned up the old directories and the Docker leftovers on the called node. Until then,
-   * the records that locate these leftovers are kept for that node.
+   * Whether root has cleaned up the called node: the old directories from before their conversion to volumes,
+   * and what a migration has left in Docker. Until then, the purge keeps the records that locate these
+   * leftovers on that node.
    *
    * @generated from field: bool is_node_cleared = 6;
    */
@@ -608,7 +613,8 @@ export const PurgeResponseSchema: GenMessage<PurgeResponse> = /*@__PURE__*/
  */
 export const PurgeService: GenService<{
   /**
-   * Fetches the latest records of all reachable members, so that the next inventory is current. Fails without a majority.
+   * Fetches the latest cluster records from all reachable members, so that the list of what a purge would
+   * delete is current. Fails if the node cannot reach a majority.
    *
    * @generated from rpc hypercore.v1.PurgeService.Prepare
    */

@@ -70,8 +70,9 @@ export const RecreateVolumeResponseSchema: GenMessage<RecreateVolumeResponse> = 
   messageDesc(file_hypercore_v1_joint, 1);
 
 /**
- * An instruction from the coordinator of a backup or restore to a participant. The first one in a stream is a
- * task, and all later ones are rounds.
+ * An instruction from the coordinator of a multi-node backup or restore to a participating node. The first
+ * message in a stream describes the task. Each later message starts the next round, a step that all
+ * participants take together.
  *
  * @generated from message hypercore.v1.JointOrder
  */
@@ -118,8 +119,8 @@ export const JointOrderSchema: GenMessage<JointOrder> = /*@__PURE__*/
  */
 export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
   /**
-   * The callee's volumes by name, each with the number of nodes that should store its backups; zero keeps the
-   * previous number.
+   * The callee's volumes to back up. Maps each volume's name to the number of nodes that should store its
+   * backups. If the number is zero, the volume keeps its previous number.
    *
    * @generated from field: map<string, uint32> copies = 1;
    */
@@ -201,9 +202,11 @@ export type RestoreTask = Message<"hypercore.v1.RestoreTask"> & {
   skipsHealth: boolean;
 
   /**
-   * For each volume that has taken the name of a deleted volume: the id of the deleted volume, whose backup
-   * is restored. A node that runs 0.4.0 ignores this field, finds no backup of that time, and fails before
-   * anything has changed.
+   * Maps each volume that was recreated under the name of a deleted volume to the id of that deleted volume,
+   * whose backup is restored.
+   *
+   * A node that runs 0.4.0 ignores this field. It then finds no backup of the recreated volume, and fails
+   * before anything has changed.
    *
    * @generated from field: map<string, string> sources = 6;
    */
@@ -283,8 +286,8 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   volumes: string[];
 
   /**
-   * In a backup: the participant's clock while the workloads are paused, and the earliest time that the
-   * restore point can have.
+   * In a backup: the time on the participating node's clock while the workloads are paused. The next field is
+   * the earliest time that the restore point can have.
    *
    * @generated from field: int64 clock_ms = 3;
    */
@@ -296,8 +299,9 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   atMs: bigint;
 
   /**
-   * In a backup: an early report lists the timestamps of the participant's volumes that are ahead of
-   * `clock_ms`. The last report lists the times for which all these volumes have a backup.
+   * In a backup, this field has two uses. In an early report, it lists the timestamps of the participant's
+   * volumes that are later than the participant's clock. In the last report, it lists the times for which all
+   * of the participant's volumes have a backup.
    *
    * @generated from field: repeated int64 times = 5;
    */
@@ -311,8 +315,8 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   nodes: string[];
 
   /**
-   * In a restore: names of the restored volumes, each with the name of the volume that keeps the replaced
-   * data; empty if there was no data.
+   * In a restore: maps the name of each restored volume to the name of the volume that keeps the replaced
+   * data. The value is empty if there was no data to replace.
    *
    * @generated from field: map<string, string> kept_as = 7;
    */
@@ -327,8 +331,9 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   problems: string[];
 
   /**
-   * In a backup: before the workloads are paused, whether the participant might request another pause. After
-   * the snapshots, whether it does request one.
+   * In a backup: whether the participating node wants to pause the workloads once more and repeat the
+   * snapshots. Before the pause, true means that the node might ask for that. After the snapshots, true means
+   * that it does.
    *
    * @generated from field: bool retries = 9;
    */

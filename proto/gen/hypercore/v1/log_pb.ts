@@ -68,7 +68,7 @@ export const ReadLogsRequestSchema: GenMessage<ReadLogsRequest> = /*@__PURE__*/
  */
 export type LogResumption = Message<"hypercore.v1.LogResumption"> & {
   /**
-   * From the first LogsFollowing that the client has received.
+   * When the original call began: `at_ms` of the first LogsFollowing message that the client has received.
    *
    * @generated from field: int64 following_ms = 1;
    */

@@ -111,7 +111,8 @@ export const CheckResponseSchema: GenMessage<CheckResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 3);
 
 /**
- * The answers to the three questions with which every report begins.
+ * The summary with which every health report begins: whether everything is running, whether data was lost,
+ * and how old the last backup is.
  *
  * @generated from message hypercore.v1.Answers
  */
@@ -140,8 +141,8 @@ export type Answers = Message<"hypercore.v1.Answers"> & {
   backup?: Answer | undefined;
 
   /**
-   * Time of the oldest among the latest backups of all volumes, in milliseconds since the epoch; zero if no
-   * backup is known.
+   * Time of the latest backup of the volume that has gone longest without one, in milliseconds since the
+   * epoch. Zero if no backup is known.
    *
    * @generated from field: double backup_at_ms = 4;
    */
@@ -230,8 +231,8 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   outcome: string;
 
   /**
-   * With the outcomes "returns" and "waits": the longest period of changes that a restore from backups could
-   * lose, in milliseconds.
+   * If `outcome` is "returns" or "waits": how many milliseconds of recent changes could be lost at most if
+   * the data had to be restored from backups.
    *
    * @generated from field: uint64 max_loss_ms = 7;
    */
@@ -291,7 +292,8 @@ export const FindingSchema: GenMessage<Finding> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 6);
 
 /**
- * A text and remedy without the details of one subject. The text begins with "it" or "if".
+ * The generic form of a finding's text and remedy, without the details of one node or application, so that
+ * similar findings can be grouped. The text begins with "it" or "if".
  *
  * @generated from message hypercore.v1.FindingSummary
  */
@@ -479,8 +481,8 @@ export type LossPlan = Message<"hypercore.v1.LossPlan"> & {
   nodes: LostNode[];
 
   /**
-   * Whether the remaining members are not a majority. In that case, the lost nodes may still be serving if
-   * they are only partitioned.
+   * Whether the remaining members are not a majority. The nodes to be declared lost might then be the
+   * majority side of a network partition, and still be serving.
    *
    * @generated from field: bool overrides_majority = 2;
    */
@@ -562,8 +564,8 @@ export type LostVolume = Message<"hypercore.v1.LostVolume"> & {
   restoreAtMs: bigint;
 
   /**
-   * Name of the node that received the volume in an interrupted move, and will keep it. If this is empty and
-   * there is no backup, the data is gone.
+   * Name of the node that has received the volume in an interrupted move, and will keep it. If this is empty
+   * and the volume has no backup, its data is gone.
    *
    * @generated from field: string moved_to = 4;
    */
@@ -577,8 +579,8 @@ export type LostVolume = Message<"hypercore.v1.LostVolume"> & {
   isOffsite: boolean;
 
   /**
-   * Name of the node whose mirror copy replaces the lost volume. If restore_at_ms is also set, that copy is
-   * outdated, and has the data of that time.
+   * Name of the node whose mirror copy replaces the lost volume. If restore_at_ms is set too, the mirror copy
+   * is outdated, and restore_at_ms is the time of its data.
    *
    * @generated from field: string mirror = 6;
    */
@@ -695,8 +697,8 @@ export type ProbeRequest = Message<"hypercore.v1.ProbeRequest"> & {
   peerIds: string[];
 
   /**
-   * Host paths to check on the callee, which workloads mount from whichever node runs them. The paths of an
-   * application have the form "app:NAME:/PATH".
+   * Host paths that the callee checks for files. Workloads bind-mount these paths from whichever node they
+   * run on, so each node needs them. The paths of an application have the form "app:NAME:/PATH".
    *
    * @generated from field: repeated string paths = 10;
    */
@@ -727,8 +729,8 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   nowMs: bigint;
 
   /**
-   * Free and total space of the file system with the containers or the one with the data directory, whichever
-   * is fuller.
+   * Free space of the fuller of two file systems: the one with the containers, and the one with the data
+   * directory. The next field is the total space of that file system.
    *
    * @generated from field: uint64 disk_free_bytes = 2;
    */
@@ -760,8 +762,8 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   totalInodes: number;
 
   /**
-   * Space usage, by id, of the mounted volume copies that do not return the space of deleted files to the
-   * host.
+   * Disk usage of each mounted volume copy in which the space of deleted files is not returned to the host,
+   * by the id of the copy.
    *
    * @generated from field: map<string, hypercore.v1.DeletedSpace> deleted_space = 92;
    */
@@ -825,7 +827,7 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
   ipv4OnlyPorts: string[];
 
   /**
-   * Like closed_ports, for the UDP port of gossip.
+   * The members whose UDP gossip port this node cannot reach. Has the same form as closed_ports.
    *
    * @generated from field: repeated hypercore.v1.ClosedPort closed_udp_ports = 13;
    */
@@ -1173,7 +1175,8 @@ export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
  */
 export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
   /**
-   * Identify the move, as in ReceivedMove.
+   * This field and the next two identify the interrupted move, as in ReceivedMove: the workload's id, the
+   * source node and the volumes.
    *
    * @generated from field: string id = 1;
    */
@@ -1190,7 +1193,8 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
   volumeIds: string[];
 
   /**
-   * Whether the callee's copies become the current data of the volumes. Otherwise the copies are set aside.
+   * Whether the volume copies that the callee received in the move become the current data of the volumes.
+   * Otherwise the copies are set aside.
    *
    * @generated from field: bool is_kept = 4;
    */
@@ -1286,7 +1290,8 @@ export const LossService: GenService<{
     output: typeof CheckResponseSchema;
   },
   /**
-   * Returns the forecasts of Check that are not "ok" and need no new probes. Omits forecasts with the topic "node".
+   * Returns the findings of Check that predict the effect of a future failure, if they are not "ok" and need
+   * no new probes. Omits findings with the topic "node".
    *
    * @generated from rpc hypercore.v1.LossService.ListForecasts
    */

@@ -96,7 +96,7 @@ export type SubnetRecord = Message<"hypercore.v1.SubnetRecord"> & {
 
   /**
    * In a node's claim: additional subnets that the node took when it ran out of addresses, with only cidr and
-   * since_ms set. In a conflict, an additional subnet loses to any node's first subnet.
+   * since_ms set. If an additional subnet overlaps any node's first subnet, the first subnet wins.
    *
    * @generated from field: repeated hypercore.v1.SubnetRecord further = 4;
    */
@@ -138,7 +138,8 @@ export type SubnetRequest = Message<"hypercore.v1.SubnetRequest"> & {
   routes: string[];
 
   /**
-   * More routed networks, which the subnet may overlap only if no other subnet is free.
+   * Further IPv4 networks to which the joining node has routes. The allocated subnet may overlap them, but
+   * only if no other subnet is free.
    *
    * @generated from field: repeated string wide_routes = 4;
    */
@@ -189,8 +190,8 @@ export const JoinTokenRecordSchema: GenMessage<JoinTokenRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 4);
 
 /**
- * Value of the record "join-token/ID/N", which says which node made use number N of the token, counted from
- * 0.
+ * Value of the record "join-token/ID/N", which names the node that joined in the Nth use of the token. The
+ * first use has the number zero.
  *
  * @generated from message hypercore.v1.JoinTokenUseRecord
  */
@@ -215,8 +216,8 @@ export const JoinTokenUseRecordSchema: GenMessage<JoinTokenUseRecord> = /*@__PUR
  */
 export type ClusterKeys = Message<"hypercore.v1.ClusterKeys"> & {
   /**
-   * Increases with each rotation of the secrets. The keys with the highest version win, and the highest
-   * digest of the current secret breaks a tie.
+   * Version of the cluster's keys, which increases with each rotation. If nodes have different keys, the
+   * highest version wins. Between equal versions, the keys whose current secret has the highest digest win.
    *
    * @generated from field: uint64 version = 1;
    */
@@ -349,7 +350,8 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
   nodeName: string;
 
   /**
-   * Proof of the node's identity, as in the handshake of calls.
+   * Proof of the requesting node's identity, in the same form as in the handshake of RPC connections between
+   * nodes.
    *
    * @generated from field: bytes identity = 3;
    */

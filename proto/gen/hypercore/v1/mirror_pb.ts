@@ -67,7 +67,7 @@ export const SetVolumeRequestSchema: GenMessage<SetVolumeRequest> = /*@__PURE__*
  */
 export type SetVolumeResponse = Message<"hypercore.v1.SetVolumeResponse"> & {
   /**
-   * Names of the volumes of the group.
+   * Names of the changed volume and of the volumes that are used together with it.
    *
    * @generated from field: repeated string names = 1;
    */
@@ -161,8 +161,8 @@ export const DefaultCopiesSchema: GenMessage<DefaultCopies> = /*@__PURE__*/
  */
 export type CopyReference = Message<"hypercore.v1.CopyReference"> & {
   /**
-   * An agreed value of the volume's register that names the caller as the primary. The call is rejected if
-   * the callee knows of a later primary.
+   * A value of the volume's consensus register that names the caller as the volume's primary. The callee
+   * rejects the call if it knows of a later primary.
    *
    * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
@@ -199,7 +199,7 @@ export const CopyDoneSchema: GenMessage<CopyDone> = /*@__PURE__*/
  */
 export type JudgeRequest = Message<"hypercore.v1.JudgeRequest"> & {
   /**
-   * An agreed value of the volume's register that names the caller as the primary.
+   * A value of the volume's consensus register that names the caller as the volume's primary.
    *
    * @generated from field: hypercore.v1.RegisterValue register = 1;
    */
@@ -257,8 +257,8 @@ export const IdleTimesRequestSchema: GenMessage<IdleTimesRequest> = /*@__PURE__*
  */
 export type IdleTimesResponse = Message<"hypercore.v1.IdleTimesResponse"> & {
   /**
-   * Time since the latest write to each requested copy, in milliseconds; infinity for a copy that is not
-   * exported to a primary.
+   * Time since the latest write to each requested volume copy, in milliseconds. Infinity for a copy that is
+   * not exported to a primary node over NBD.
    *
    * @generated from field: repeated double idle_ms = 1;
    */
@@ -664,7 +664,8 @@ export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 24);
 
 /**
- * The fields correspond to `mounts`, `volume_copies` and `volume_min_copies` of a VmSpawnRequest.
+ * Describes the volumes that a new replica will need. The fields correspond to `mounts`, `volume_copies` and
+ * `volume_min_copies` of a VmSpawnRequest.
  *
  * @generated from message hypercore.v1.ConvertVolumesRequest
  */
@@ -735,8 +736,8 @@ export const AwaitSyncResponseSchema: GenMessage<AwaitSyncResponse> = /*@__PURE_
  */
 export const MirrorService: GenService<{
   /**
-   * Changes the number of copies of a volume and of the volumes in its group, or changes the volume's size.
-   * Returns when all copies are in sync.
+   * Changes the number of copies of a volume and of the volumes that are used together with it, or changes
+   * the volume's size. Returns when all copies are in sync.
    *
    * @generated from rpc hypercore.v1.MirrorService.Set
    */
@@ -812,7 +813,8 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * Creates a blank copy, which the volume's next epoch must list.
+   * Creates a blank copy of a volume on the callee. The next epoch of the volume's register, the agreed list
+   * of its copies, must include the new copy.
    *
    * @generated from rpc hypercore.v1.CopyService.Create
    */
@@ -882,8 +884,8 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * Sent by the primary to a witness before it drops unresponsive mirrors. Asks whether the primary or the
-   * mirrors are at fault.
+   * Sent by a volume's primary to a third node, the witness, before the primary drops mirrors that do not
+   * respond. Asks whether the fault is with the primary or with the mirrors.
    *
    * @generated from rpc hypercore.v1.CopyService.Judge
    */
@@ -893,8 +895,8 @@ export const CopyService: GenService<{
     output: typeof JudgeResponseSchema;
   },
   /**
-   * Sent by a witness that has found a primary at fault. The callee takes over that primary's volumes of
-   * which it has a copy in sync.
+   * Asks the callee to take over the volumes of a faulty primary node, as far as the callee has in-sync
+   * copies of them. Sent by the witness, the third node that has found the primary to be at fault.
    *
    * @generated from rpc hypercore.v1.CopyService.Relieve
    */

@@ -70,7 +70,8 @@ export type CatchUpCopyRequest = Message<"hypercore.v1.CatchUpCopyRequest"> & {
   volume: string;
 
   /**
-   * Whether this is the final pass, which completes the volume. Nothing may write to the directory any more.
+   * Whether this is the final pass of copying the directory into the volume, which completes the volume.
+   * Nothing may write to the directory any more.
    *
    * @generated from field: bool is_last = 3;
    */
@@ -106,8 +107,10 @@ export const FolderCopyResponseSchema: GenMessage<FolderCopyResponse> = /*@__PUR
 export const NodeFolderService: GenService<{
   /**
    * Creates a volume, and copies a directory into it while the directory is in use. Then sends one message,
-   * and keeps the directory open until the call is canceled. The volume is incomplete until the last CatchUp,
-   * so AppService.BeginCopy must have recorded the volume.
+   * and keeps the directory open until the call is canceled.
+   *
+   * The volume stays incomplete until a final CatchUp call, so the client must first have recorded it as
+   * incomplete with AppService.BeginCopy.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.Precopy
    */
@@ -117,9 +120,9 @@ export const NodeFolderService: GenService<{
     output: typeof FolderCopyResponseSchema;
   },
   /**
-   * Resyncs the volume with the directory, and starts tracking changes so that the next call visits only
-   * changed files. Call this after all other copying on the node, because the node must then track every
-   * change in the whole file system.
+   * Copies what has changed in the directory since the last pass into the volume. Also starts tracking
+   * changes, so that the next call visits only changed files. The node must then track every change in the
+   * whole file system, so call this only after all other copying on the node.
    *
    * @generated from rpc hypercore.v1.NodeFolderService.CatchUp
    */

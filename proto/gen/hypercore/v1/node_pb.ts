@@ -179,8 +179,8 @@ export type InfoResponse = Message<"hypercore.v1.InfoResponse"> & {
   apiPin: string;
 
   /**
-   * Whether the node accepts commands from upstream nodes, which lets every gossip participant start and stop
-   * workloads on it.
+   * Whether the node accepts commands from nodes that run the upstream Go implementation. If so, every gossip
+   * participant can start and stop workloads on this node.
    *
    * @generated from field: bool allows_originals = 24;
    */

@@ -282,7 +282,8 @@ export type OffsiteStatusResponse = Message<"hypercore.v1.OffsiteStatusResponse"
   backupsAtMs: bigint[];
 
   /**
-   * When a part of the target's data was last read back and verified without errors; zero for never.
+   * When a part of the offsite repository's data was last read back and verified without errors. Zero if that
+   * has never happened.
    *
    * @generated from field: int64 verified_at_ms = 9;
    */
@@ -585,16 +586,17 @@ export type UploadVolumesRequest = Message<"hypercore.v1.UploadVolumesRequest"> 
   label: string;
 
   /**
-   * Names of the volumes that an earlier backup left out because they, or other volumes of the same
-   * application, missed the deadline. The callee uploads the existing snapshots of these volumes instead of
-   * taking new ones.
+   * Names of the volumes that an earlier offsite backup left out, because they or other volumes of the same
+   * application were not uploaded in time. The callee uploads the existing snapshots of these volumes instead
+   * of taking new ones.
    *
    * @generated from field: repeated string pending_volumes = 2;
    */
   pendingVolumes: string[];
 
   /**
-   * Whether the caller handles late_volumes. Otherwise the callee waits for each volume.
+   * Whether the callee may respond before all volumes are uploaded, and list the slow ones in late_volumes.
+   * Otherwise the callee waits for each volume.
    *
    * @generated from field: bool accepts_late = 3;
    */
@@ -613,8 +615,8 @@ export const UploadVolumesRequestSchema: GenMessage<UploadVolumesRequest> = /*@_
  */
 export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"> & {
   /**
-   * The uploaded volumes. The snapshot ids are those of the callee's local repository; each uploaded snapshot
-   * has that id in its restic field `original`.
+   * The uploaded volumes. The snapshot ids refer to the callee's local restic repository. In the offsite
+   * repository, each snapshot has that local id in its field `original`.
    *
    * @generated from field: repeated hypercore.v1.SavedVolume volumes = 1;
    */
@@ -633,7 +635,8 @@ export type UploadVolumesResponse = Message<"hypercore.v1.UploadVolumesResponse"
   problems: string[];
 
   /**
-   * Names of the volumes that have missed the deadline. The callee continues to read or upload them.
+   * Names of the volumes that were not uploaded in time for this offsite backup. The callee continues to read
+   * or upload them.
    *
    * @generated from field: repeated string late_volumes = 4;
    */
@@ -679,15 +682,16 @@ export type OffsiteSettings = Message<"hypercore.v1.OffsiteSettings"> & {
   setAtMs: bigint;
 
   /**
-   * Random id under which this cluster writes to the target. The cluster writes only while the newest
-   * ownership mark in the target has this id.
+   * Random id that identifies this cluster as the owner of the offsite repository. The repository stores
+   * marks that name its owner, and the cluster writes to it only while the newest mark has this id.
    *
    * @generated from field: string owner = 6;
    */
   owner: string;
 
   /**
-   * Ids of former owners, whose ownership marks this cluster may replace with its own.
+   * Ids of former owners of the offsite repository. If the repository is marked as belonging to one of them,
+   * this cluster may take it over.
    *
    * @generated from field: repeated string former_owners = 7;
    */
@@ -708,7 +712,7 @@ export const OffsiteSettingsSchema: GenMessage<OffsiteSettings> = /*@__PURE__*/
  */
 export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
   /**
-   * Target to which the other fields refer.
+   * Address of the offsite repository to which the other fields refer.
    *
    * @generated from field: string url = 1;
    */
@@ -763,8 +767,8 @@ export type OffsiteProgress = Message<"hypercore.v1.OffsiteProgress"> & {
   backupsAtMs: bigint[];
 
   /**
-   * Number of the part of the data that was last verified without errors, from 1, and when that was; zero for
-   * none.
+   * The offsite repository is verified in parts, which are numbered from 1. This is the part that was last
+   * verified without errors, or zero if none was. The next field says when.
    *
    * @generated from field: uint32 read_part = 10;
    */
@@ -936,7 +940,8 @@ export type SavedVolume = Message<"hypercore.v1.SavedVolume"> & {
   isUsed: boolean;
 
   /**
-   * Generation and epoch from the volume's register.
+   * Generation in the volume's consensus register at the time of the backup. The next field is the register's
+   * epoch.
    *
    * @generated from field: uint32 generation = 8;
    */
@@ -1190,8 +1195,8 @@ export const OffsiteNodeService: GenService<{
     output: typeof JointReportSchema;
   },
   /**
-   * Makes the callee take snapshots of the volumes that Stage has not covered, and upload all snapshots to
-   * the target.
+   * Makes the callee take snapshots of its volumes for which Stage has taken none, and upload all snapshots
+   * to the offsite repository.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.Upload
    */
@@ -1202,7 +1207,7 @@ export const OffsiteNodeService: GenService<{
   },
   /**
    * Makes the callee, which coordinates the offsite backups, delete a purged application's data from every
-   * backup.
+   * offsite backup.
    *
    * @generated from rpc hypercore.v1.OffsiteNodeService.DeleteApplication
    */

@@ -98,8 +98,8 @@ export type VolumeOrigin = Message<"hypercore.v1.VolumeOrigin"> & {
   dockerVolume: string;
 
   /**
-   * Set from BeginCopy until a revision uses the volume. Meanwhile the source of the copy is authoritative,
-   * and no workload can mount the volume.
+   * Whether the data is still being copied into the volume: true from AppService.BeginCopy until a revision
+   * uses the volume. Meanwhile the source of the data is authoritative, and no workload can mount the volume.
    *
    * @generated from field: bool is_incomplete = 5;
    */
@@ -147,15 +147,16 @@ export type GuardedMount = Message<"hypercore.v1.GuardedMount"> & {
   mount?: Mount | undefined;
 
   /**
-   * The converted volume that the mount uses or last used. The mount is protected only as long as this volume
-   * exists.
+   * Name of the volume, created from a directory or a Docker volume, that the mount uses or last used. The
+   * mount's source is protected against changes only as long as this volume exists.
    *
    * @generated from field: string volume = 3;
    */
   volume: string;
 
   /**
-   * Alternative sources that the user has declined by choosing "keep"; see MountChoice.replaced.
+   * Other sources for this mount that the user has declined with the choice "keep" of --mount-data. See
+   * MountChoice.replaced.
    *
    * @generated from field: repeated string aliases = 4;
    */
@@ -188,7 +189,8 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   copies: VolumeOrigin[];
 
   /**
-   * The mounts of the volumes in `copies` that only an image declares.
+   * The mounts of the seeded volumes in `copies` that the Compose file does not list, because only the image
+   * declares them.
    *
    * @generated from field: repeated hypercore.v1.GuardedMount declared = 3;
    */
@@ -200,7 +202,7 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   choices: MountChoice[];
 
   /**
-   * The id that BeginCopy has returned; empty before that call.
+   * Id of the seeding of volumes, as returned by AppService.BeginCopy. Empty before that call.
    *
    * @generated from field: string copy_id = 5;
    */
@@ -284,8 +286,8 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
   keeps: boolean;
 
   /**
-   * The new source that the client has discarded in favour of the kept source: its `sourceKey`, or "real:" or
-   * "copy:" followed by LocalMount.path.
+   * If the user keeps the mount's current source: identifies the new source that was declined. This is
+   * "TYPE:SOURCE" as returned by `sourceKey`, or "real:" or "copy:" followed by LocalMount.path.
    *
    * @generated from field: string replaced = 4;
    */
@@ -387,8 +389,8 @@ export const MarkOutdatedResponseSchema: GenMessage<MarkOutdatedResponse> = /*@_
   messageDesc(file_hypercore_v1_origin, 11);
 
 /**
- * Inspects files in seeded volumes, for other nodes. Implemented in
- * agent/scheduling/apps/origins/seeded_files.ts.
+ * Lets other nodes inspect files in seeded volumes, which were filled with files from a Compose project.
+ * Implemented in agent/scheduling/apps/origins/seeded_files.ts.
  *
  * @generated from service hypercore.v1.FilledFileService
  */

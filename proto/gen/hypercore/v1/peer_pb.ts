@@ -84,7 +84,8 @@ export type PreviewRequest = Message<"hypercore.v1.PreviewRequest"> & {
   skipsPorts: boolean;
 
   /**
-   * Whether the verdicts should have services_on_same_data.
+   * Whether the callee should compare the mounts with those of its existing replicas, and fill in
+   * services_on_same_data in each verdict.
    *
    * @generated from field: bool compares_mounts = 5;
    */
@@ -103,8 +104,8 @@ export const PreviewRequestSchema: GenMessage<PreviewRequest> = /*@__PURE__*/
  */
 export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   /**
-   * One verdict for each request, judged as if it were the only request. Only the count of host ports
-   * includes the ports of earlier requests.
+   * One verdict for each spawn request, judged as if it were the only request. The exception is the limit on
+   * the number of host ports, for which the ports of the earlier requests count too.
    *
    * @generated from field: repeated hypercore.v1.Verdict verdicts = 1;
    */
@@ -140,14 +141,15 @@ export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
   addressRemedy: string;
 
   /**
-   * Memory that the replaced workloads use, by their ids.
+   * Memory that each workload to be replaced uses, in MiB, by workload id.
    *
    * @generated from field: map<string, uint32> used_memory_mib = 7;
    */
   usedMemoryMib: { [key: string]: number };
 
   /**
-   * Whether the verdicts have services_on_same_data. Version 0.4.0 cannot compare mounts.
+   * Whether the callee has compared the mounts and filled in services_on_same_data in the verdicts. Version
+   * 0.4.0 cannot do that.
    *
    * @generated from field: bool has_compared_mounts = 8;
    */
@@ -171,7 +173,7 @@ export type SourcePaths = Message<"hypercore.v1.SourcePaths"> & {
   paths: string[];
 
   /**
-   * In a request: the application that would mount them, if any.
+   * In a request: the application that would mount the paths, if any.
    *
    * @generated from field: string application = 2;
    */
@@ -294,7 +296,8 @@ export const CheckNodesResponseSchema: GenMessage<CheckNodesResponse> = /*@__PUR
  */
 export type FetchStateRequest = Message<"hypercore.v1.FetchStateRequest"> & {
   /**
-   * Version of the callee's state that the caller already has; zero for none.
+   * The version of the callee's state that the caller already has, as this incarnation and the counter in the
+   * next field. Zero if the caller has no state of the callee.
    *
    * @generated from field: uint64 incarnation = 1;
    */
@@ -439,7 +442,8 @@ export type Heartbeat = Message<"hypercore.v1.Heartbeat"> & {
   records: bigint;
 
   /**
-   * True if the node's link passes only small packets, so that its state may not arrive.
+   * True if the node's network link passes only small packets. Its heartbeats then arrive, but its full state
+   * may not.
    *
    * @generated from field: bool has_bad_link = 6;
    */
@@ -474,15 +478,17 @@ export type DirectMessage = Message<"hypercore.v1.DirectMessage"> & {
   wantsReply: boolean;
 
   /**
-   * In periodic heartbeats: the XOR of the sender's `buckets`. A receiver whose own summary differs replies
-   * with its buckets.
+   * Checksum of the node states that the sender knows: the XOR of its `buckets`. Set in periodic heartbeats.
+   * If the receiver's own checksum differs, the receiver replies with its buckets.
    *
    * @generated from field: optional fixed32 summary = 3;
    */
   summary?: number | undefined;
 
   /**
-   * 128 values. Each is the XOR of the lowest 30 bits of the hashes of some live nodes' states; see version_summary.ts.
+   * Checksums with which two nodes find the node states on which they disagree. The live nodes are divided
+   * into 128 buckets, and each value is the XOR of the lowest 30 bits of the state hashes in one bucket. See
+   * version_summary.ts.
    *
    * @generated from field: repeated fixed32 buckets = 4;
    */
@@ -510,8 +516,9 @@ export const DirectMessageSchema: GenMessage<DirectMessage> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 14);
 
 /**
- * Gossiped by a watcher that has missed a node's heartbeats. Each member then checks that node itself, and
- * the node refutes the doubt with a heartbeat.
+ * A suspicion that a node has failed, gossiped by a member that watches the node and has missed its
+ * heartbeats. Each member then checks the node itself. If the node is alive, it refutes the doubt with a
+ * heartbeat.
  *
  * @generated from message hypercore.v1.Doubt
  */
@@ -529,8 +536,8 @@ export type Doubt = Message<"hypercore.v1.Doubt"> & {
   silentMs: number;
 
   /**
-   * Id of the watcher. It makes the doubts of several watchers distinct events, so that a member that misses
-   * one doubt receives another.
+   * Id of the member that suspects the node. The id keeps gossip from merging the doubts of several members
+   * into one event, so a member that misses one doubt still receives another.
    *
    * @generated from field: string watcher_id = 3;
    */
@@ -612,8 +619,8 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   returning: boolean;
 
   /**
-   * For a replica: the callee rejects the request with ABORTED if it runs more sibling replicas than the
-   * caller has counted on that node.
+   * Guards against placement from an outdated view. The callee rejects the request with ABORTED if it runs
+   * more replicas of the same service than the caller has counted on it.
    *
    * @generated from field: hypercore.v1.SiblingLimit siblings = 22;
    */
@@ -628,8 +635,8 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   maxWorkloads?: number | undefined;
 
   /**
-   * In a move: the other members of the workload's group. The callee also takes over their volumes, and the
-   * caller starts these workloads afterwards.
+   * In a move: the workloads that must move together with this one. The callee also takes over their volumes,
+   * and the caller starts these workloads afterwards.
    *
    * @generated from field: repeated hypercore.v1.Companion companions = 30;
    */
@@ -747,7 +754,8 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   id: string;
 
   /**
-   * Generation of the remaining instance. Instances with this or a higher generation are not evicted.
+   * Generation (count of starts) of the duplicate instance that keeps running. The callee stops its own
+   * instance only if that has a lower generation.
    *
    * @generated from field: uint64 generation = 2;
    */
@@ -766,7 +774,8 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   reason: string;
 
   /**
-   * Node of the remaining instance. If set, the call fails unless that node confirms that it keeps its instance.
+   * Id of the node whose instance of the workload keeps running. If set, the call fails unless that node
+   * confirms that it keeps its instance.
    *
    * @generated from field: string remaining_node_id = 5;
    */
@@ -785,7 +794,8 @@ export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
  */
 export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
   /**
-   * True if the workload was stopped permanently, so that the caller must also stop the remaining instance.
+   * True if the workload was stopped permanently. The caller must then also stop the duplicate instance that
+   * it had meant to keep.
    *
    * @generated from field: bool stopped = 1;
    */
@@ -917,7 +927,8 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
   request?: VmSpawnRequest | undefined;
 
   /**
-   * Generation at the time of the write. Restarts on the same node do not update it.
+   * The workload's generation (count of starts) when this record was written. Restarts on the same node do
+   * not update it.
    *
    * @generated from field: uint64 generation = 3;
    */
@@ -944,8 +955,8 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
   mirrored: boolean;
 
   /**
-   * Address of the container, only for a mirrored workload. Agents that start while the workload's own agent
-   * is down keep forwarding to this address.
+   * Address of the container, set only for a workload with mirrored volumes. If the workload's agent is down
+   * while the container still runs, agents that start on other nodes use this address to forward requests.
    *
    * @generated from field: string address = 21;
    */
@@ -969,7 +980,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
   imageRef: string;
 
   /**
-   * Digest of the required version; empty for any.
+   * Digest of the required image version. If empty, any version is accepted.
    *
    * @generated from field: string image_digest = 2;
    */
@@ -1177,8 +1188,8 @@ export const PeerService: GenService<{
     output: typeof SpawnEventSchema;
   },
   /**
-   * Fails with FAILED_PRECONDITION if a replica on the callee must not stop, because the callee could not start its
-   * successor. Changes nothing.
+   * Checks whether a replica on the callee may be stopped for its replacement. Fails with FAILED_PRECONDITION
+   * if the callee would be unable to start the new replica. Changes nothing.
    *
    * @generated from rpc hypercore.v1.PeerService.StandBy
    */

@@ -99,7 +99,7 @@ export type ExplainRequest = Message<"hypercore.v1.ExplainRequest"> & {
   request?: VmSpawnRequest | undefined;
 
   /**
-   * Evaluates only the request's policy, without the cluster's.
+   * Whether to evaluate only the policy that the request names or contains, and ignore the cluster's policy.
    *
    * @generated from field: bool alone = 2;
    */

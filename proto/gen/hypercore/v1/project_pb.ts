@@ -39,7 +39,8 @@ export type Project = Message<"hypercore.v1.Project"> & {
   arguments: string[];
 
   /**
-   * What the project needs that is not stored here, such as "the variable TAG of the shell".
+   * Descriptions of the things that deploying the project needs but that are not stored with it, such as "the
+   * variable TAG of the shell".
    *
    * @generated from field: repeated string missing = 4;
    */
@@ -72,8 +73,8 @@ export type ProjectFile = Message<"hypercore.v1.ProjectFile"> & {
   path: string;
 
   /**
-   * The file's content, or a tar archive for a directory. Absent if the file is the source of a mount;
-   * GetProject then fills in the content, unless the file is in a volume.
+   * The file's content, or a tar archive for a directory. Not stored here if a service mounts the file.
+   * GetProject then fills in the content from that mount, unless the mount's data is in a volume.
    *
    * @generated from field: optional bytes data = 2;
    */
@@ -179,8 +180,9 @@ export type GetProjectRequest = Message<"hypercore.v1.GetProjectRequest"> & {
   application: string;
 
   /**
-   * If set, and the application has a home node, makes the called node the new home node with this path as
-   * the project's directory. Requires the token in that node's data directory. The response is then empty.
+   * If set, makes the called node the application's new home node, with this path as the project's directory.
+   * The response is then empty. Has no effect if the application has no home node. Requires the token in the
+   * called node's data directory.
    *
    * @generated from field: string home_folder = 10;
    */

@@ -153,7 +153,7 @@ export type ProofSummary = Message<"hypercore.v1.ProofSummary"> & {
   count: bigint;
 
   /**
-   * Number of older proofs that a checkpoint replaced.
+   * Number of older proofs that were removed from the log and summarized in a checkpoint entry.
    *
    * @generated from field: uint64 dropped = 2;
    */
@@ -182,7 +182,8 @@ export type ProofSummary = Message<"hypercore.v1.ProofSummary"> & {
   generation: bigint;
 
   /**
-   * Totals of all runs in the log.
+   * CPU time in microseconds, summed over all runs of the workload in the proof log. The following fields are
+   * such totals too.
    *
    * @generated from field: uint64 cpu_us = 7;
    */

@@ -26,7 +26,8 @@ export type ListVersionsRequest = Message<"hypercore.v1.ListVersionsRequest"> & 
   buckets: bigint[];
 
   /**
-   * Allows the callee to return large buckets in `split`.
+   * Allows the callee to answer for a large differing bucket with the digests of its parts, in `split`,
+   * instead of listing all its record versions.
    *
    * @generated from field: bool may_split = 2;
    */
@@ -66,7 +67,8 @@ export type ListVersionsResponse = Message<"hypercore.v1.ListVersionsResponse"> 
   digest: bigint;
 
   /**
-   * Buckets that differ, and whose versions are not in `entries`.
+   * The large buckets whose digest differs from the caller's. Instead of listing their record versions in
+   * `entries`, the callee sends the digests of their parts.
    *
    * @generated from field: repeated hypercore.v1.ListVersionsResponse.SplitBucket split = 5;
    */
@@ -361,7 +363,7 @@ export const RecordFileEntry_LostSchema: GenMessage<RecordFileEntry_Lost> = /*@_
  */
 export type RecordFileEntry_Progress = Message<"hypercore.v1.RecordFileEntry.Progress"> & {
   /**
-   * Highest counter ever seen.
+   * The highest Lamport counter that this node has ever seen in a record.
    *
    * @generated from field: uint64 counter = 2;
    */

@@ -469,8 +469,8 @@ export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
  */
 export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
   /**
-   * Id of the vote store that the caller expects on the callee. A node whose store has a different id rejects
-   * the request.
+   * Id of the store of votes that the caller expects on the callee. The callee rejects the request if its
+   * store has a different id, because it has then lost its earlier votes.
    *
    * @generated from field: string voter_id = 1;
    */
@@ -566,7 +566,8 @@ export type RenewLeasesRequest = Message<"hypercore.v1.RenewLeasesRequest"> & {
   voterId: string;
 
   /**
-   * Digest of the stamps that the caller has previously received from this voter.
+   * Digest of the list of register versions (`stamps`) that the caller has previously received from this
+   * voter.
    *
    * @generated from field: bytes digest = 2;
    */
@@ -581,7 +582,8 @@ export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PUR
   messageDesc(file_hypercore_v1_register, 12);
 
 /**
- * Empty if the stamps match the request's digest, so that a renewal has the same size for any number of volumes.
+ * The versions of the volume registers for which the voter renews the caller's leases. Empty if they match
+ * the digest in the request, so that a routine renewal has the same size for any number of volumes.
  *
  * @generated from message hypercore.v1.RenewLeasesResponse
  */

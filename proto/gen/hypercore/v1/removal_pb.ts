@@ -277,8 +277,8 @@ export const SuccessorService: GenService<{
     output: typeof KeepImageResponseSchema;
   },
   /**
-   * Removes the caller from the cluster. In a cluster with enrolment, this closes the connection before the
-   * response is sent.
+   * Removes the caller from the cluster. If the cluster enrols its members with join tokens, the removal
+   * closes the caller's connection before the response is sent.
    *
    * @generated from rpc hypercore.v1.SuccessorService.EndMembership
    */

@@ -105,7 +105,8 @@ export type RunVoteResponse = Message<"hypercore.v1.RunVoteResponse"> & {
   objection: string;
 
   /**
-   * True if another node decides about the run, or has decided.
+   * True if the member has voted for another node, which is starting or skipping the scheduled run, or
+   * already has.
    *
    * @generated from field: bool taken = 2;
    */
@@ -186,7 +187,7 @@ export type ScheduleRunRecord = Message<"hypercore.v1.ScheduleRunRecord"> & {
   problem: string;
 
   /**
-   * True until the writer of the record has started the run.
+   * True from the decision to start the scheduled run until the node that wrote this record has started it.
    *
    * @generated from field: bool starting = 4;
    */
@@ -233,8 +234,8 @@ export const ScheduleService: GenService<{
  */
 export const RunVoteService: GenService<{
   /**
-   * Asks a member whether the calling node may decide about all runs up to a due time. A member votes for
-   * only one node per due time, so that no two nodes can start the same run.
+   * Asks a member to let the calling node start or skip a schedule's runs up to a due time. A member votes
+   * for only one node per due time, so that no two nodes can start the same run.
    *
    * @generated from rpc hypercore.v1.RunVoteService.Vote
    */

@@ -142,7 +142,8 @@ export const WorkloadStatsSchema: GenMessage<WorkloadStats> = /*@__PURE__*/
  */
 export const StatsService: GenService<{
   /**
-   * Measures the workloads of the cluster. CPU, network and disk are counters since the last start: two calls give a rate.
+   * Measures the resource use of the cluster's workloads. The CPU, network and disk values are counters since
+   * the workload's last start, so a rate needs two calls.
    *
    * @generated from rpc hypercore.v1.StatsService.Read
    */

@@ -29,7 +29,8 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
   role: string;
 
   /**
-   * Limits the token to the applications and workloads with these names, such as "shop", "shop-*" or "shop,shop-*"; empty for all.
+   * Limits the token to the applications and workloads with these names, such as "shop", "shop-*" or
+   * "shop,shop-*". If empty, the token is not limited.
    *
    * @generated from field: string scope = 3;
    */
@@ -48,7 +49,7 @@ export type ApiToken = Message<"hypercore.v1.ApiToken"> & {
   createdBy: string;
 
   /**
-   * When the token expires, in milliseconds since the epoch; 0 for never.
+   * When the token expires, in milliseconds since the epoch. If zero, the token never expires.
    *
    * @generated from field: int64 expires_at_ms = 6;
    */

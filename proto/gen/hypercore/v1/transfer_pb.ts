@@ -24,8 +24,8 @@ export type DescribeVolumesRequest = Message<"hypercore.v1.DescribeVolumesReques
   id: string;
 
   /**
-   * Ids of the other members of the workload's group. The callee rejects the request if the group has a
-   * member that is not listed.
+   * Ids of the other workloads that move together with this one. The callee rejects the request if it knows
+   * of such a workload that is not listed.
    *
    * @generated from field: repeated string companion_ids = 2;
    */
@@ -107,8 +107,8 @@ export type TransferredVolume = Message<"hypercore.v1.TransferredVolume"> & {
   isMirrored: boolean;
 
   /**
-   * Set if the volume has files with large holes, and the source node's rsync can compress them. Never set by
-   * 0.4.0.
+   * Set if the volume has sparse files with large holes, and the source node's rsync can compress them.
+   * Version 0.4.0 never sets this field.
    *
    * @generated from field: bool offers_compression = 9;
    */
@@ -139,8 +139,9 @@ export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   volume: string;
 
   /**
-   * The stream begins with a list of the files that have changed since this time (runtime/volumes/rsync.ts), in
-   * milliseconds since the epoch by the callee's clock. Zero in the first pass.
+   * If nonzero, the stream begins with a list of the files that have changed since this time
+   * (runtime/volumes/rsync.ts), in milliseconds since the epoch by the callee's clock. Zero the first time
+   * that a volume is read.
    *
    * @generated from field: int64 since_ms = 3;
    */
@@ -152,7 +153,8 @@ export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   companionIds: string[];
 
   /**
-   * Set if the workload has stopped, so that the callee need not flush its file system for a later pass.
+   * Set if the workload has stopped, so that this is the last time the volume is read. The callee then skips
+   * flushing its file system, which only prepares for a later read.
    *
    * @generated from field: bool is_final = 5;
    */
@@ -216,7 +218,7 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
   id: string;
 
   /**
-   * Lowest generation that the caller's new instance may get.
+   * Lowest generation (count of starts) that the workload's new instance on the caller may get.
    *
    * @generated from field: uint64 generation = 2;
    */
@@ -235,8 +237,8 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
   companionIds: string[];
 
   /**
-   * Names of the volumes that the caller has copied. The callee rejects the request if the group has gained
-   * other volumes since.
+   * Names of the volumes that the caller has copied. The callee rejects the request if the moving workloads
+   * have gained other volumes since.
    *
    * @generated from field: repeated string volumes = 5;
    */
@@ -255,7 +257,8 @@ export const HoldRequestSchema: GenMessage<HoldRequest> = /*@__PURE__*/
  */
 export type HoldResponse = Message<"hypercore.v1.HoldResponse"> & {
   /**
-   * Generation for the caller's instance. It is unique, and so identifies the hold.
+   * Generation (count of starts) for the workload's new instance on the caller. Each Hold call returns a
+   * different one, so it also identifies that call's lease.
    *
    * @generated from field: uint64 generation = 1;
    */
@@ -427,8 +430,8 @@ export const TakeVolumesResponseSchema: GenMessage<TakeVolumesResponse> = /*@__P
  */
 export const TransferService: GenService<{
   /**
-   * Returns the volumes of a workload that the callee runs, and the volumes of the other members of the
-   * workload's group.
+   * Returns the volumes of a workload that the callee runs, and the volumes of the other workloads that must
+   * move together with it.
    *
    * @generated from rpc hypercore.v1.TransferService.Describe
    */
@@ -449,8 +452,9 @@ export const TransferService: GenService<{
     output: typeof ReadVolumeResponseSchema;
   },
   /**
-   * Stops the workload and the other members of its group, so that the remaining data can be copied. The
-   * callee restarts them when the lease expires, unless it has handed the workload over.
+   * Stops the workload and the workloads that move together with it, so that the remaining data can be
+   * copied. The stop is a lease: when it expires, the callee restarts the workloads, unless it has handed
+   * them over.
    *
    * @generated from rpc hypercore.v1.TransferService.Hold
    */
@@ -470,8 +474,8 @@ export const TransferService: GenService<{
     output: typeof RenewHoldResponseSchema;
   },
   /**
-   * Hands the stopped workload and its volumes over to the caller, and removes the other members of the
-   * workload's group. The caller repeats the call until it gets a response.
+   * Hands the stopped workload and its volumes over to the caller, and removes the workloads that move
+   * together with it from the callee. The caller repeats the call until it gets a response.
    *
    * @generated from rpc hypercore.v1.TransferService.Give
    */
@@ -491,8 +495,8 @@ export const TransferService: GenService<{
     output: typeof AcceptVolumesResponseSchema;
   },
   /**
-   * Makes the callee fetch volumes that no workload uses. The volumes must be either all mirrored or all
-   * plain directories. For plain directories, Accept must follow.
+   * Makes the callee fetch volumes that no workload uses. Either all of the volumes are mirrored, or all are
+   * stored as ordinary directories. For ordinary directories, the caller must then call Accept.
    *
    * @generated from rpc hypercore.v1.TransferService.Take
    */

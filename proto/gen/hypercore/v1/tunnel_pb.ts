@@ -84,7 +84,7 @@ export type TunnelPath = Message<"hypercore.v1.TunnelPath"> & {
   status: string;
 
   /**
-   * With "up": size of the largest packet that passes, bytes.
+   * If the status is "up": size of the largest packet that passes through the tunnel, in bytes.
    *
    * @generated from field: uint32 mtu = 5;
    */

@@ -53,7 +53,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   createdAtMs: bigint;
 
   /**
-   * Id of the workload that currently uses the volume; empty for none.
+   * Id of the workload that currently uses the volume. Empty if no workload does.
    *
    * @generated from field: string used_by = 7;
    */
@@ -109,15 +109,16 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   restoredAtMs: bigint;
 
   /**
-   * The copies of a mirrored volume, including the primary's copy; empty for a plain directory.
+   * The copies of a mirrored volume, including the primary's copy. Empty if the volume is stored as an
+   * ordinary directory.
    *
    * @generated from field: repeated hypercore.v1.VolumeCopy copies = 20;
    */
   copies: VolumeCopy[];
 
   /**
-   * Number of copies that the volume should have, and the size of the volume's file system; zero for a plain
-   * directory.
+   * Number of copies that the volume should have. The next field is the size of the volume's file system.
+   * Both are zero if the volume is an ordinary directory rather than a disk image.
    *
    * @generated from field: uint32 wanted_copies = 21;
    */
@@ -152,7 +153,8 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   warnings: string[];
 
   /**
-   * Number of copies that must have a write before it is confirmed; zero for a plain directory.
+   * Number of copies that must have a write before it is confirmed. Zero if the volume is an ordinary
+   * directory rather than a disk image.
    *
    * @generated from field: uint32 min_copies = 30;
    */
@@ -349,7 +351,8 @@ export type VolumeOperation = Message<"hypercore.v1.VolumeOperation"> & {
   node: string;
 
   /**
-   * Progress of the current pass. The total can be an estimate, and is zero if unknown.
+   * Bytes that the operation has processed in its current pass over the data. The total in the next field can
+   * be an estimate, and is zero if unknown.
    *
    * @generated from field: double done_bytes = 5;
    */
@@ -486,7 +489,8 @@ export const SetAsideVolumeRequestSchema: GenMessage<SetAsideVolumeRequest> = /*
  */
 export type SetAsideVolumeResponse = Message<"hypercore.v1.SetAsideVolumeResponse"> & {
   /**
-   * Name of the volume that has the data now: NAME-YYYYMMDD-HHMMSS, or NAME-previous-YYYYMMDD-HHMMSS after a renewal.
+   * Name of the volume that has the data now: NAME-YYYYMMDD-HHMMSS, or NAME-previous-YYYYMMDD-HHMMSS if the
+   * request had `is_renewal`.
    *
    * @generated from field: string kept_as = 1;
    */
@@ -547,8 +551,8 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
   node: string;
 
   /**
-   * Only between nodes: requires that the archive is read from a snapshot, because the caller does not
-   * prevent workloads from starting meanwhile.
+   * Requires that the archive is read from a snapshot. Set only by another node that does not prevent
+   * workloads from starting and changing the volume during the export.
    *
    * @generated from field: bool from_snapshot = 3;
    */
@@ -820,8 +824,8 @@ export const VolumeService: GenService<{
     output: typeof SetAsideVolumeResponseSchema;
   },
   /**
-   * Returns the files of a volume as a tar archive. A volume in use is read from a snapshot. That fails for a
-   * plain directory, which has no snapshots.
+   * Returns the files of a volume as a tar archive. A volume in use is read from a snapshot. The call fails
+   * if a volume in use is stored as an ordinary directory, because only disk images have snapshots.
    *
    * @generated from rpc hypercore.v1.VolumeService.Export
    */

@@ -126,8 +126,8 @@ export type InspectResponse = Message<"hypercore.v1.InspectResponse"> & {
   vm?: VirtualMachine | undefined;
 
   /**
-   * Mounts whose source was replaced on the host while the workload was running. Empty on a node that runs
-   * 0.4.0.
+   * Mounts whose source was replaced on the host while the workload was running. Nodes that run version 0.4.0
+   * leave this empty.
    *
    * @generated from field: repeated hypercore.v1.ReplacedMount replaced_mounts = 10;
    */
@@ -173,8 +173,8 @@ export type ReplacedMount = Message<"hypercore.v1.ReplacedMount"> & {
   cause: string;
 
   /**
-   * For "renamed": the old source's new path. For "hidden": the mount point of the later mount. For
-   * "unmounted": what was mounted. Empty if unknown.
+   * Depends on the cause. For "renamed", the new path of the old source. For "hidden", the mount point of the
+   * mount that hides it. For "unmounted", what had been mounted. Empty if unknown.
    *
    * @generated from field: string location = 5;
    */
@@ -782,7 +782,8 @@ export const ExecSyncRequestSchema: GenMessage<ExecSyncRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 22);
 
 /**
- * All fields are always set, so that JSON has them even if they are zero or empty.
+ * The result of ExecSync. All fields are always set, so that the JSON form includes them even if they are
+ * zero or empty.
  *
  * @generated from message hypercore.v1.ExecSyncResponse
  */
@@ -941,8 +942,8 @@ export type AttachResponse = Message<"hypercore.v1.AttachResponse"> & {
    */
   response: {
     /**
-     * Output of the container: both streams, in the order of the log. Only standard output for the client of an
-     * attached job.
+     * Output of the container: standard output and standard error, in the order of the log. The client of a
+     * job with `Job.attached` gets only standard output here.
      *
      * @generated from field: bytes output = 1;
      */
@@ -985,7 +986,7 @@ export const AttachResponseSchema: GenMessage<AttachResponse> = /*@__PURE__*/
  */
 export type WatchEventsRequest = Message<"hypercore.v1.WatchEventsRequest"> & {
   /**
-   * Only events of this workload; empty for all.
+   * Streams only the events of this workload. If empty, the events of all workloads are streamed.
    *
    * @generated from field: string id = 1;
    */
@@ -1038,7 +1039,8 @@ export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_workload, 29);
 
 /**
- * Workloads, beyond the four calls of the upstream project. An id field accepts an id or a name. Implemented in
+ * Operations on workloads, besides the four RPCs of ClusterService that the upstream Go implementation
+ * defines. Each `id` field accepts an id or a name. Implemented in
  * agent/scheduling/forwarding/workload_service.ts.
  *
  * @generated from service hypercore.v1.WorkloadService

@@ -2,8 +2,9 @@
 // @generated from file cluster/services/api/cluster.proto (package cluster.services.api, syntax proto3)
 /* eslint-disable */
 
-// The messages of the upstream Go project, field for field. Fields that we added have numbers from 100, so
-// that upstream nodes ignore them. All other messages are in hypercore.v1.
+// The messages of the upstream project, the Go implementation of Hypercore, field for field. Fields that we
+// added have numbers from 100, so that nodes that run the Go implementation ignore them. All other messages
+// are in hypercore.v1.
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
@@ -82,7 +83,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   env: string[];
 
   /**
-   * Unique name. All commands accept it instead of the id.
+   * Unique name of the workload. All commands accept the name instead of the workload's id.
    *
    * @generated from field: string name = 100;
    */
@@ -143,7 +144,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   pidsLimit: number;
 
   /**
-   * Labels for the selectors of policies.
+   * Labels of the workload. A policy can match on them to select the workloads to which it applies.
    *
    * @generated from field: map<string, string> labels = 109;
    */
@@ -189,14 +190,16 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
 
   /**
    * Restart policy: "no", "on-failure" (default), "on-failure:N" (at most N restarts in a row), "always" or
-   * "unless-stopped" (like "always"). Except with the last two, exit code 0 completes the workload.
+   * "unless-stopped" (like "always"). A workload that exits with code 0 is restarted only with "always" and
+   * "unless-stopped".
    *
    * @generated from field: string restart = 115;
    */
   restart: string;
 
   /**
-   * Size of /dev/shm; 64 MiB by default.
+   * Set in a dry run that checks the placement of an existing workload: that workload's id. Policies then do
+   * not count the workload both as existing and as new.
    *
    * @generated from field: uint64 shm_size_bytes = 116;
    */
@@ -210,7 +213,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   dns: string[];
 
   /**
-   * Search domains for /etc/resolv.conf instead of the node's; "." for none.
+   * Search domains for /etc/resolv.conf, which replace the node's search domains. With ".", the file has no
+   * search domains.
    *
    * @generated from field: repeated string dns_search = 311;
    */
@@ -240,7 +244,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   sleepAfterMs: number;
 
   /**
-   * Further host names of the workload, outside the base URL's zone. Subdomains are not included.
+   * Custom host names under which the proxy serves the workload, besides the generated name below the
+   * cluster's base domain. Each name matches exactly, without its subdomains.
    *
    * @generated from field: repeated string domains = 120;
    */
@@ -285,8 +290,9 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   userns: string;
 
   /**
-   * Digest of the image's index or manifest. Resolved from image_ref at the spawn, and then used for
-   * restarts, moves and reschedules. Clients set it only for built images, and otherwise give a digest in image_ref.
+   * Digest of the image's index or manifest. The node resolves it from image_ref when it creates the
+   * workload, so that restarts and moves to other nodes use the same image. Clients set this field only for
+   * images that they have built. To pin any other image, they put the digest in image_ref.
    *
    * @generated from field: string image_digest = 130;
    */
@@ -475,7 +481,8 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   publish: PublishedPort[];
 
   /**
-   * Host ports, among `ports`, on which the workload speaks HTTP/2 without TLS, as gRPC servers do.
+   * The host ports in `ports` whose traffic the proxy forwards to the workload as HTTP/2 without TLS, as gRPC
+   * servers need.
    *
    * @generated from field: repeated uint32 http2_ports = 185;
    */
@@ -496,16 +503,16 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   backup?: BackupPolicy | undefined;
 
   /**
-   * Number of nodes that store every acknowledged write to the workload's named volumes, up to 3. Zero leaves
-   * existing volumes as they are, and gives new volumes the cluster's default.
+   * Number of nodes that store every acknowledged write to the workload's named volumes, up to 3. If zero,
+   * existing volumes keep their number of copies, and new volumes get the cluster's default.
    *
    * @generated from field: uint32 volume_copies = 260;
    */
   volumeCopies: number;
 
   /**
-   * Minimum number of copies that must store a write to a named volume before the write is acknowledged. Zero
-   * leaves existing volumes as they are, and means 1 for new volumes.
+   * Minimum number of copies that must store a write to a named volume before the write is acknowledged. If
+   * zero, existing volumes keep their minimum, and new volumes get the minimum 1.
    *
    * @generated from field: uint32 volume_min_copies = 261;
    */
@@ -557,15 +564,16 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   exceedsDefaults: boolean;
 
   /**
-   * For a service with pinned directories: places each replica on a different node. By default all replicas
-   * share the directories of one node.
+   * For a service that writes to host directories, which pin it to a node: whether to place each replica on a
+   * different node. By default all replicas run on one node and share its directories.
    *
    * @generated from field: bool one_per_node = 206;
    */
   onePerNode: boolean;
 
   /**
-   * Set by agents for a service that cannot leave its application's home node.
+   * Set by agents if the service must stay on its application's home node (the node on which the application
+   * normally runs). Names that node and the reason.
    *
    * @generated from field: cluster.services.api.HomeTie home_tie = 207;
    */
@@ -604,15 +612,17 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   unconfinedPaths: boolean;
 
   /**
-   * Explicit HTTP routes, which are then the only way to reach the service through the proxy. `ports` and
-   * `domains` must be empty, so that an older agent that ignores this field exposes nothing.
+   * Explicit HTTP routes. If set, they are the only way to reach the service through the proxy. `ports` and
+   * `domains` must then be empty: an older agent ignores this field, and would otherwise expose the service
+   * without the routes' restrictions.
    *
    * @generated from field: cluster.services.api.HttpRouting routing = 280;
    */
   routing?: HttpRouting | undefined;
 
   /**
-   * For a service: if the lowest TCP port that its image exposes is below this number, the host ports 80 and 443 are routed to that port.
+   * Lets a service take its HTTP port from its image. If the lowest TCP port that the image exposes is below
+   * this number, the proxy routes the host ports 80 and 443 to that container port.
    *
    * @generated from field: uint32 image_port_below = 281;
    */
@@ -635,8 +645,9 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   expiresAtMs: bigint;
 
   /**
-   * Set by nodes for a standalone workload: whether the Docker socket lists it. False if a scoped token has
-   * spawned it. Applications use Service.is_listed instead.
+   * Whether this standalone workload appears in the Docker-compatible API socket that the agent offers to
+   * containers. Set by nodes; false if a token with a limited scope has spawned the workload. Applications
+   * use Service.is_listed instead.
    *
    * @generated from field: bool is_listed = 149;
    */
@@ -693,7 +704,8 @@ export type HttpRouting = Message<"cluster.services.api.HttpRouting"> & {
   port: number;
 
   /**
-   * A request takes the route with the longest path, among the routes of all services. Published states omit the routes.
+   * The service's routes. If routes of several services match a request, the route with the longest path
+   * wins. This list is left out of the workload state that nodes gossip.
    *
    * @generated from field: repeated cluster.services.api.HttpRoute routes = 2;
    */
@@ -715,8 +727,8 @@ export const HttpRoutingSchema: GenMessage<HttpRouting> = /*@__PURE__*/
  */
 export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   /**
-   * Domain to match. Empty matches the service's generated names below the base URL, which are served only if
-   * such a route exists.
+   * Domain to match. If empty, the route matches the host names that the cluster generates for the service
+   * below its base URL. Without such a route, the generated names are not served.
    *
    * @generated from field: string domain = 1;
    */
@@ -806,8 +818,8 @@ export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
   cors?: HttpCors | undefined;
 
   /**
-   * Replaces the default cookie of a sticky service. The first cookie found in the service's routes applies
-   * to all routes.
+   * Name and attributes of the session affinity cookie, instead of the default cookie. If several routes of a
+   * service set this field, the first of them applies to the whole service.
    *
    * @generated from field: cluster.services.api.HttpCookie sticky_cookie = 14;
    */
@@ -944,7 +956,7 @@ export const HttpCorsSchema: GenMessage<HttpCors> = /*@__PURE__*/
  */
 export type HttpCookie = Message<"cluster.services.api.HttpCookie"> & {
   /**
-   * Empty for the default name.
+   * Name of the session affinity cookie. If empty, the proxy uses its default name.
    *
    * @generated from field: string name = 1;
    */
@@ -985,7 +997,7 @@ export type HttpRedirect = Message<"cluster.services.api.HttpRedirect"> & {
   location: string;
 
   /**
-   * 301 or 308 instead of 302 or 307.
+   * Whether the redirect is permanent (status 301 or 308) instead of temporary (302 or 307).
    *
    * @generated from field: bool is_permanent = 3;
    */
@@ -1031,7 +1043,8 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   slotId: string;
 
   /**
-   * See Service.sticky in app.proto.
+   * Whether a cookie keeps all requests of a client on the same replica. Copied from Service.sticky in
+   * app.proto.
    *
    * @generated from field: bool sticky = 5;
    */
@@ -1045,8 +1058,8 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   revision: string;
 
   /**
-   * Other services of the same revision that use this replica's volumes or write to the same pinned
-   * directories. The node lets no other service use that data.
+   * The other services of the same application revision that may share this replica's data, because they use
+   * the same volumes or write to the same host directories. The node lets no other service use that data.
    *
    * @generated from field: repeated string sharers = 7;
    */
@@ -1068,7 +1081,8 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
   isGlobal: boolean;
 
   /**
-   * Whether the request has the default host name of the replica's slot, rather than a name that the service sets for all replicas.
+   * Whether `hostname` in the spawn request is the replica's own default host name. False if the service sets
+   * one host name for all its replicas.
    *
    * @generated from field: bool has_default_hostname = 21;
    */
@@ -1134,7 +1148,8 @@ export type ContentFile = Message<"cluster.services.api.ContentFile"> & {
   isDirectory: boolean;
 
   /**
-   * Whether this is a placeholder for a project path that is missing, or contains only a .gitkeep.
+   * Whether this is an empty placeholder, because the mounted path is missing from the Compose project's
+   * directory or contains only a .gitkeep.
    *
    * @generated from field: bool is_empty = 7;
    */
@@ -1222,7 +1237,8 @@ export type Job = Message<"cluster.services.api.Job"> & {
   temporary: boolean;
 
   /**
-   * Id of the schedule that started the job, and the due time in milliseconds since the epoch.
+   * For a job that a cron schedule has started: the schedule's id. The next field is the time at which the
+   * job was due, in milliseconds since the epoch.
    *
    * @generated from field: string schedule_id = 3;
    */
@@ -1417,8 +1433,8 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   readOnly: boolean;
 
   /**
-   * For a tmpfs: the maximum size; with zero, only the workload's memory limit applies. For a mirrored
-   * volume: the minimum size.
+   * Size in bytes. For a tmpfs this is the maximum size; if zero, only the workload's memory limit applies.
+   * For a mirrored volume this is the minimum size.
    *
    * @generated from field: uint64 size_bytes = 5;
    */
@@ -1455,7 +1471,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   createSource: boolean;
 
   /**
-   * Mount propagation of a bind mount: "rslave" or "rshared"; empty for none.
+   * Mount propagation of a bind mount: "rslave" or "rshared". If empty, mounts do not propagate.
    *
    * @generated from field: string propagation = 10;
    */
@@ -1477,17 +1493,18 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   snapshots: boolean;
 
   /**
-   * For a bind mount: name of the only node that has the source. A pinned mount keeps the workload on that
-   * node. For a read-only mount that is not pinned, other nodes mount the ContentFile with the same target
-   * instead.
+   * For a bind mount: name of the only node that has the source path.
+   *
+   * If the mount is `pinned`, the workload stays on that node. If the mount is read-only and not pinned, the
+   * workload may run on other nodes, which mount a stored copy instead: the ContentFile with the same target.
    *
    * @generated from field: string home = 13;
    */
   home: string;
 
   /**
-   * Whether the workload waits for a missing subpath to appear, instead of getting an empty directory. Set
-   * for the paths in a managed directory.
+   * Whether the workload waits for a missing subpath to appear, instead of getting an empty directory. Set if
+   * the volume backs a managed directory (a host directory that was converted to a volume).
    *
    * @generated from field: bool awaits_subpath = 14;
    */
@@ -1565,7 +1582,8 @@ export type VmSpawnResponse = Message<"cluster.services.api.VmSpawnResponse"> & 
   warnings: string[];
 
   /**
-   * True if the workload receives requests only once a health check has passed, which has not happened yet.
+   * True if the workload has a health check that has not passed yet. The workload receives no requests until
+   * the check passes.
    *
    * @generated from field: bool has_health_check = 103;
    */
@@ -1636,7 +1654,8 @@ export type Offer = Message<"cluster.services.api.Offer"> & {
   sameImage: number;
 
   /**
-   * Memory that would be left if each workload used its limit; free_memory_bytes if absent.
+   * Memory of the node that would be left if each of its workloads used its whole memory limit. If absent,
+   * placement uses free_memory_bytes instead.
    *
    * @generated from field: optional uint64 unclaimed_memory_bytes = 7;
    */
@@ -1883,14 +1902,14 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   createdAtMs: bigint;
 
   /**
-   * Time of the latest start; zero before the first.
+   * When the workload was last started. Zero if it has never been started.
    *
    * @generated from field: int64 started_at_ms = 105;
    */
   startedAtMs: bigint;
 
   /**
-   * Exit code of the latest exit; absent before the first.
+   * Exit code of the workload's latest exit. Absent if the workload has never exited.
    *
    * @generated from field: optional uint32 exit_code = 106;
    */
@@ -1905,7 +1924,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   reason: string;
 
   /**
-   * Time of the last change of this state. Updates of the proof do not count.
+   * When this state last changed. A new signed report of resource use (the proof) alone does not count as a
+   * change.
    *
    * @generated from field: int64 changed_at_ms = 108;
    */
@@ -1927,8 +1947,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   exitReason: string;
 
   /**
-   * The kind of `reason`, for programs: "exited", "stopped-on-request", "node-shutting-down" or "cannot-wake". Empty for
-   * other reasons, and on nodes that run 0.4.0.
+   * Machine-readable form of `reason`: "exited", "stopped-on-request", "node-shutting-down" or "cannot-wake".
+   * Empty for other reasons, and on nodes that run 0.4.0.
    *
    * @generated from field: string reason_code = 440;
    */
@@ -1988,8 +2008,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   hasHostPrivileges: boolean;
 
   /**
-   * With periodic backups: time of the newest complete backup of the workload's volumes, in milliseconds
-   * since the epoch; zero for none.
+   * When the newest complete periodic backup of the workload's volumes was taken, in milliseconds since the
+   * epoch. Zero if there is no such backup.
    *
    * @generated from field: int64 backup_at_ms = 155;
    */
@@ -2019,8 +2039,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
 
   /**
    * How often the workload's process has exited by itself since the node's agent started. Unlike `restarts`,
-   * this leaves out requested restarts, so that other nodes notice a crash even if they only see the next
-   * run.
+   * this does not count restarts that a user requested. An increase tells other nodes about a crash even if
+   * they never saw the workload in its exited state.
    *
    * @generated from field: uint32 crashes = 400;
    */
@@ -2050,8 +2070,9 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   schedule?: ScheduleState | undefined;
 
   /**
-   * Set while writes to one of the workload's mirrored volumes are blocked, or a hung runtime has missed the
-   * exit of the process. List then shows a running workload with the status "stalled".
+   * Set while the workload seems to run but makes no progress: writes to one of its mirrored volumes are
+   * blocked, or the container runtime hangs and has not reported that the process exited. List then shows the
+   * status "stalled".
    *
    * @generated from field: cluster.services.api.Stall stall = 430;
    */
@@ -2120,7 +2141,7 @@ export type ScheduleState = Message<"cluster.services.api.ScheduleState"> & {
   nextRunMs: bigint;
 
   /**
-   * Due time of the last run; zero before the first.
+   * When the schedule's last run was due. Zero if no run has been due yet.
    *
    * @generated from field: int64 last_run_ms = 4;
    */
@@ -2249,8 +2270,9 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
   stateSignature: string;
 
   /**
-   * Version of this state: the agent's incarnation (start time, milliseconds since the epoch, higher than all earlier
-   * ones), then a counter of changes.
+   * The version of this state is the pair of this field and the next. The incarnation is the agent's start
+   * time in milliseconds since the epoch, and is higher than at all earlier starts. The next field counts the
+   * changes of the state.
    *
    * @generated from field: uint64 incarnation = 100;
    */
@@ -2298,7 +2320,8 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
   agentVersion: string;
 
   /**
-   * Ed25519 key of the signature. The node id is derived from the first such key.
+   * Ed25519 public key with which this state is signed. The node id is derived from the node's first key,
+   * before any key rotation.
    *
    * @generated from field: bytes public_key = 108;
    */
@@ -2319,7 +2342,8 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
   observations: PeerObservation[];
 
   /**
-   * Default rank for the instances that do not specify a rank.
+   * The node's rank, which decides which instance survives if a workload runs on several nodes. Applies to
+   * each of the node's workload instances that has no rank of its own.
    *
    * @generated from field: cluster.services.api.Rank rank = 111;
    */
@@ -2354,7 +2378,7 @@ export type PeerObservation = Message<"cluster.services.api.PeerObservation"> & 
   score: number;
 
   /**
-   * Total weight of the observations. A new observation has the weight 1.
+   * Sum of the weights of the observations on which the score is based. A new observation has the weight 1.
    *
    * @generated from field: uint32 weight = 3;
    */
@@ -2634,7 +2658,8 @@ export type ProofVerification = Message<"cluster.services.api.ProofVerification"
   reason: string;
 
   /**
-   * Number of the first invalid proof; zero if there is none or it is unknown.
+   * Sequence number of the first invalid proof in the verified chain of proofs. Zero if no proof is invalid,
+   * or if the number is unknown.
    *
    * @generated from field: uint64 bad_seq = 101;
    */
@@ -2697,23 +2722,28 @@ export const ClusterEventSchema: GenEnum<ClusterEvent> = /*@__PURE__*/
  */
 export enum Rank {
   /**
-   * The instance inherits the rank of its node. Upstream nodes publish no rank.
+   * The workload instance has no rank of its own, and inherits the rank of its node. Nodes that run the
+   * upstream Go implementation publish no rank.
    *
    * @generated from enum value: RANK_UNSPECIFIED = 0;
    */
   UNSPECIFIED = 0,
 
   /**
-   * For a node: it reaches more than half of the members. For an instance: it was started while the node had
-   * a majority, which the node has since lost.
+   * As the rank of a node: the node reaches more than half of the members.
+   *
+   * As the rank of a workload instance: the instance was started while its node reached a majority, which the
+   * node has since lost.
    *
    * @generated from enum value: RANK_MAJORITY = 1;
    */
   MAJORITY = 1,
 
   /**
-   * For a node: it does not reach a majority, or has not reached one for long enough to know about other
-   * instances. For an instance: it was started by such a node.
+   * As the rank of a node: the node does not reach a majority of the members, or has reached it too recently
+   * to know which workloads run elsewhere.
+   *
+   * As the rank of a workload instance: the instance was started while its node had this rank.
    *
    * @generated from enum value: RANK_MINORITY = 2;
    */
@@ -2734,7 +2764,8 @@ export const RankSchema: GenEnum<Rank> = /*@__PURE__*/
   enumDesc(file_cluster_services_api_cluster, 1);
 
 /**
- * The four calls of the upstream project, for the whole cluster. Implemented in agent/scheduling/forwarding/cluster_calls.ts.
+ * The four RPCs that the upstream Go implementation of Hypercore defines. Each node answers them for the
+ * whole cluster. Implemented in agent/scheduling/forwarding/cluster_calls.ts.
  *
  * @generated from service cluster.services.api.ClusterService
  */

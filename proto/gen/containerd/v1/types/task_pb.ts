@@ -2,8 +2,8 @@
 // @generated from file containerd/v1/types/task.proto (package containerd.v1.types, syntax proto3)
 /* eslint-disable */
 
-// This package name differs from the others because it must match containerd's, where the task types were the
-// first to be versioned.
+// This package is "containerd.v1.types", unlike the neighboring "containerd.types", because the name must
+// match containerd's own.
 
 import type { GenEnum, GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
