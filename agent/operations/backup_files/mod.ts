@@ -110,8 +110,8 @@ function backupFileService(options: BackupFilesOptions): ServiceImpl<typeof Back
 }
 
 /**
- * Throws `denied` if a client that is not an administrator tries to read a part of a managed directory that
- * it could not access through the services.
+ * Throws `denied` if a client that is not an administrator tries to read files from the backup of a managed
+ * directory, unless the client could also reach these files through a service that mounts them.
  */
 function checkPath(
   { volume, path }: { volume: string; path: string },

@@ -79,7 +79,10 @@ interface Contents {
   /** Number of entries, including `top`. */
   count: number;
   sizeBytes: number;
-  /** Paths of the pipes and devices directly in `top`, which restic dumps as empty regular files. */
+  /**
+   * Paths of the pipes and devices directly in the archived directory `top`. They must be left out, because
+   * restic dumps them as empty regular files.
+   */
   omitted: ReadonlySet<string>;
 }
 

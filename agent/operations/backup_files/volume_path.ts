@@ -46,8 +46,8 @@ export function findVolumePath(given: { source: string; path: string }, sources:
   const inVolume = { volume: source, path, innerMounts: [] };
   const workload = workloadNamed(source, sources);
   if (workload === undefined) return inVolume;
-  // Add the volumes that the image declares. Only a replica's spawn request lists them; a standalone
-  // workload's request does not.
+  // Also consider the volumes that the workload's image declares. For a replica, the request that started it
+  // lists these volumes, but for a standalone workload it does not.
   const declared = pathsTo(path)
     .map((target) => ({ type: "volume", source: anonymousName(workload.id, target), target, subpath: "" }))
     .filter((mount) => sources.isVolume(mount.source));
@@ -72,7 +72,8 @@ export function findVolumePath(given: { source: string; path: string }, sources:
 function workloadNamed(name: string, sources: Sources): ReturnType<Sources["findWorkload"]> | undefined {
   try {
     const workload = sources.findWorkload(name);
-    // A volume name such as "db" takes precedence over a workload id prefix.
+    // Check whether the name matched only as a prefix of the workload's id. In that case, a volume with this
+    // name, such as "db", takes precedence.
     const isPrefix = workload.id.startsWith(name) && workload.sourceRequest?.name !== name;
     return isPrefix && sources.isVolume(name) ? undefined : workload;
   } catch (error) {

@@ -27,8 +27,8 @@ export function openConnectivity(
       methods: {
         async *openTargets(_request, { signal }) {
           const open = await own.open();
-          // Close the targets with a timer instead of a `finally` block, because a generator is never resumed
-          // after its caller has gone.
+          // Close the listeners that were opened for the probes with a timer, and not in a `finally` block.
+          // If the caller disconnects, this generator is never resumed, so such a block would not run.
           const closed = sleep(OPEN_MS, signal).catch(() => {}).then(() => open[Symbol.asyncDispose]());
           yield open.targets;
           await closed;

@@ -31,8 +31,8 @@ export interface NodeProbesOptions {
 type Line = MessageInitShape<typeof ProbeResultSchema>;
 
 /**
- * The probes that this node sends for one check. They run concurrently. An inconclusive probe yields no
- * result.
+ * The network probes that this node sends for one run of `hypercore check`. They run concurrently. An
+ * inconclusive probe yields no result.
  */
 export class NodeProbes {
   readonly #options: NodeProbesOptions;
@@ -56,7 +56,7 @@ export class NodeProbes {
     ])).flat();
   }
 
-  /** Probes the targets that another node has opened at the address `host`. */
+  /** Probes the test listeners that another node has opened for this check at the address `host`. */
   async ofNode(
     { nodeId, address, mirrorPorts, publishedPorts }: ProbeTargets,
     host: string,
@@ -65,8 +65,8 @@ export class NodeProbes {
     const probes = [
       ...mirrorPorts.slice(0, 2).map((port) => this.#expect({ need: "mirrors", nodeId }, { host, port })),
       ...publishedPorts.slice(0, MAX_PROBED_PORTS).map(async (port) => {
-        // Probe from both the host and the test network. If only the test network gets no response, the port
-        // itself is not at fault.
+        // Probe the port both from the host and from the test network that stands in for a workload. If only
+        // the test network gets no response, the fault is in the workloads' network and not at the port.
         const states = await Promise.all([
           this.#probe({ host, port }),
           network && this.#probe({ host, port }, network),
@@ -102,8 +102,9 @@ export class NodeProbes {
     }));
     const working = hosts[states.indexOf("open")];
     if (working === undefined) {
-      // Report only servers that time out. If there is no route or nothing listens at the address, the
-      // machine simply has no name server.
+      // Report only the name servers that time out, which suggests a firewall. If there is no route or
+      // nothing listens at the address, the machine simply has no name server, which is not a fault of the
+      // cluster's network.
       const silent = hosts.filter((_, at) => states[at] === "silent");
       return silent.length === 0 ? [] : [resultOf({ ...line, need: "resolver", hosts: silent })];
     }

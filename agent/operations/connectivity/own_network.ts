@@ -58,8 +58,8 @@ export class OwnNetwork implements AsyncDisposable {
   readonly #sending = new Semaphore(MAX_SENDING);
   readonly #closing = new AbortController();
   /**
-   * Probes of external name servers. Concurrent checks share them, because machines rate-limit the ICMP
-   * errors that report a missing server or route.
+   * Probes of external name servers. Concurrent checks share one run of them. Otherwise, some probes would
+   * seem to time out, because machines rate-limit the ICMP errors that report a missing server or route.
    */
   readonly #outside = new SharedRuns(() => this.#probeOutside());
   readonly #firewall: Record<"quick" | "full", SharedRuns<Firewall>>;
@@ -75,7 +75,10 @@ export class OwnNetwork implements AsyncDisposable {
     this.#firewall = { quick: reading(true), full: reading(false) };
   }
 
-  /** Opens this node's probe targets until the result is disposed. */
+  /**
+   * Opens the listeners and the test network that other nodes probe during `hypercore check`, until the
+   * result is disposed.
+   */
   async open(): Promise<AsyncDisposable & { targets: ProbeTargets }> {
     const publishedPorts = await this.#targets.publishedPorts();
     const used = await this.#targets.use();
@@ -83,8 +86,8 @@ export class OwnNetwork implements AsyncDisposable {
   }
 
   /**
-   * Probes this node's own network and the targets that other members have opened. Throws the signal's reason
-   * if it aborts.
+   * Probes this node's own network, and the test listeners that other members have opened for the check.
+   * Throws the signal's reason if it aborts.
    */
   send(all: readonly ProbeTargets[], caller: AbortSignal): Promise<ProbeResult[]> {
     const { nodeId, membership, prober } = this.#options;

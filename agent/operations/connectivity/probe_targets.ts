@@ -32,7 +32,10 @@ export interface OpenTargetsOptions {
   log: Log;
 }
 
-/** A reference to this node's open probe targets. Disposal releases the reference. */
+/**
+ * A reference to the listeners and the test network that this node has opened for connectivity probes.
+ * Disposal releases the reference.
+ */
 export interface TargetsInUse extends AsyncDisposable {
   targets: ProbeTargets;
   /** The test network that stands in for a workload. Absent if it could not be created. */
@@ -70,8 +73,9 @@ export class OpenTargets implements AsyncDisposable {
   }
 
   /**
-   * Returns a few published ports that are expected to respond to every client. Their workloads respond to
-   * the local node, and cannot sleep, so that a probe does not keep them awake.
+   * Returns a few of this node's published ports that other nodes can probe. A port qualifies if its
+   * workloads respond to a probe from this node. Ports of workloads that sleep when idle are left out,
+   * because probes would keep them awake.
    */
   async publishedPorts(): Promise<number[]> {
     const { ports, prober } = this.#options;

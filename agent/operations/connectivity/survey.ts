@@ -10,9 +10,12 @@ import type { Block, Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { MAX_EXAMPLES, type OwnNetwork } from "./own_network.ts";
 
-/** How long a node keeps its probe targets open for one check, in milliseconds. */
+/** How long a node keeps its test listeners open for the probes of one `hypercore check`, in milliseconds. */
 export const OPEN_MS = 60_000;
-/** Timeout for opening probe targets, and for sending probes, in milliseconds. */
+/**
+ * Timeout for each of the two steps of a connectivity check, opening the test listeners and sending the
+ * probes, in milliseconds.
+ */
 const STEP_MS = OPEN_MS / 2;
 /**
  * Timeouts for reading a firewall's rules, in milliseconds: `QUICK_MS` during a deploy, and `READ_MS`

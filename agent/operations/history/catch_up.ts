@@ -9,7 +9,7 @@ import { SAME_CLOCK_MS } from "./core/limits.ts";
 import { isBetterCovered, shifted } from "./core/merge.ts";
 import type { Excerpt, HistoryStore } from "./history_store.ts";
 
-/** Number of nodes from which a node fills the gaps in its history. */
+/** Number of other nodes that a node asks for the events and incidents that it has missed. */
 const SOURCES = 3;
 /** Number of failed calls after which a node is not asked again until there is a new gap in the history. */
 const MAX_ATTEMPTS = 3;
@@ -90,8 +90,9 @@ export class CatchUp {
         timeoutMs: CALL_MS,
       })
     ) {
-      // Reject a slow response. The other node mistakes the request's delay for clock skew, and shifts all
-      // returned times by that amount.
+      // Reject a response that took too long. The other node compares the time in our request with its own
+      // clock, and shifts all returned times by the difference. It would mistake a delayed request for clock
+      // skew, so the times would be wrong.
       if (part.coverage.length > 0 && Date.now() - request.nowMs > SAME_CLOCK_MS && !isLastAttempt) {
         throw new Error("the node responded too slowly to compare its clock with this node's");
       }
@@ -141,7 +142,8 @@ export function historyForPeers(
         .filter(({ startedAtMs, endedAtMs }) =>
           worstBetween(mine, startedAtMs, endedAtMs || nowMs) < Visibility.FULL
         );
-      // End the coverage at the current time, because this node has not observed the future.
+      // The response lists the periods that this node has observed. Add a final period of no visibility that
+      // starts now, so that the last real period does not seem to extend into the future.
       yield { coverage: [...theirs, { fromMs: nowMs, visibility: Visibility.NONE }] };
       const events = (await store.events((atMs) => isBetterCovered(atMs + offsetMs, { mine, theirs }))).map((
         event,

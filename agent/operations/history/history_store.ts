@@ -122,8 +122,9 @@ export class HistoryStore implements AsyncDisposable {
       // Cap the time at the present, because the clock may have been set back.
       const untilMs = Math.min(aliveMs, this.#options.nowMs());
       const wasStopped = stoppedAtMs !== undefined;
-      // After a crash, distrust the history from the start of the oldest open incident, because the line that
-      // ended it may have been lost.
+      // After a crash, the last lines of the incident file may be lost, including one that ended an incident.
+      // So treat the history as incomplete from the start of the oldest open incident, which makes this node
+      // fetch that time from other nodes.
       const open = this.incidents().filter(({ endedAtMs }) => endedAtMs === 0);
       const doubtedMs = open.reduce(
         (ms, { startedAtMs }) => Math.min(ms, startedAtMs),
@@ -164,14 +165,15 @@ export class HistoryStore implements AsyncDisposable {
   }
 
   /**
-   * Records that the agent is still running. Also frees the memory of a previous large read, which an idle
-   * agent would otherwise keep.
+   * Records the current time as the agent's last sign of life. Also frees the memory that an earlier large
+   * read of the history has used, which an idle agent would otherwise keep.
    */
   touch(): void {
     if (this.#hasGarbage) collectGarbage();
     this.#hasGarbage = false;
     const now = new Date(this.#options.nowMs());
-    // Write the file if it cannot be touched. It is missing if the disk was full.
+    // The modification time of the coverage file records that the agent is alive. If setting it fails, write
+    // the file, which may be missing because the disk was full.
     Deno.utime(this.#coveragePath, now, now).catch(() => this.#saveCoverage());
   }
 
@@ -237,15 +239,20 @@ export class HistoryStore implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const stoppedAtMs = this.#options.nowMs();
     await Promise.all([this.#events[Symbol.asyncDispose](), this.#incidentFile[Symbol.asyncDispose]()]);
-    // Write the stop marker last, because it tells the next agent that no lines are missing.
+    // Write the file that records a deliberate stop last, because it tells the next agent that no lines of
+    // the history are missing.
     this.#saveCoverage(stoppedAtMs);
     await this.#saving;
   }
 
-  /** Shifts by `stepMs` the coverage from `fromMs` on, and the incidents that had not ended by then. */
+  /**
+   * Shifts the history's times by `stepMs` after the clock was set. Applies to the observed periods from
+   * `fromMs` on, and to the incidents that had not ended by then.
+   */
   #shift(stepMs: number, fromMs: number): void {
-    // Do not shift an incident forward if it began before this agent started. Its start is the last sign of
-    // life before the boot, when the clock was still correct.
+    // Decide which incidents keep their times. Besides those that ended earlier, this includes an incident
+    // that began before this agent started, if the clock jumps forward. Its start time is from before the
+    // boot, when the clock was still correct.
     const stays = ({ startedAtMs, endedAtMs, visibility }: StoredIncident) =>
       (endedAtMs || Infinity) < fromMs ||
       stepMs > 0 && visibility === Visibility.NONE && startedAtMs < this.#loadedMs!;

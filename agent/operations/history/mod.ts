@@ -41,8 +41,8 @@ export function openHistory(
   const { nowMs } = new HistoryClock((stepMs) => {
     store.clockStepped(stepMs);
     recorder.clockStepped(stepMs);
-    // Give the core an input with the new time, because it computes when a node was last heard from the time
-    // of its latest input.
+    // After the clock was set, tell the cluster state machine the new time at once. It calculates when each
+    // node was last heard from relative to the time of its latest input.
     if (core.hasJoined) driver.input((nowMs) => core.tick(nowMs));
   });
   const store = new HistoryStore(`${dataDir}/history`, { nowMs, log });
@@ -64,8 +64,8 @@ export function openHistory(
     askOthers: () => catchUp.restart(),
     log,
   });
-  // Detect an agent that has found none of its former peers yet. It counts only itself, which would look like
-  // a majority.
+  // Detect a restarted agent that had peers before, but has found none of them yet. It counts only itself as
+  // a member, which would look like a majority.
   const hadPeers = durable.hadPeers;
   const isAwaiting = () => hadPeers && core.nodes().length === 1 && !enrolled.isOnlyMember(nodeId);
   const onMerged = () => recorder.storeChanged();

@@ -11,13 +11,13 @@ import type { Absence, Observation, ObservedReplica } from "./core/observation.t
 import type { LastRun } from "./history_store.ts";
 
 /**
- * Period after startup in which a node that has not been heard from yet counts as absent since this agent's
- * last run, in milliseconds.
+ * For this long after the agent's start, a node that has not been heard from yet is assumed to have been down
+ * since the previous agent on this node stopped, in milliseconds.
  */
 const JOINING_MS = 60_000;
 /**
- * Time after a node has reconnected from which its known state is trusted even without confirmation, in
- * milliseconds.
+ * After a node has reconnected, how long to wait for it to confirm the states of its workloads, in
+ * milliseconds. After that, the last known states are trusted.
  */
 const CONFIRM_MS = 30_000;
 /**
@@ -48,8 +48,9 @@ export class Observer {
    */
   readonly #shutdowns = new Map<string, { incarnation: bigint | undefined }>();
   /**
-   * The workload states that were last known while their node was absent. They are tracked because a node
-   * counts as live again before its new state arrives.
+   * The last known states of workloads whose node was unreachable, with the details of that outage. A node
+   * counts as live again before its new state arrives, and until then these old states must not be taken as
+   * current.
    */
   readonly #outdated = new WeakMap<WorkloadState, { absence: Absence; returnedMs?: number }>();
 
@@ -86,16 +87,16 @@ export class Observer {
       return services.some(({ replicas }) => replicas.some(({ instance }) => !instance)) && !isInformed();
     }
     const record = apps.record(subject);
-    // Replicas without an application record mean that the record is late, because a removal stops the
-    // replicas before it deletes the records.
+    // If the application has replicas but no record, the record has not reached this node yet. It cannot have
+    // been removed, because a removal stops the replicas before it deletes the record.
     if (record === undefined) return !isInformed() || core.replicas(subject).length > 0;
     const serving = apps.rollout(subject)?.value.serving;
     return !record.isRemoving && serving !== "" && apps.revision(subject, serving ?? "") === undefined;
   }
 
   /**
-   * Reconstructs an observation for the time in which no agent ran on this node, as far as that is known.
-   * Returns undefined on the agent's first run.
+   * Reconstructs the state of an application or workload for the time in which no agent ran on this node, as
+   * far as that is known. Returns undefined on the agent's first run.
    */
   whileAway(observation: Observation, selfName: string): Observation | undefined {
     const { lastRun, startedMs } = this.#options;
@@ -165,7 +166,8 @@ export class Observer {
 
   #replica(id: string, nowMs: number): ObservedReplica {
     const instances = this.#options.core.reads.instances(id).map((each) => this.#confirmed(each, nowMs));
-    // Look at all instances, because during a move the lower-ranked instance is still serving.
+    // Look at all instances of the replica, not just the preferred one. During a move, the old instance is
+    // still serving while the new one starts.
     const serving = instances.find(({ isLive, impairment, workload }) =>
       isLive && impairment?.status !== "stalled" && (isHealthy(workload) || servesUnchecked(workload))
     );

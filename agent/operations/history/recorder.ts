@@ -80,8 +80,8 @@ export class Recorder implements Disposable {
   #startedMs: number;
   #cutOffUntilMs: number | undefined;
   /**
-   * End time of the latest node outage that this node may have recorded wrongly. Cleared once the other nodes
-   * have been asked about it.
+   * End time of the latest outage of another node that this node may have recorded wrongly, because it was
+   * cut off itself. Cleared once the other nodes have been asked for their history.
    */
   #doubtfulEndMs: number | undefined;
 
@@ -165,8 +165,9 @@ export class Recorder implements Disposable {
       return;
     }
     this.#look(nowMs);
-    // Wait one tick before asking. Other nodes can refute an incident only once its end is in the past by
-    // their own clocks too.
+    // Ask other nodes about an outage that this node may have recorded wrongly, but only one tick after it
+    // ended. Their histories can disprove the outage only once its end is in the past by their own clocks
+    // too.
     if (nowMs - (this.#doubtfulEndMs ?? nowMs) >= TICK_MS) {
       this.#doubtfulEndMs = undefined;
       askOthers();
@@ -193,8 +194,8 @@ export class Recorder implements Disposable {
     const visibility = seesCluster() ? Visibility.FULL : Visibility.MINORITY;
     if (visibility === before) return;
     this.#visibility = visibility;
-    // Subtract one heartbeat interval, because the nodes that form the new majority were heard from shortly
-    // before now.
+    // This node has regained a majority. Date the end of its isolation one heartbeat interval back, because
+    // the nodes that form the new majority were heard from shortly before now.
     if (before === Visibility.MINORITY) this.#cutOffUntilMs = nowMs - HEARTBEAT_MS;
     if (before !== Visibility.FULL) store.cover(nowMs, visibility);
     else this.#loseMajority(nowMs);

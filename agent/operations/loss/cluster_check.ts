@@ -99,12 +99,15 @@ const MAX_PROBED = 32;
  */
 const PROBE_MS = 10_000;
 /**
- * How long a probe waits for its trial container, in milliseconds. If the container takes longer, a later
- * check gets the result.
+ * How long the probe of a node waits for the test container that shows whether the node can run containers,
+ * in milliseconds. If the container takes longer, a later check gets the result.
  */
 const TRIAL_WAIT_MS = 5_000;
 
-/** Maximum number of workload and node pairs for which one check evaluates policies. */
+/**
+ * Maximum number of pairs of workload and node for which one `hypercore check` evaluates whether the node's
+ * policy would admit the workload.
+ */
 export const MAX_JUDGED = 5_000_000;
 /** Maximum number of members whose ports one node probes. */
 const MAX_TRIED_PEERS = 4;
@@ -114,7 +117,7 @@ const MAX_OWN_ADDRESSES = 64;
 export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
-  /** Absent unless this node runs with `--insecure`. */
+  /** The node's insecure settings, for reporting them. Absent unless this node runs with `--insecure`. */
   insecure?: InsecureNode;
   probed: Pick<ProbedFindings, "set" | "needsTrials">;
   apps: Pick<AppStore, "names">;
@@ -159,7 +162,10 @@ export class ClusterCheck {
     this.#options = options;
   }
 
-  /** Returns all findings, the most severe first. With `triesContainers`, each node starts a trial container. */
+  /**
+   * Returns all findings, the most severe first. With `triesContainers`, each node also starts a test
+   * container to prove that it can run containers.
+   */
   async all(signal: AbortSignal, { triesContainers = false } = {}): Promise<Report> {
     const { snapshots } = this.#options;
     const { snapshot, applications, down } = this.#state();
@@ -186,7 +192,10 @@ export class ClusterCheck {
     };
   }
 
-  /** Returns the findings that need no calls to other nodes. Any forecasts among them are unreliable. */
+  /**
+   * Returns the findings that need no calls to other nodes. Any predictions among them of what a node's
+   * failure would cause are unreliable, because they lack the other nodes' data.
+   */
   look(): CheckResult {
     const { snapshot, applications, down } = this.#state();
     const findings = [
@@ -197,8 +206,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Like {@linkcode look}, but also returns reliable forecasts for applications and workloads, as far as they
-   * need no probes.
+   * Like {@linkcode look}, but also predicts reliably what a node's failure would do to each application and
+   * workload, as far as that is possible without probing the nodes.
    */
   async risks(signal: AbortSignal): Promise<CheckResult> {
     const { snapshots, config } = this.#options;
@@ -214,8 +223,9 @@ export class ClusterCheck {
   }
 
   /**
-   * Refreshes the findings that only probes can reveal. Connects to workloads only if an earlier finding
-   * requires it, because some servers log or ban a client that keeps disconnecting.
+   * Refreshes the findings that only network probes can reveal. Connects to the workloads' ports only if that
+   * is needed to recheck an earlier finding, because some servers log or ban a client that keeps
+   * disconnecting.
    */
   async probe(signal: AbortSignal): Promise<void> {
     const { snapshots, domainNetwork, probed: { needsTrials } } = this.#options;
@@ -245,7 +255,8 @@ export class ClusterCheck {
     const down = downFindings(applications, named);
     const directories = this.#homeNodeFindings(name);
     const keptData = apps.names.has(name) ? undefined : this.#options.inventory.down().get(name);
-    // Raise the status to a warning, because a user who checks a single application expects it to be running.
+    // The application is down but still has volumes. Report that as a warning here, because a user who checks
+    // a single application expects it to be running.
     if (keptData !== undefined) {
       directories.unshift({ ...keptDataFinding(name, keptData), status: "warning" });
     }
@@ -406,8 +417,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Predicts the outcomes of each given node's failure. Also returns a finding if some policies could not be
-   * evaluated.
+   * Predicts what would happen to the workloads if each of the given nodes failed. Also returns a finding if
+   * some of the nodes' admission policies could not be evaluated.
    */
   async #forecast(
     snapshot: Snapshot,
@@ -520,7 +531,8 @@ export class ClusterCheck {
     const { nodeId, survey } = this.#options;
     const live = liveNodes(snapshot);
     const sample = sampleOf(live, ({ id }) => id === nodeId);
-    // Put the sampled nodes first, so that they probe the paths to each other.
+    // Put the nodes that were sampled for the network check first. Each node probes the ports of the next few
+    // nodes in the list, so the sampled nodes then probe each other.
     const probing = this.#probe([...new Set([...sample, ...live])], {
       workloads: snapshot.workloads,
       triesPorts: true,
@@ -568,8 +580,9 @@ export class ClusterCheck {
     const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
     const published = publishedPorts(snapshot.workloads);
     const isPressing = failures === undefined;
-    // Read the firewall's address sets too if ports are published. No probe comes from a visitor's address,
-    // so only those sets show who can reach a port.
+    // Decide whether the firewall can be read without its sets of IP addresses, which is faster. The sets are
+    // needed if ports are published: no probe comes from an external client's address, so only the sets show
+    // who can reach a port.
     const isQuick = isPressing || failures.length + published.length === 0;
     await Promise.all(nodes.map(async (node) => {
       const partners = (failures ?? []).flatMap(({ from, to }) =>
@@ -768,7 +781,10 @@ function liveNodes({ nodes }: Snapshot): NodeInfo[] {
   return [...nodes.values()].filter(({ life }) => life === "live");
 }
 
-/** Returns the nodes that should have spare copies of the images of these workloads. */
+/**
+ * Returns the nodes that should keep the images of these workloads in advance, so that a failover needs no
+ * download.
+ */
 function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): NodeInfo[] {
   const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
   const images = new Map(

@@ -12,15 +12,15 @@ export function visibilityAt(coverage: Coverage, atMs: number): Visibility {
   return coverage.findLast(({ fromMs }) => fromMs <= atMs)?.visibility ?? Visibility.NONE;
 }
 
-/** Returns the worst visibility between two times. */
+/** Returns the lowest level of visibility that a node had of the cluster between two times. */
 export function worstBetween(coverage: Coverage, fromMs: number, toMs: number): Visibility {
   const later = coverage.filter((period) => period.fromMs > fromMs && period.fromMs < toMs);
   return Math.min(visibilityAt(coverage, fromMs), ...later.map(({ visibility }) => visibility));
 }
 
 /**
- * Compares two coverages within a time range. Returns the time for which `a` is better than `b`, minus the
- * time for which it is worse, in milliseconds.
+ * Compares how completely two nodes, `a` and `b`, observed the cluster within a time range. Returns the time
+ * for which `a` saw more than `b`, minus the time for which it saw less, in milliseconds.
  */
 export function leadMs(
   [a, b]: [Coverage, Coverage],
@@ -33,14 +33,18 @@ export function leadMs(
   );
 }
 
-/** Returns a copy of a coverage in which all time from `fromMs` on has the given visibility. */
+/**
+ * Takes the list of periods that says how completely a node observed the cluster. Returns a copy in which all
+ * time from `fromMs` on has the given visibility.
+ */
 export function continued(coverage: Coverage, fromMs: number, visibility: Visibility): Coverage {
   return normalized([...coverage.filter((period) => period.fromMs < fromMs), { fromMs, visibility }]);
 }
 
 /**
- * Returns a copy of a coverage in which no time from `fromMs` on counts as fully observed, so that the
- * history is fetched from a node that did observe it.
+ * Takes the list of periods that says how completely a node observed the cluster. Returns a copy in which no
+ * time from `fromMs` on counts as fully observed, so that the history of that time is fetched from another
+ * node.
  */
 export function doubted(coverage: Coverage, fromMs: number): Coverage {
   const later = [
@@ -53,7 +57,10 @@ export function doubted(coverage: Coverage, fromMs: number): Coverage {
   ]);
 }
 
-/** Merges two coverages, taking the better visibility at each point in time. */
+/**
+ * Merges two nodes' lists of how completely they observed the cluster over time, taking the better visibility
+ * at each point in time.
+ */
 export function bestOf(a: Coverage, b: Coverage): Coverage {
   return normalized(
     changesOf(a, b).map((fromMs) => ({
@@ -72,6 +79,7 @@ function normalized(periods: Coverage): Coverage {
     visibility !== (periods[i - 1]?.visibility ?? Visibility.NONE)
   );
   if (changes.length <= MAX_PERIODS) return changes;
-  // Mark the merged oldest periods as fully observed, so that they are not fetched again and again.
+  // The list of observed periods is too long, so merge the two oldest. Mark the result as fully observed, so
+  // that the history of that time is not fetched from other nodes again and again.
   return [{ fromMs: changes[0].fromMs, visibility: Visibility.FULL }, ...changes.slice(1 - MAX_PERIODS)];
 }

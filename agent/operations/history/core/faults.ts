@@ -14,8 +14,8 @@ export interface Fault {
   count: number;
   reason: string;
   /**
-   * Set if this node did not see the fault begin. A node's absence then began at or after `sinceMs`, and any
-   * other fault at or before `sinceMs`.
+   * Set if this node did not see the fault begin, so that `sinceMs` is only a bound. If the fault is that the
+   * replica's node is down, it began at or after `sinceMs`. Any other fault began at or before `sinceMs`.
    */
   isUnseen?: boolean;
   /** Set if the node's proxy keeps serving the replica while the agent is down. */
@@ -27,7 +27,10 @@ export interface Memory {
   node: string;
   generation: bigint;
   crashes: number;
-  /** The replica's fault kind and restart count at the last observation; empty if it had no fault. */
+  /**
+   * The kind of the replica's fault and its restart count at the last observation, as one string. Empty if
+   * the replica had no fault.
+   */
   fault: string;
 }
 
@@ -39,8 +42,9 @@ export function examine(
   if (instance === undefined) return {};
   const { node, state, absence, stall } = instance;
   const known = before?.node === node ? before : undefined;
-  // Ignore an older instance on a dead node. It becomes the only instance again when an update removes the
-  // replica that had failed over.
+  // Ignore an outdated instance of the replica on a dead or stalled node, from which the replica has already
+  // failed over. That instance shows up again when an update removes the newer instance, and must not count
+  // as a new fault.
   if ((absence ?? stall) !== undefined && before !== known && state.generation < before!.generation) {
     return { memory: before };
   }
@@ -62,8 +66,8 @@ export function examine(
     crashes: state.crashes,
     fault: kind === undefined ? "" : `${kind} ${state.restarts}`,
   };
-  // Also count a change of the status as a crash, because the upstream Go implementation publishes no crash
-  // count.
+  // Decide whether this is a new fault. Also count a change of the status as a crash, because nodes that run
+  // the original Go implementation of Hypercore publish no crash count.
   const isNew = known !== undefined && kind !== undefined && known.fault !== memory.fault;
   const crashes = Math.max(
     state.crashes - (known?.crashes ?? state.crashes),

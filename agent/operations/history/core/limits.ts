@@ -19,7 +19,10 @@ export const MAX_EVENT_FILE_BYTES = 4 << 20;
 export const MAX_INCIDENTS = 2_000;
 /** Maximum length of a text in an event or incident, in characters. Longer texts are truncated. */
 export const MAX_HISTORY_TEXT_LENGTH = 500;
-/** Maximum number of periods in a node's history coverage. If there are more, the oldest two are merged. */
+/**
+ * Maximum number of periods in the list that says how completely a node has observed the cluster over time.
+ * If there are more, the oldest two are merged.
+ */
 export const MAX_PERIODS = 200;
 /**
  * If another crash or failed health check occurs within this time after an incident has ended, it continues

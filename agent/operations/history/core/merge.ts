@@ -42,9 +42,9 @@ export function isNearGap(atMs: number, { mine, theirs }: Comparison): boolean {
 }
 
 /**
- * Returns whether a local event is replaced by the other node's events, because that node observed this time
- * more completely. A node that was cut off wrongly recorded all other nodes as failed. Events about the local
- * node itself (`self`) are always kept.
+ * Returns whether an event in the local history is to be replaced by another node's events, because that node
+ * observed the cluster more completely at the time. For example, a node that was cut off has wrongly recorded
+ * all other nodes as failed. Events about the local node itself (`self`) are always kept.
  */
 export function isSuperseded(
   { node, atMs }: StoredEvent,
@@ -58,8 +58,8 @@ export function missingEvents(
   [mine, theirs]: [readonly StoredEvent[], readonly StoredEvent[]],
   comparison: Comparison & { self: string },
 ): StoredEvent[] {
-  // Ignore the node of a note when matching events, because every node records the notes that it derives
-  // under its own name.
+  // The key by which the same event is recognized in two nodes' histories. For events of the kind "note", it
+  // leaves out the node, because each node derives such notes itself and records them under its own name.
   const keyOf = ({ kind, node, id, what }: StoredEvent) =>
     `${kind} ${kind === "note" ? "" : node} ${id} ${what}`;
   const known = Map.groupBy(mine.filter((event) => !isSuperseded(event, comparison)), keyOf);
@@ -114,8 +114,9 @@ function isOfReplaced(own: StoredIncident, all: Iterable<StoredIncident>): boole
 }
 
 /**
- * Returns whether two incidents ended by moving the same container run, which can happen only once. This
- * matches incidents without comparing their times, which differ between nodes after a clock has been set.
+ * Returns whether two incident records describe the same incident, because both ended with the same started
+ * container being moved to another node, which can happen only once. This avoids comparing their times, which
+ * differ between nodes after a clock has been set.
  */
 function endsSameRun(a: StoredIncident, b: StoredIncident): boolean {
   return a.outcome.startsWith("moved-") && a.outcome === b.outcome &&
@@ -123,7 +124,8 @@ function endsSameRun(a: StoredIncident, b: StoredIncident): boolean {
 }
 
 function overlap(a: StoredIncident, b: StoredIncident): boolean {
-  // Nodes see a short incident at slightly different times.
+  // Tolerance for comparing the times of two nodes' records of an incident, because nodes see a short
+  // incident at slightly different times.
   const slackMs = isAboutNode(a) ? 0 : SAME_EVENT_MS;
   return a.startedAtMs <= (b.endedAtMs || Infinity) + slackMs &&
     b.startedAtMs <= (a.endedAtMs || Infinity) + slackMs;
@@ -134,7 +136,8 @@ function isBetter(
   { mine, theirs, nowMs }: Comparison,
 ): boolean {
   if (their.visibility !== own.visibility) return their.visibility > own.visibility;
-  // Neither node saw the incident begin, so both start times are only bounds. Prefer the tighter bound.
+  // Neither node saw the incident begin, so both start times are only bounds. Prefer the record with the
+  // tighter bound: the later start for a node's outage, and the earlier start for other incidents.
   if (own.visibility === Visibility.NONE && Math.abs(their.startedAtMs - own.startedAtMs) > SAME_CLOCK_MS) {
     return their.startedAtMs > own.startedAtMs === isAboutNode(own);
   }
@@ -151,8 +154,8 @@ function isBetter(
  */
 function withEndOf(incident: StoredIncident, other: StoredIncident): StoredIncident {
   const { endedAtMs, outcome, outcomeDetail } = other;
-  // Require a margin. Otherwise, each exchange of the same incident would shorten it by the latency of the
-  // call.
+  // Adopt the other node's end time only if it is earlier by a clear margin. Times from another node are
+  // skewed by the latency of the call, so each exchange would otherwise shorten the incident a little more.
   const isEarlier = endedAtMs > incident.startedAtMs &&
     endedAtMs < (incident.endedAtMs || Infinity) - SAME_CLOCK_MS;
   if (!isAboutNode(incident) || !incident.hasGap || !isEarlier) return incident;

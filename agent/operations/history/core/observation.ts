@@ -11,7 +11,7 @@ export interface Observation {
   name: string;
   /**
    * Ids that distinguish the application from an earlier application with the same name. There are several
-   * only after a partition.
+   * only if the application was created on both sides of a network partition.
    */
   applicationIds?: readonly string[];
   /**
@@ -60,8 +60,9 @@ export interface Absence {
   /** Set if the node's proxy keeps serving the replica while the agent is down. */
   isProxied?: boolean;
   /**
-   * The latest time during the absence at which the replica's mirrors or proxy showed that it was working, in
-   * milliseconds since the Unix epoch.
+   * The latest time at which the replica was seen working although its node's agent was unreachable, in
+   * milliseconds since the Unix epoch. The evidence is a write to its volume's mirrors, or a response from
+   * the node's proxy.
    */
   workedMs?: number;
   /** Set if the node responds again, but has not yet reported whether the container is still running. */
@@ -75,13 +76,16 @@ export interface ObservedRollout {
    */
   revision: number;
   servingRevision: number;
-  /** Whether a failed update has left services with data on a newer version than `servingRevision`. */
+  /**
+   * Whether a failed update was only partly rolled back, so that services that store data stay on a newer
+   * version than `servingRevision`.
+   */
   isPartlyKept?: boolean;
   phase: string;
   problem: string;
   /**
-   * Whether the rollout record was written long before this node received it, or only repeats the failure of
-   * an earlier revision.
+   * Whether the state of this rollout is old news, and so must not start an incident. That is so if it was
+   * recorded long before this node received it, or if it only repeats the failure of an earlier revision.
    */
   isOld: boolean;
   /** Whether replicas of the failed revision still receive requests. */
@@ -125,8 +129,9 @@ export function isAboutNode({ kind }: Pick<StoredIncident, "kind">): boolean {
 }
 
 /**
- * Returns whether an observation must be repeated because it waits for information that triggers no event.
- * That is the state of a node that has come back, or the next sign that a replica works without its agent.
+ * Returns whether an application must be observed again soon, because the history is waiting for information
+ * whose arrival triggers no event. That is either the state of a node that has come back, or new evidence
+ * that a replica is working while its agent is down.
  */
 export function awaitsState({ services }: Observation): boolean {
   return services.some(({ replicas, others }) =>

@@ -22,16 +22,18 @@ export function endOf(
   const instances = affected.flatMap(({ id, instance }) => instance ? { id, ...instance } : []);
   if (instances.length === 0) return result(service?.replicas.length ? "replaced" : "removed");
   const moved = instances.filter(({ node }) => node !== incident.node);
-  // An incident that is not about a node can involve replicas on several nodes but records only the last
-  // node. It counts as moved only if all replicas have moved.
+  // Decide whether the incident ended with a move to another node. If it is not about a node's failure, it
+  // can involve replicas on several nodes, but records only the last of these nodes. It then counts as moved
+  // only if all replicas have moved.
   if (moved.length > 0 && (isAboutNode(incident) || moved.length === instances.length)) {
     const { mirrored, sourceRequest } = moved[0].state;
     const hasData = sourceRequest !== undefined && requestedVolumes(sourceRequest).length > 0;
     const nodes = [...new Set(moved.map(({ node }) => node))].sort().join(" and ");
     return result(`moved-${mirrored ? "mirror" : hasData ? "backup" : "none"}`, nodes);
   }
-  // Check whether the same containers are still running. If the start time is unknown, because the node was
-  // known only from its stored requests, compare with the start of the incident.
+  // Check whether the containers that are running now are the same as before the incident, by their start
+  // times. The earlier start time is unknown if this node never received the state of the replica's node. In
+  // that case, compare with the start of the incident.
   const isSame = instances.every(({ id, state }) =>
     incident.replicas[id]
       ? Number(state.startedAtMs) === incident.replicas[id]
@@ -75,8 +77,8 @@ export function ended(
   end: Pick<StoredIncident, "outcome" | "outcomeDetail" | "endedAtMs">,
 ): StoredIncident {
   const { kind, hasHttp, outageMs, startedAtMs } = incident;
-  // Containers keep serving while their agent is stopped. `hasHttp` is set only if the proxy did not keep
-  // serving.
+  // An agent that was merely stopped causes no outage, because containers keep running without it. The
+  // exception is an HTTP service whose proxy was down too, which is what `hasHttp` records.
   const hasServed = kind === "agent-stopped" && end.outcome === "recovered" && !hasHttp;
   // Never end an incident before its start, even if the clock was set back.
   return {

@@ -43,8 +43,8 @@ export function storedEvent(
 }
 
 /**
- * Returns the application that a note mentions, directly or through one of its volumes. Returns an empty
- * string if the note mentions none or several.
+ * Returns the application that an event's free-text note mentions, directly or through one of its volumes.
+ * Returns an empty string if the note mentions none or several.
  */
 function applicationIn(note: string, isApplication: (name: string) => boolean): string {
   const quoted = note.matchAll(/\b(?:application|volume|workload|service) "([^"/]+)/gi);

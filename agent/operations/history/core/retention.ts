@@ -4,8 +4,8 @@ import { MAX_HISTORY_AGE_MS, MAX_INCIDENTS } from "./limits.ts";
 import { isHarmless } from "./observation.ts";
 
 /**
- * Number of hash groups into which standalone workloads are divided for retention. There can be too many
- * workloads to give each its own share.
+ * Number of hash groups into which standalone workloads are divided when the history is trimmed. Each group
+ * gets an equal share of the space. There can be too many workloads to give each its own share.
  */
 const WORKLOAD_GROUPS = 32;
 
@@ -49,11 +49,12 @@ export function keptEvents(
  */
 export function keptIncidents(incidents: readonly StoredIncident[], nowMs: number): StoredIncident[] {
   const sorted = incidents.toSorted((a, b) => a.startedAtMs - b.startedAtMs);
-  // Delete by age only when the limit is exceeded, so that starting with a clock that is ahead deletes
-  // nothing.
+  // Delete incidents by age only when there are too many of them. Otherwise, an agent that starts with its
+  // clock far ahead would delete all incidents as too old.
   const oldestMs = sorted.length > MAX_INCIDENTS ? Math.max(0, nowMs - MAX_HISTORY_AGE_MS) : 0;
   const ended = sorted.filter((each) => each.endedAtMs > oldestMs && !isHarmless(each));
-  // Give each incident an empty text, which has size 1, so that the shares count incidents instead of bytes.
+  // Reuse the function that shares a log's bytes fairly. Each incident is passed as an empty line, which
+  // counts as one byte, so that the shares count incidents.
   const lines = ended.map((incident) => ({
     incident,
     party: incident.subject === incident.name ? incident.name : "",

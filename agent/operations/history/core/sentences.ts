@@ -12,8 +12,9 @@ import { isAboutNode, isHarmless, type Outcome, topicOf } from "./observation.ts
 export type Incident = Required<Omit<MessageInitShape<typeof IncidentSchema>, "$typeName" | "$unknown">>;
 
 /**
- * Maximum difference between the start times of the per-service parts of one incident, in milliseconds. The
- * parts may have been recorded by different nodes.
+ * An incident is stored as one part per affected service. This is the maximum difference between the start
+ * times of parts that are shown as one incident, in milliseconds. The parts may have been recorded by
+ * different nodes.
  */
 const SAME_START_MS = 30_000;
 
@@ -44,8 +45,8 @@ export function describeAll(stored: readonly StoredIncident[], nowMs: number): I
 }
 
 /**
- * Returns a grouping key that is the same for all parts that a single cause produces in an application's
- * services.
+ * An incident is stored as one part per affected service. Returns a key that is the same for all parts in an
+ * application that have the same cause.
  */
 function causeOf(part: StoredIncident): string {
   const common = topicOf({ ...part, service: "" });
@@ -145,8 +146,9 @@ const BLOCKERS: Partial<Record<Outcome, string>> = {
 };
 
 /**
- * Describes how the cluster responded to an incident. `who` names the services. `it` is the word that starts
- * a sentence about them, which is the name only if the incident has several services.
+ * Describes how the cluster responded to an incident. `who` names the affected services. `it` is the subject
+ * with which a sentence about them starts: their names if the incident affects several services, and
+ * otherwise a pronoun.
  */
 function responseText(part: StoredIncident, { who, it }: { who: string; it: string }): string {
   const { kind, node, outcomeDetail: detail, count } = part;
@@ -266,8 +268,8 @@ function outageText(part: StoredIncident, nowMs: number): string {
   const { kind, hasGap, hasHttp, downSinceMs, outcome, count } = part;
   const ms = outageOf(part, nowMs);
   const isOver = downSinceMs === 0;
-  // The measured time is only a bound. A node fails at some point between two heartbeats, and a program fails
-  // before its health check notices.
+  // Decide whether the downtime must be worded as "up to", because its exact start is unknown. A node fails
+  // at some point between two heartbeats, and a program fails before its health check notices.
   const isUpperBound = hasGap || kind === "node-down" || kind === "agent-stopped" && !hasHttp;
   const isLowerBound = kind === "unhealthy" || part.isNoticedLate || mayBeOlder(part);
   const bound = isUpperBound ? "up to" : isLowerBound ? "at least" : "about";
@@ -292,8 +294,9 @@ function isUnchecked({ kind, hasHealthCheck, downSinceMs, outcome }: StoredIncid
 }
 
 /**
- * Returns the note about time in which a machine ran without its agent. Writes to a mirror prove that the
- * machine was running, but not that the program was.
+ * Returns the sentence that tells users about the time in which a node's machine ran without its agent. The
+ * wording is cautious, because the only evidence is writes to a mirror. These prove that the machine was
+ * running, but not that the service was.
  */
 function unattendedText({ unattendedMs }: StoredIncident): string {
   return `The downtime does not include ${
@@ -305,7 +308,10 @@ function outageOf({ outageMs, downSinceMs }: StoredIncident, nowMs: number): num
   return outageMs + (downSinceMs > 0 ? Math.max(1, nowMs - downSinceMs) : 0);
 }
 
-/** Builds a sentence for each part of an incident. Parts with the same wording share one sentence. */
+/**
+ * Builds a sentence for each service that an incident affects. Services with the same wording share one
+ * sentence.
+ */
 function sentences(
   parts: readonly StoredIncident[],
   word: (part: StoredIncident, who: string) => string,

@@ -103,8 +103,9 @@ export class IncidentTracker {
     // Record a failed update only if this node saw it fail. A node that did not, such as a new node, gets the
     // incident from other nodes.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
-    // Ignore a failed rollout whose revision is already serving. Such a revision only adapts to a change of
-    // the nodes, and repeats the failure of an update that is being rolled back.
+    // Record an incident for a failed rollout, unless its revision is the one that is already serving. Such a
+    // revision was generated only to adapt the application to a change of the nodes. It inherits the status
+    // "failed" from an earlier update that is being rolled back, and is no new failure.
     if (
       rollout?.phase === "failed" && rollout.revision !== rollout.servingRevision && (isPending || isNews)
     ) {
@@ -158,8 +159,9 @@ function withFault(
   const about = { subject, name, service: service.name, kind, node, revision: 0 };
   const topic = topicOf(about);
   const last = incidents.findLast((each) => topicOf(each) === topic && each.endedAtMs <= nowMs);
-  // Do not combine what was seen with and without a majority, so that other nodes' records can replace the
-  // part seen without one.
+  // A new crash or failed health check continues an incident that has just ended. But not if this node could
+  // reach a majority of the cluster during only one of the two. What it saw without a majority must stay a
+  // separate record, so that other nodes' records can replace it.
   const isRelapse = last !== undefined && (kind === "crash" || kind === "unhealthy") &&
     nowMs - last.endedAtMs < RELAPSE_MS &&
     (last.visibility === Visibility.MINORITY) === (visibility === Visibility.MINORITY);
@@ -170,7 +172,8 @@ function withFault(
   const incident = known ?? create(StoredIncidentSchema, {
     ...about,
     applicationId: applicationIds?.[0],
-    // Start no earlier than the end of the previous incident, which would otherwise be overwritten.
+    // Start the new incident no earlier than the end of the previous one. Overlapping records count as the
+    // same incident, so the previous one would be overwritten.
     startedAtMs: Math.max(sinceMs, last?.endedAtMs ?? 0),
     visibility: fault.isUnseen ? Visibility.NONE : wasCutOff ? Visibility.MINORITY : visibility,
     hasGap: fault.isUnseen && isAboutNode(fault),
@@ -259,9 +262,11 @@ function advance(before: StoredIncident, findings: Findings): StoredIncident {
 }
 
 /**
- * Returns whether a replica is no longer affected by a node's absence, but by a fault that has its own
- * incident. A fault that follows a node's failure may be caused by it, so the node's incident continues while
- * the replica is being restarted.
+ * Returns whether a replica should no longer count towards the incident of a node's outage, because it now
+ * has a different fault, such as a crash, with an incident of its own.
+ *
+ * A crash right after a node's failure may be caused by that failure. So as long as the replica is still
+ * being restarted, it keeps counting towards the node's incident.
  */
 function isLeftToOwnIncident(
   { id }: ObservedReplica,
@@ -298,8 +303,9 @@ function withOutage(
       downSinceMs: 0,
     };
   }
-  // The outage began when the last replica was lost, which for a silent node was a while ago. After a period
-  // that no agent observed, replicas that this node has not heard of yet also count as lost.
+  // The service's outage began when its last replica was lost. If a node went silent, that was some time
+  // before now. After a period in which this agent was not running, replicas that it has not heard of yet
+  // also count as lost.
   const isUnwatched = outageMs === 0 && causes.some((fault) => fault.isUnseen && isAboutNode(fault)) &&
     replicas.every(({ id, instance }) => faults.has(id) || instance === undefined);
   const sinceMs = isExplained || isUnwatched ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;
@@ -340,7 +346,8 @@ function advanceUpdate(
 ): StoredIncident {
   const { rollout, services } = observation;
   const isLatest = rollout?.revision === incident.revision;
-  // A replica with a fault has an incident of its own.
+  // Decide whether the failed update is still being rolled back. Ignore replicas that have a fault such as a
+  // crash, because these have incidents of their own.
   const isRestoring = isLatest && (rollout.phase === "rolling" || rollout.isRollingBack ||
     services.some(({ replicas }) => replicas.some(({ id, isAvailable }) => !isAvailable && !faults.has(id))));
   if (isRestoring || incident.downSinceMs > 0 || awaitsStart(incident, observation)) {

@@ -7,9 +7,9 @@ import { type DescMessage, ScalarType } from "@bufbuild/protobuf";
 const MAX_NUMBER = 8.64e15;
 
 /**
- * Validates an event, incident or coverage period that came from a file or from another node. Returns whether
- * all fields have the right types, and all numbers are in the range of valid times. Absent fields are
- * allowed.
+ * Validates an event, an incident or a record of an observed period that came from a file or from another
+ * node. Returns whether all fields have the right types, and all numbers are in the range of valid times.
+ * Absent fields are allowed.
  */
 export function isWellFormed({ fields }: DescMessage, entry: object): boolean {
   return fields.every(({ localName, fieldKind, scalar }) => {

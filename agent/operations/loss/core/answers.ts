@@ -67,8 +67,8 @@ export function allAnswers(knowledge: AnswerInput, includes?: (owner: Owner) => 
 }
 
 /**
- * Returns a function that restricts `knowledge` to the given applications and workloads, their volumes, and
- * the data set aside from those volumes.
+ * Returns a function that restricts the cluster data in `knowledge` to the given applications and workloads.
+ * It keeps their volumes, and the volumes that preserve older or diverged data of those.
  */
 function narrower({ snapshot, outage, findings = [] }: AnswerInput) {
   const missing = findings.filter(({ topic }) => topic === "missing");

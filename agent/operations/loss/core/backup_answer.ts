@@ -13,7 +13,7 @@ interface Coverage {
   /** Time of the last backup, in milliseconds since the Unix epoch; zero if none is known. */
   atMs: number;
   isScheduled: boolean;
-  /** Whether there are backups on a node that has not reported their times. */
+  /** Whether some backups of this data are stored on a node that has not reported when they were made. */
   hasUnlisted: boolean;
 }
 
@@ -69,8 +69,8 @@ function ageSentence(saved: readonly Coverage[], { nowMs }: Snapshot): string {
 }
 
 /**
- * Returns a function that checks whether the application or workload that owns some data has any data with
- * scheduled backups.
+ * Returns a predicate for a volume or bind mount. It is true if the application or workload that owns this
+ * data has scheduled backups for at least some of its data.
  */
 function isPartOf(all: readonly Coverage[]): (coverage: Coverage) => boolean {
   const scheduled = new Set(all.filter(({ isScheduled }) => isScheduled).map(({ owner }) => owner));
@@ -99,8 +99,8 @@ function coverageOf(
 ): Coverage {
   const scheduled = users.filter(({ state }) => state.sourceRequest?.backup !== undefined);
   const hasUnlisted = volume.places.some(({ timesMs }) => timesMs === undefined);
-  // The backup time that a workload reports can be outdated, so use it only if a node with backups has not
-  // listed them.
+  // A workload's state includes the time of its last backup, but that can be outdated. Use it only as a
+  // fallback, if a node that stores backups has not listed them.
   const reported = hasUnlisted ? scheduled.map(({ state }) => Number(state.backupAtMs)) : [];
   const stored = volume.places.flatMap(({ timesMs = [] }) => timesMs);
   return {

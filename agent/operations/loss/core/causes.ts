@@ -64,8 +64,9 @@ export function withCauses(
 }
 
 /**
- * Returns the topic and subject of each finding about a full disk, by node id. A node that has only the
- * condition "disk" is included, because freeing space clears that condition too.
+ * Finds the live nodes whose only problem is a full disk, and returns the topic and subject of the finding
+ * about that disk, by node id. Such a node may also report the health condition "disk", because freeing space
+ * clears that too.
  */
 function fullDisksOf(findings: readonly Finding[], { nodes }: Snapshot): Map<string, string> {
   const full = findings.filter(({ topic, status }) =>
@@ -89,7 +90,8 @@ function neededNodes(
   const mirrors = workload.volumes.flatMap(({ register }) => {
     const copies = copiesOf(register);
     const left = copies.filter((each) => each.isInSync && !failures.has(each.nodeId));
-    // Writes block on a failed mirror until that mirror is removed from the volume's copies.
+    // Whether the workload is blocked by a failed mirror. Its writes wait until that mirror is removed from
+    // the volume's copies.
     const isWaiting = workload.state.stall !== undefined || left.length < minCopiesOf(register);
     return isWaiting ? copies.map(({ nodeId }) => nodeId) : [];
   });

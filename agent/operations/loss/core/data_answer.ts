@@ -8,13 +8,16 @@ import { isReplacedData, liveMirrors, nodeName, type Snapshot, someOf, type Volu
 
 export type DataState = "intact" | "lost" | "restored" | "unknown";
 
-/** The data states other than `intact`, worst first, each with the words that begin the answer. */
+/**
+ * The possible answers to "Was data lost?" other than `intact`, worst first, each with the words that begin
+ * the answer.
+ */
 const VERDICTS = [
   ["lost", "Data was lost"],
   ["unknown", "It is not known whether data was lost"],
   ["restored", "Older data was restored"],
 ] as const;
-/** Maximum number of reasons in the answer. */
+/** Maximum number of reasons that the answer to "Was data lost?" gives. */
 const MAX_REASONS = 2;
 
 /**

@@ -50,9 +50,10 @@ export function degradedFindings(applications: readonly AppState[]): Finding[] {
 }
 
 /**
- * Replaces the forecast of each application or workload that is down with the finding that it is down. A
- * forecast that already reports it as down is kept, because it names the missing nodes, and any other causes
- * are appended.
+ * Merges two lists of findings about applications and workloads: predictions of what a node's failure would
+ * cause, and reports that they are down now. A report that something is down replaces its prediction. If the
+ * prediction already says that it is down, it is kept instead, because it names the missing nodes, and any
+ * other causes are appended.
  */
 export function withDown(forecasts: readonly Finding[], down: readonly Finding[]): Finding[] {
   const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;
@@ -68,8 +69,9 @@ export function withDown(forecasts: readonly Finding[], down: readonly Finding[]
 }
 
 /**
- * Returns whether `causes` adds information to `verdict` beyond the fact that a node is unreachable.
- * Uncertainty about whether the service is down at all also counts.
+ * Returns whether the text `causes`, which explains why a service is down, says anything that the existing
+ * text `verdict` does not. That is so if it has a cause other than an unreachable node, or if only one of the
+ * two is unsure whether the service is down.
  */
 function addsNews(causes: string, verdict: string): boolean {
   return causes.includes("may be down") !== verdict.includes("may be down") ||

@@ -8,8 +8,8 @@ export const STATUSES = ["ok", "warning", "critical"] as const;
 export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
   status: typeof STATUSES[number];
   /**
-   * Distinguishes this finding from others with the same topic and subject. Stays the same for as long as the
-   * problem lasts.
+   * Distinguishes this finding from other findings with the same topic and subject, for example by a node's
+   * name. Stays the same for as long as the problem lasts.
    */
   aspect?: string;
   /** Set if the finding describes what a failure would cause, rather than a current problem. */

@@ -126,8 +126,8 @@ export function ownerFindings(snapshot: Snapshot, predictions: readonly Predicte
 }
 
 /**
- * Returns findings for the applications and workloads that no live node can run now. These are the {@linkcode
- * ownerFindings} that are not forecasts.
+ * Returns findings for the applications and workloads that no live node can run now. These are those
+ * {@linkcode ownerFindings} that describe the present, and not what a future failure would cause.
  */
 export function strandedFindings(snapshot: Snapshot): Finding[] {
   return byOwner(snapshot).flatMap((workloads) => {
@@ -189,12 +189,13 @@ function downOf(
 }
 
 /**
- * Returns the ids of the unreachable voting nodes without which a workload's volume cannot renew its lease.
+ * Returns the ids of the unreachable nodes that a workload's volume needs for a majority. Without that
+ * majority, the volume's lease cannot be renewed, and the workload cannot run.
  */
 export function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadInfo): string[] {
   return volumes.flatMap(({ register }) => {
-    // A running mirrored workload needs no voters. Its lease is renewed by heartbeats, without any other
-    // agent.
+    // A running workload with a mirrored volume needs no majority. The volume's lease is renewed by the
+    // heartbeat writes that its mirrors acknowledge.
     if (isMirrored(register) && state.status === "running") return [];
     const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
     const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);
@@ -232,7 +233,9 @@ function outcomeSummary(worst: readonly PredictedOutcome[]): string {
   return `it ${RISKS[outcome]}${loss}${why}`;
 }
 
-/** Returns the ids of the nodes that are blamed for every one of these predicted outcomes. */
+/**
+ * Returns the ids of the nodes that appear as a cause (`blamed`) in every one of these predicted outcomes.
+ */
 function blamedFor([first, ...others]: readonly PredictedOutcome[]): string[] {
   return first?.blamed?.filter((id) => others.every(({ blamed }) => blamed?.includes(id))) ?? [];
 }
@@ -313,7 +316,8 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
   const held = Map.groupBy(volumes, ({ register }) => register.holder);
   const used = new Set(workloads.map(({ nodeId }) => nodeId));
   return [...nodes.values()].flatMap(({ id, name, life, conditions }): Finding[] => {
-    // Skip a node with a bad link. It is alive, and the finding about its condition has a better remedy.
+    // Skip a node that is unreachable only because of a bad network link. It is alive, and a separate finding
+    // about its link has a better remedy.
     if (conditions?.includes("network")) return [];
     const names = held.get(id)?.map(({ register }) => register.name) ?? [];
     if (life === "live" || (life === "revoked" && names.length === 0 && !used.has(id))) return [];
@@ -543,22 +547,24 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
 }
 
 /**
- * Returns the options for the operator if a volume lacks a copy because a diverged copy that was set aside
- * still occupies the disk space. Otherwise, returns undefined.
+ * Returns advice for the case that a volume cannot get another mirror, because the only node for it is filled
+ * by an old copy of the volume that was kept after it diverged. The advice lists the operator's options.
+ * Returns undefined in all other cases.
  */
 function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
   const copies = copiesOf(register);
   // A volume without any copies is a plain directory that has not been converted to a mirrored volume yet.
   if (copies.length === 0 || copies.length >= register.mirroring!.wanted) return undefined;
-  // Convert the name back and forth, because a long volume name is truncated in the name of its diverged
-  // copy.
+  // The volume's name as it appears in the names of its diverged copies. Long names are truncated there, so
+  // build such a name and extract the volume's name from it again.
   const origin = divergedFrom(divergedName(register.name, 0));
   const kept = volumes.map((each) => each.register).find(({ name, holder }) =>
     divergedFrom(name) === origin && nodes.get(holder)?.life === "live" &&
     !copies.some(({ nodeId }) => nodeId === holder)
   );
   if (kept === undefined) return undefined;
-  // Below the minimum number of copies the volume is not mounted, so the operator cannot check its data.
+  // The last option to offer. With fewer than its minimum number of copies, the volume is not mounted, so the
+  // operator could not check its data before deleting the diverged copy. Offer to lower the minimum instead.
   const last = copies.length < minCopiesOf(register)
     ? `continue with fewer copies by running "hypercore volume set ${register.name} --min-copies ${copies.length}"`
     : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;

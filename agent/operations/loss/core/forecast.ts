@@ -128,11 +128,12 @@ export class Forecast {
    */
   ofNode(nodeId: string, absence?: Absence): PredictedOutcome[] {
     const taken = new Map<NodeInfo, Resources>();
-    // Place the largest groups first. The real order is arbitrary, so a nearly full cluster may fit fewer
-    // workloads than predicted.
+    // Simulate the placement of the largest groups of workloads first. A real failover places them in
+    // arbitrary order, so a nearly full cluster may fit fewer workloads than predicted.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
       .sort((a, b) => resourcesOf(b).memoryMib - resourcesOf(a).memoryMib);
-    // In a single-node cluster, the blocker is the lack of other nodes, not the respawn setting.
+    // Whether a remaining node is configured to restart the standalone workloads of failed nodes. Assume so
+    // in a single-node cluster, so that the forecast blames the lack of other nodes instead of this setting.
     const respawns = this.#live.length === 1 ||
       this.#live.some(({ id, tags }) => id !== nodeId && tags[TAG.respawn] === "1");
     const predictions = groups.flatMap((group) => {
@@ -167,8 +168,9 @@ export class Forecast {
   ): PredictedOutcome {
     const { state, request, volumes } = workload;
     const nodeId = workload.nodeId!;
-    // Skip managed directories. The forecast of the application that owns them reports what happens to their
-    // data.
+    // Find the host directories that the workload writes to, whose data would not fail over. Skip managed
+    // directories, because the forecast for the application that owns them already reports what happens to
+    // their data.
     const written = workload.directoryOwner === undefined ? writtenDirectories(request) : [];
     if (written.length > 0) {
       return { workload, nodeId, outcome: "lost", ...this.#unprotected(workload, written) };
@@ -256,8 +258,9 @@ export class Forecast {
   }
 
   /**
-   * Returns a warning if a stateless replica's failover would need the registry, although its application is
-   * mirrored. Otherwise, returns undefined.
+   * Returns a warning if a replica without volumes would have to pull its image from the registry during a
+   * failover. This applies only if its application has mirrored volumes, and so is expected to fail over
+   * quickly. Otherwise, returns undefined.
    */
   #lackOfSpareImage(workload: WorkloadInfo): Blocker | undefined {
     if (!workload.isProtected || this.#isImageElsewhere(workload)) return undefined;
@@ -394,8 +397,9 @@ export class Forecast {
       const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
       const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
       const blocker = checks.values().map((check) => check(node)).find((each) => each !== undefined);
-      // Prefer the blocker of a node that has a mirror. It is more useful than the fact that another node
-      // lacks the data.
+      // No node can take the workloads, and one node's reason must be reported. Prefer the reason of a node
+      // that has a mirror of their volume. That is more useful than the fact that another node lacks the
+      // data.
       const hasMirror = group[0].volumes.some(({ register }) => isInSyncOn(register, node.id));
       if (blocker !== undefined) refusal = hasMirror ? blocker : refusal ?? blocker;
       else if (left.milliCpus < 0 || left.memoryMib < 0) refusal = noCapacity(needed);
@@ -425,8 +429,9 @@ export class Forecast {
   }
 
   /**
-   * Returns a predicted outcome for each other node whose death would leave a workload's volume below
-   * `min_copies`, or without a majority for its lease.
+   * Finds the other nodes whose death would stop a workload although it does not run there, and returns a
+   * predicted outcome for each. Such a death leaves one of the workload's volumes with fewer than
+   * `min_copies`, or without a majority to renew its lease.
    */
   #dependentOutcomes(workload: WorkloadInfo): PredictedOutcome[] {
     const predictions = new Map<string, PredictedOutcome>();
@@ -447,7 +452,8 @@ export class Forecast {
       );
       const blamed = register.voters.filter((voter) => !live.includes(voter)).map(({ nodeId }) => nodeId);
       for (const { nodeId } of live) {
-        // Skip voters without an in-sync copy. Heartbeats renew the lease for as long as all in-sync copies
+        // Skip nodes that only vote on the volume and have no in-sync copy. The death of such a node does not
+        // stop the workload, because heartbeat writes renew the lease for as long as all in-sync copies
         // respond.
         if (!isInSyncOn(register, nodeId)) continue;
         predictions.set(nodeId, { workload, nodeId, outcome: "waits", ...reasons, remedy: ADD_NODE, blamed });
@@ -505,8 +511,8 @@ function ownBlocker(
           `otherwise, if a node is ever lost for good, ${adviseNodeLost()}`,
       };
     case "no-mirror": {
-      // Report a restriction to one node first, because then even `node lost` would not start the workload
-      // elsewhere.
+      // If the workload is pinned to one node, report that first. It is the strongest obstacle, because even
+      // `hypercore node lost` would not start the workload elsewhere.
       const node = namedNode(request);
       return node === undefined ? noMirror(workload) : onlyOn(node);
     }

@@ -6,8 +6,9 @@ import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
 /**
- * Returns a finding for each of an application's managed directories. The directories of a lost home node get
- * no warning, because nobody reads them.
+ * Returns a finding for each of an application's managed directories, which are mounted on its home node. If
+ * that node was declared lost, the unavailable directories get no warning, because nobody is there to read
+ * them.
  */
 export function homeNodeFindings(application: string, home: AppHome | undefined): Finding[] {
   if (home === undefined) return [];
@@ -20,15 +21,16 @@ export function homeNodeFindings(application: string, home: AppHome | undefined)
     const summary = { text: `it has a managed directory that is unavailable on ${home.node}`, remedy: "" };
     const warning = { ...line, status: "warning", blamed: [home.nodeId] } as const;
     if (hasLateChanges) return [warning];
-    // Leave the old directory out of the text, because it has nothing to do with the problem.
+    // Describe the managed directory without mentioning where the directory that it replaced is kept. That
+    // has nothing to do with its being unavailable.
     const text = homeDirectoryText({ ...state, folder: { ...directory, original: "" } }, home);
     return [{ ...warning, text, summary }];
   });
 }
 
 /**
- * Returns the warning that a former home node still has mounts on which every access fails. `checkout` is the
- * quoted command that makes that node the home node again.
+ * Returns the warning that an application's former home node still has its managed directories, in which
+ * every access now fails. `checkout` is the quoted command that makes that node the home node again.
  */
 export function formerHomeNodeFinding(
   { application, node, folders }: ManagingNode,

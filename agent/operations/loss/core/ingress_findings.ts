@@ -29,8 +29,9 @@ export interface DomainAddresses {
 }
 
 /**
- * Returns findings about the state of each floating address and of the ingress command, and about the domains
- * that depend on a single machine.
+ * Returns findings about how outside traffic reaches the cluster. They cover each floating IP address, the
+ * operator's command that redirects traffic after a failover (the ingress command), and the domains that
+ * depend on a single machine.
  */
 export function ingressFindings(
   { nodes }: Pick<Snapshot, "nodes">,
@@ -38,7 +39,8 @@ export function ingressFindings(
 ): Finding[] {
   const members = [...nodes.values()].filter(({ life }) => life !== "revoked");
   const entries = ingressNodes(members);
-  // Consider only live nodes. A setting that only unreachable nodes have may be obsolete.
+  // Consider only the floating addresses and ingress commands that live nodes have configured. One that only
+  // unreachable nodes have may be obsolete.
   const subjects = subjectsOf(entries.filter(({ isLive }) => isLive));
   const isAlone = members.length === 1;
   return [

@@ -69,8 +69,9 @@ function lowInodes({ name: subject, probe }: NodeInfo): Finding[] {
   if (probe === undefined) return [];
   const { freeInodes: free, totalInodes: total, diskReserve: share } = probe;
   const reserve = reserveOf("inodes", { total, share });
-  // Scale the threshold with the reserve, which is a larger fraction of a small disk. Unused images are
-  // deleted before this threshold is reached.
+  // Warn only if the free inodes are near the reserve that workloads must leave free. The threshold grows
+  // with that reserve, which is a larger fraction of a small disk. The agent deletes unused images before the
+  // threshold is reached.
   if (free >= Math.max(LOW_DISK * total, reserve + share * total / 2)) return [];
   const text = `it is low on inodes: ${
     Math.floor(100 * free / total)
@@ -137,8 +138,9 @@ function deletedFiles(
 }
 
 /**
- * Returns the volumes that must be converted together with a given volume, by id, and the workloads that link
- * them by mounting several.
+ * Returns the volumes whose storage format must be converted together with a given volume, by id. These are
+ * the volumes that are linked to it through workloads that mount several volumes. Also returns those
+ * workloads.
  */
 function groupOf(register: Register, { workloads }: Snapshot) {
   const group = new Map([[register.id, register]]);
