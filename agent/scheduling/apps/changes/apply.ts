@@ -1,9 +1,13 @@
 import { create } from "@bufbuild/protobuf";
 import type { AppRevision, Content, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { DockerMigrationSchema } from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
+import {
+  type DockerMigration,
+  DockerMigrationSchema,
+} from "../../../../proto/gen/hypercore/v1/inventory_pb.ts";
 import { reasonOf, RuntimeError } from "../../../../runtime/lib/errors.ts";
 import type { Lock } from "../../../cluster/state/locks.ts";
 import { isAdmin } from "../../../rpc/principal.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
 import { type Address, applicationId } from "../../placement/uniqueness.ts";
 import { AppCopies } from "../app_copies.ts";
 import { sourceNodes } from "../managed_directories/app_directories.ts";
@@ -135,8 +139,9 @@ export class ChangeApplier {
           node: this.#options.nodeName,
           nodeId,
           atMs: this.#options.nowMs(),
+          leftVolumes: takeOver.leftVolumes,
         })
-        : directories.dockerMigration,
+        : directories.dockerMigration && withoutMountedVolumes(directories.dockerMigration, revision),
     };
     // If the deployment has copied data into volumes, mark the copies as complete only after the
     // application's record is stored. If this agent dies before that, the source data is still the one in
@@ -222,4 +227,11 @@ export class ChangeApplier {
     }
     return addresses.map(({ kind, value }) => `${kind}/${value}`);
   }
+}
+
+/** Returns the record of a migration without the volumes left in Docker that a revision now has in the cluster. */
+function withoutMountedVolumes(migration: DockerMigration, { services }: AppRevision): DockerMigration {
+  const mounted = services.flatMap(({ service }) => requestedVolumes(service!.template!));
+  const left = Object.entries(migration.leftVolumes).filter(([name]) => !mounted.includes(name));
+  return { ...migration, leftVolumes: Object.fromEntries(left) };
 }

@@ -13,6 +13,7 @@ import { diskChangeParagraph } from "../mounts/disks.ts";
 import type { ForeignPath } from "../mounts/directories_to_manage.ts";
 import { checkProjectDirectory, hostMountsOf } from "../mounts/home.ts";
 import { confirmReverts } from "../mounts/home_questions.ts";
+import { rejectVolumesLeftInDocker } from "../mounts/left_in_docker.ts";
 import { planMounts } from "../mounts/mod.ts";
 import { pathsParagraph, shownPaths, unmanagedDirectoryParagraph } from "../mounts/plan_text.ts";
 import { confirmUnmountedDisks, planReplacedMounts } from "../mounts/replaced.ts";
@@ -58,6 +59,7 @@ export async function plan<M extends Migration | undefined>(
   });
   await notes.print([...project.notes, ...kept]);
   const migration = await docker?.planData();
+  await rejectVolumesLeftInDocker(deployment, { hasAskedDocker: docker !== undefined });
   if (options.build === false) project.builds = [];
   checkProjectDirectory(deployment);
   const replaced = await planReplacedMounts(deployment);

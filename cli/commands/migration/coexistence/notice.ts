@@ -8,13 +8,13 @@ import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { nestedAnonymousTargets } from "../../../../agent/spec/home/mount_sources.ts";
 import { serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { shellWord } from "../../../../runtime/lib/text.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
 import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import { incompleteCopies, isIncomplete } from "../../apps/mounts/copy_record.ts";
+import { importCommand } from "../../apps/mounts/left_in_docker.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { dataRoot, type DockerEngine, isEngineStopped } from "../docker/engine.ts";
 import { volumeCopies } from "../from_docker/choices.ts";
@@ -260,11 +260,4 @@ async function leftInDocker(
     command: importCommand(missing),
     copies: missing,
   };
-}
-
-function importCommand(copies: Finding["copies"]): string {
-  const commands = copies.map(({ volume, path }) =>
-    `tar --numeric-owner -C ${shellWord(path)} -c . | hypercore volume import ${volume}`
-  );
-  return `"${commands.join("; ")}"`;
 }

@@ -218,6 +218,19 @@ export function volumesLeft({ project, docker }: Move, copies: readonly VolumeCo
   ).map(({ Name }) => Name);
 }
 
+/** Returns the directories of the project's named volumes that stay in Docker, by the names that they would have in the cluster. */
+export function leftVolumeDirectories(move: Move, copies: readonly VolumeCopy[]): Record<string, string> {
+  const { application, project } = move;
+  const left = volumesLeft(move, copies);
+  const nameInCluster = (name: string) =>
+    name.startsWith(`${project.name}_`) ? application.name + name.slice(project.name.length) : name;
+  return Object.fromEntries(
+    project.volumes.filter(({ Name }) => left.includes(Name)).map((
+      { Name, Mountpoint },
+    ) => [nameInCluster(Name), Mountpoint]),
+  );
+}
+
 export function containersOf(
   { name }: Pick<Service, "name">,
   { containers }: DockerProject,

@@ -16,7 +16,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
 import { confirmDespiteYes, type Paragraph } from "../../apps/deployment/question.ts";
 import { bindsOf } from "../../apps/mounts/binds.ts";
-import { hostnamesOf, portsOf, type VolumeCopy } from "./choices.ts";
+import { hostnamesOf, leftVolumeDirectories, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
 import { commonLines, type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
@@ -71,6 +71,7 @@ export async function planMove(deployment: Deployment, joint: GroupMigration): P
     ports: isLocalApi(deployment) ? [plan.project, ...joint.others].flatMap(portsOf) : [],
     isLocal: isOnNode(deployment),
     opensWith: joint.opensWith,
+    leftVolumes: leftVolumeDirectories(plan, [...plan.copies, ...plan.kept]),
   });
   const move = { ...plan, takeOver };
   await io.err(planWarnings(move, deployment.known.sharedVolumes.map(({ dockerVolume }) => dockerVolume)));
