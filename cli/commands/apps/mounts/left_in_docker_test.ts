@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
+import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ApplicationSchema, GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { fake } from "../../../../tests/support/fake.ts";
 import type { Deployment } from "../deployment/deployment.ts";
 import { rejectVolumesLeftInDocker } from "./left_in_docker.ts";
@@ -15,12 +17,15 @@ function upOnOtherNode(
 ): Promise<void> {
   const dockerMigration = { node: "n1", nodeId: "1", leftVolumes: { shop_mail: "/docker/shop_mail/_data" } };
   const services = [{ name: "mail", template: { mounts: [{ type: "volume", source }] } }];
+  const transport = createRouterTransport((router) =>
+    router.service(VolumeService, { list: () => ({ volumes }) })
+  );
   const deployment = fake<Deployment>({
     project: { application: create(ApplicationSchema, { name: "shop", services }) },
     known: create(GetFoldersResponseSchema, { nodeId: "2", folders: { dockerMigration } }),
     options: { fromDocker },
     action: 'Cannot deploy "shop"',
-    api: { client: () => ({ list: () => Promise.resolve({ volumes }) }), failure: () => assert.fail },
+    api: { client: (service) => createClient(service, transport), failure: () => assert.fail },
   });
   return rejectVolumesLeftInDocker(deployment, { hasAskedDocker: true });
 }
