@@ -75,8 +75,8 @@ export function openOperations(node: NodeContext, options: OperationsOptions): {
     new Settings(node, {
       cluster,
       hasJoined: config.cluster.joins.length > 0 || options.keys.enrolment !== undefined,
-      // Include the domains in the application records, because an application keeps its domains while it is
-      // stopped.
+      // Also include the domains that are recorded for applications, not just those of running workloads,
+      // because an application keeps its domains while it is stopped.
       domains: () => [
         ...options.network.domains(),
         ...[...desired.apps.names].flatMap((name) => desired.apps.record(name)?.addresses ?? [])

@@ -127,7 +127,8 @@ export function lossPeerService(
   return {
     probe: (request) => probeNode(options, request),
     async restoreAbandoned(request, context) {
-      // Fetch the caller's records first, because only the records name the volume's new set of voters.
+      // Fetch the caller's cluster records first. The caller has just given the volume a new set of voters,
+      // and this node can learn about them only from those records.
       await options.recordSync.catchUpAll(callerOf(context).nodeId);
       await restoreAbandoned(options, request, context.signal);
       return {};

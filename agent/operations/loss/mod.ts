@@ -241,8 +241,8 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
 }
 
 /**
- * Scope rule for the `application` field of a check. Rejects an empty value, which would check the whole
- * cluster.
+ * Checks the `application` field of a check request against the scope of a token. Rejects an empty value,
+ * which would check the whole cluster.
  */
 function checkedApplication(request: { application: string }, scope: Scope): void {
   if (request.application !== "") return ownApplication(request, scope);

@@ -114,8 +114,8 @@ interface GroupOptions extends StepOptions {
   note: (text: string) => void;
   order: StartOrder;
   /**
-   * Limits concurrent restores, as `starts` limits concurrent starts. A workload that waits for a dependency
-   * holds neither semaphore, because the dependency may need it.
+   * Semaphore that limits the number of concurrent restores. `starts` does the same for starting workloads. A
+   * workload that waits for a dependency holds neither semaphore, because the dependency may need it.
    */
   restores: Semaphore;
   starts: Semaphore;
@@ -155,8 +155,8 @@ export class NodeLoss {
     await addCopyReports(snapshot, { ...this.#options, signal });
     snapshot.downApplications = this.#options.inventory.down();
     const plan = planLoss(snapshot, names);
-    // Plan again if a node's failure was detected only during planning, because nobody was asked about that
-    // node's moves.
+    // Plan again if one of the lost nodes still counted as live when planning began. The other nodes were
+    // then not asked about unfinished moves from that node, so the plan may be incomplete.
     const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");
     if (wasLive) return await this.plan(names, signal);
     await this.#requireDead(plan, witnesses, signal);
@@ -256,8 +256,8 @@ export class NodeLoss {
   }
 
   /**
-   * Forces a new generation of voters for each volume that has lost the majority of its voters. The volume's
-   * primary adds more voters later.
+   * Appoints new voters, the nodes that decide who may use a volume, for each volume that has lost the
+   * majority of its voters. The volume's primary adds more voters later.
    */
   async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: StepOptions): Promise<void> {
     const { registers } = this.#options;
@@ -279,8 +279,8 @@ export class NodeLoss {
     const spawned = groups.flatMap(({ workloads }) => workloads)
       .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
       .map(({ workload }) => workload);
-    // Store the spawn requests first, because members forget a node's published workloads when the node is
-    // removed.
+    // Store the requests that started the lost nodes' workloads first, so that the workloads can still be
+    // restarted. Members forget a node's workloads when the node is removed.
     for (const node of nodes) {
       await requestRecords.storeFor(
         node,
@@ -397,8 +397,8 @@ export class NodeLoss {
   }
 
   /**
-   * Takes a volume away from the lost node, by starting a new epoch in which that node's copy no longer
-   * counts. Returns false if a failover got there first.
+   * Takes a volume away from the lost node, by having the volume's voters agree that this node's copy no
+   * longer counts. Returns false if an automatic failover has done so first.
    */
   async #takeAway(volume: VolumePlan): Promise<boolean> {
     const { registers, nodeId } = this.#options;
@@ -506,8 +506,8 @@ export class NodeLoss {
     };
     const runningOn = () => {
       const found = core.find(id);
-      // Ignore the instance of a move that was rolled back, and the instance that a move has left on its
-      // source node.
+      // Returns whether an instance of the workload shows that it has been restarted. Two instances do not
+      // count: one from a move that was rolled back, and one that a move has left behind on its source node.
       const isNew = ({ isLive, workload: instance }: ListedInstance) =>
         isLive && instance.status !== "stopping" && (move === undefined || instance.generation > generation);
       return found.kind === "found" ? found.instances.find(isNew)?.nodeName : undefined;

@@ -105,8 +105,8 @@ export class Snapshots {
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
       const info = { ...describe(state, { whole, nodeId }), formerNodeId: this.#formerNodeId(state) };
-      // Include a stopped workload only if it has data on a live node. Nothing restarts it once its node is
-      // gone, but until then its data is at risk like any other.
+      // Include a stopped workload only if it has data on a live node. It would not be restarted if that node
+      // died, but its data would be at risk like any other.
       const hasData = info.volumes.length + pinnedDirectories(info.request).length > 0;
       if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
       if (move === undefined) return info;
@@ -236,7 +236,8 @@ export class Snapshots {
         if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
         if (rollout.suspendedIds.includes(id)) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
-        // During a rollback, a new replica may still be serving in place of this drained replica.
+        // The failed update has taken this replica out of service, and is being rolled back. Skip the replica
+        // if one of the update's new replicas is still serving in its place.
         if (rollout.phase === "failed" && rollout.drainedIds.includes(id)) {
           if (!unavailableIds(release, observe(core.replicas(application), rollout)).includes(id)) continue;
         }
@@ -281,8 +282,9 @@ export class Snapshots {
         return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);
       });
       const group = replica && own.length > 0 ? apps.groupOf(replica) : undefined;
-      // Include the group's volumes that belong to services that are not running. They would otherwise be
-      // recovered on another node, or from a different point in time.
+      // Also include the volumes that fail over together with this workload's volumes but belong to services
+      // that are not running. They would otherwise be recovered on another node, or from a different point in
+      // time.
       const others = group === undefined
         ? []
         : volumes.filter(({ register: { name, holder } }) =>

@@ -97,8 +97,9 @@ export class LocalMetrics implements Disposable {
     const minute = this.#minute = Math.floor(Date.now() / MINUTE_MS);
     const before = this.#minuteStart;
     const now = this.#minuteStart = await this.#measure();
-    // Discards a live measurement that is older than a minute, because no dashboard is open. The next live metrics are then
-    // averages since this history measurement.
+    // Discard the latest measurement for dashboards if it is older than a minute, which means that no
+    // dashboard is open. When one is opened, its first values are then averaged since the latest per-minute
+    // measurement, and not over a long time.
     if (this.#live !== undefined && now.atMs - this.#live.measurement.atMs > MINUTE_MS) {
       this.#live = undefined;
     }

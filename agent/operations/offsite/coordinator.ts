@@ -74,7 +74,8 @@ interface Attempt {
   /** Sequence number of the attempt, counted from 1 since the agent started. */
   number: number;
   /**
-   * Number of the earliest attempt whose snapshots this attempt reuses. Equal to `number` if it reuses none.
+   * Number of the earliest backup attempt whose volume snapshots this attempt reuses. Equal to `number` if it
+   * reuses none.
    */
   oldest: number;
   saved: Promise<SavedCluster>;
@@ -83,15 +84,18 @@ interface Attempt {
 /** Thrown if a backup lacks volumes that are still being read or uploaded in the background. */
 class LateVolumes extends RuntimeError {}
 
-/** Makes the offsite backups of the cluster and removes expired ones, while this node ranks first by rendezvous hashing. */
+/**
+ * Makes the offsite backups of the cluster and removes expired ones. Only one node does this at a time: the
+ * live node that ranks first by rendezvous hashing.
+ */
 export class Coordinator implements AsyncDisposable {
   readonly #options: CoordinatorOptions;
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #late = new LateWork();
   /**
-   * The late volumes that the next backup will include, by name, each with the number of the attempt that
-   * requested its snapshot.
+   * The volumes that were too slow for an earlier backup and that the next backup will include, by name. Each
+   * has the number of the backup attempt that requested its snapshot.
    */
   readonly #pending = new Map<string, number>();
   #latest: Attempt | undefined;
@@ -124,7 +128,8 @@ export class Coordinator implements AsyncDisposable {
       try {
         const saved = await untilAborted(attempt.saved, scope.signal);
         if (attempt.oldest >= first) return saved;
-        // Try again, because this backup reuses snapshots from before this call.
+        // This backup contains snapshots of slow volumes that were taken before the caller asked for a
+        // backup. Make another one, so that all data is at least as new as the request.
         attempt = await this.#tryOnce(scope.signal);
       } catch (error) {
         if (!(error instanceof LateVolumes)) throw error;
@@ -198,7 +203,8 @@ export class Coordinator implements AsyncDisposable {
         ) await (await this.#tryOnce(signal)).saved;
       } catch (error) {
         if (!signal.aborted) log.warn("cannot make an offsite backup", { reason: reasonOf(error) });
-        // Pause here too, in case the failure could not be recorded and so causes no backoff.
+        // Also pause after this error. The usual backoff depends on the failure having been recorded, which
+        // may have failed too.
         pauseMs = BACKUP_RETRY_MS;
       }
       await sleep(pauseMs, signal).catch(() => {}); // the agent is stopping
@@ -271,7 +277,8 @@ export class Coordinator implements AsyncDisposable {
     const expired = new Set(expiredSnapshots(snapshots, settings));
     const backups = backupsIn(snapshots);
     const descriptions = new Set(backups.map(({ id }) => id));
-    // Remove the backup descriptions first, so that an interruption leaves no backup with missing parts.
+    // Remove the snapshots that describe the expired backups before those with their volumes. An interruption
+    // then leaves no listed backup with missing volumes.
     await repository.forget([...expired].filter((id) => descriptions.has(id)));
     await repository.forget([...expired].filter((id) => !descriptions.has(id)));
     // Do not prune a damaged repository, because restic refuses to prune while a snapshot lacks data.
@@ -340,14 +347,17 @@ export interface ClusterSources extends SavedImagesOptions {
 export interface ClusterBackupOptions {
   repository: TargetRepository;
   settings: Settings;
-  /** Label of the newest backup that this node knows of; empty if there is none. */
+  /** Label that identifies the newest offsite backup that this node knows of; empty if there is none. */
   knownLabel: string;
-  /** Which part of the target's data to read back for verification; see {@linkcode duePart}. */
+  /**
+   * The offsite repository's data is divided into numbered parts, which are read back in turn to verify them.
+   * This is the part to verify during this backup, if any; see {@linkcode duePart}.
+   */
   part?: number;
   /** Whether the target is known to be damaged, and must be repaired before the backup. */
   repairs: boolean;
   /**
-   * Continues the work in the background for applications that miss their deadline, keeping their streams to
+   * Runs the backups of applications that miss their deadline in the background, and keeps their streams to
    * the nodes open.
    */
   late: LateWork;
@@ -389,8 +399,9 @@ export async function backUpCluster(
   const before = await repository.list();
   const previous = backupsIn(before).at(-1);
   const mark = await claimTarget(repository, { ownership: settings, snapshots: before });
-  // Without a majority, refuse to write after a backup that this node does not know. A node that is cut off
-  // would otherwise hide the other nodes' backups behind one with outdated records.
+  // If this node has no majority, refuse to write a backup when the repository's newest backup is unknown to
+  // it. This node is then cut off while the others keep making backups. Its backup would become the newest
+  // one, although its cluster records are outdated.
   if (
     !core.hasMajority && previous?.label.startsWith(`${mark.generation}.`) && previous.label !== knownLabel
   ) {
@@ -476,8 +487,8 @@ export async function backUpCluster(
 }
 
 /**
- * Repairs a damaged target, so that the next backup uploads the lost data again. `mark` is this cluster's
- * ownership mark, and must be the newest mark.
+ * Repairs a damaged offsite repository, so that the next backup uploads the lost data again. `mark` is the
+ * marker snapshot that identifies this cluster as the repository's owner. It must be the newest such marker.
  */
 async function repair(
   repository: TargetRepository,
@@ -485,7 +496,8 @@ async function repair(
 ): Promise<void> {
   try {
     await repository.repairIndex();
-    // Replace all ownership marks. Marks never expire, so a damaged mark would fail all later checks.
+    // Replace all marker snapshots that record which cluster owns the repository. These never expire, so a
+    // damaged one would fail all later integrity checks.
     await repository.mark(mark);
     await repository.forget(snapshots.filter(({ tags }) => tags.includes("mark")).map(({ id }) => id));
   } catch (cause) {
@@ -522,11 +534,11 @@ async function stageApplications(
       const value = { label, volumes: volumes.map(({ name }) => name) };
       return [nodeId, { order: { case: "offsite" as const, value } }];
     }));
-    // The deadline starts with the first round, which begins once all of the application's nodes are ready
-    // for it.
+    // The application's nodes take their snapshots in synchronized rounds. Start the deadline only with the
+    // first round, once all of these nodes are ready.
     const { promise: begun, resolve: onRound } = Promise.withResolvers<void>();
     const work = (signal: AbortSignal) => runInLockstep(tasks, { connect, onRound: () => onRound(), signal });
-    // Late errors are ignored here, because the node on which the work fails logs the reason.
+    // Ignore errors that occur after the deadline, because the node on which the work fails logs the reason.
     const timing = { volumes: names, deadlineMs: deadlineOf(settings), begun, signal, onLateError() {} };
     return await places.run(() => late.run(work, timing), signal).then(
       () => [],
@@ -540,8 +552,9 @@ async function stageApplications(
 }
 
 /**
- * Returns the late volumes plus all other volumes of the same applications, so that no backup contains an
- * application's volumes from different times.
+ * Takes the volumes that have missed the backup's deadline, and adds all other volumes of the same
+ * applications. The backup leaves them all out, so that it never contains an application's volumes from
+ * different times.
  */
 function withApplications(late: readonly string[], applications: ReadonlyMap<string, string[]>): Set<string> {
   const affected = applications.values().filter((names) => names.some((name) => late.includes(name)));
@@ -549,8 +562,9 @@ function withApplications(late: readonly string[], applications: ReadonlyMap<str
 }
 
 /**
- * Returns a problem for each application whose late upload has finished, but whose volumes are from different
- * times. This happens if a node had to take a new snapshot, for example after a restart.
+ * Returns a problem for each application whose volumes were uploaded after an earlier backup's deadline, but
+ * turn out to be from different times. This happens if a node had to take a new snapshot, for example after a
+ * restart.
  */
 function splitApplications(
   uploaded: readonly SavedVolume[],
@@ -621,8 +635,8 @@ function copiedVolumes(
   snapshots: readonly Snapshot[],
 ): Map<string, SavedVolume> {
   const copies = new Map(snapshots.map(({ id, original }) => [original, id]));
-  // If two nodes have uploaded the same volume, the volume has moved, and the upload with the later epoch
-  // wins.
+  // If two nodes have uploaded the same volume, the volume has moved during the backup. Keep the upload from
+  // the node that had the volume last, which has the later generation and epoch.
   const inOrder = uploaded.toSorted((a, b) => a.generation - b.generation || a.epoch - b.epoch);
   return new Map(
     inOrder.filter(({ snapshot }) => copies.has(snapshot))

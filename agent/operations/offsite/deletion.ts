@@ -1,6 +1,7 @@
 /**
- * Deletes an application from the offsite backups. A backup contains the whole cluster, so each backup gets a
- * new description without that application, and stays usable for everything else.
+ * Deletes an application from the offsite backups. Each backup contains the whole cluster, and has a
+ * description that lists its volumes and records. That description is rewritten without the application, so
+ * the backup stays usable for everything else.
  *
  * @module
  */
@@ -35,8 +36,9 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
   );
   const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
   const replaced: string[] = [];
-  // Group by label, because an interrupted deletion leaves both the old and the new description of a backup.
-  // Writing a third would make the oldest backup expire early.
+  // Handle all descriptions of the same backup together; they have the same label. An interrupted deletion
+  // leaves both the old and the rewritten description. Writing a third would count as an additional backup,
+  // and make the oldest one expire early.
   for (const backups of Map.groupBy(backupsIn(snapshots), ({ label }) => label).values()) {
     const outdated: { id: string; after: SavedCluster }[] = [];
     for (const { id } of backups) {
@@ -54,7 +56,8 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
       tags.filter((tag) => !deletedIds.has(/^data=(.+)@/.exec(tag)?.[1] ?? "")),
     );
   }
-  // Remove the old descriptions first, so that an interruption leaves no backup with missing parts.
+  // Remove the backups' old descriptions before the application's volumes, so that an interruption leaves no
+  // backup that lists missing volumes.
   await repository.forget(replaced);
   await repository.forget(deleted.map(({ id }) => id));
   await repository.prune();

@@ -57,14 +57,16 @@ export function damageText(damage: Damage): string {
 }
 
 /**
- * Returns the number of the part of the target's data that is due to be read back; undefined if none is due.
+ * The offsite repository's data is divided into numbered parts, which are read back in turn to verify them.
+ * Returns the number of the part that is due, or undefined if none is.
  */
 export function duePart(progress: OffsiteProgress, nowMs: number): number | undefined {
   return progress.readPart === 0 ? 1 : dueParts(progress, nowMs).at(0);
 }
 
 /**
- * Returns the progress record, updated with a check that has read `part`, if any. A part with a damaged file
+ * Returns the record of the offsite backups' progress, updated with the result of an integrity check. `part`
+ * is the portion of the repository's data that the check has read back, if any. A part with a damaged file
  * stays due, so that a later check of another part does not hide the damage.
  */
 export function withCheck(

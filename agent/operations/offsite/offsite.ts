@@ -125,9 +125,9 @@ export class Offsite {
   }
 
   /**
-   * Writes a new ownership mark to the target, so that nodes that were declared lost stop writing to it. Call
-   * it after those nodes were revoked, so that they never get the new settings. If the target cannot be
-   * marked now, returns the reason, and the next backup marks it.
+   * Writes a new marker to the offsite repository that names its owner, so that nodes that were declared lost
+   * stop writing to it. Call it after those nodes were revoked, so that they never learn the new owner id. If
+   * the marker cannot be written now, returns the reason, and the next backup writes it.
    */
   markTarget(signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {
@@ -327,7 +327,8 @@ export class Offsite {
           reason: `a new recovery key needs at least ${MIN_KEY_LENGTH} characters`,
         });
       }
-      // The client cannot abort the creation, because nobody would then have the key of the new repository.
+      // Do not let the client abort the creation of the repository. The repository could then exist without
+      // anybody having its key.
       await using creator = await TargetRepository.open(
         { ...target, hostKey: await repository.hostKey() },
         { dir, containerdNamespace, signal: this.#options.signal },

@@ -193,8 +193,9 @@ export class Recovery {
           `${reason}; the volume was skipped because no workload uses it, and restic can read its files until this backup expires`,
         );
       };
-      // Recover set-aside volumes last, and only if they fit. The disk image of a set-aside mirror can be as
-      // large as its former disk, because a restore fills the holes of a sparse file.
+      // Recover the volumes that only preserve old or diverged data last, and only if they fit. The disk
+      // image of a diverged mirror can become as large as its former disk, because a restore fills the holes
+      // of a sparse file.
       if (!volume.isUsed && workload === "" && endsWithTime(name)) setAside.push({ ...recovered, onNoSpace });
       else volumes.push(recovered);
     }
@@ -209,8 +210,8 @@ export class Recovery {
     const ownership = newOwnership(former === undefined ? [] : [former]);
     if (!isReadOnly) {
       onStep("marking the target, so that the old cluster stops writing there");
-      // Only warn if the target cannot be marked. A full or locked target must not keep the applications
-      // down.
+      // Record this cluster as the owner of the offsite repository, but only warn if that fails. A full or
+      // locked repository must not keep the applications down.
       await claimTarget(repository, { ownership, snapshots }).catch((error) => {
         outcome.warnings.push(
           "the old cluster is not locked out of the target yet; the next backup tries again: " +
@@ -251,8 +252,9 @@ export class Recovery {
     const name = request.name || id;
     onStep(`starting workload ${name}`);
     outcome.warnings.push(...directoryWarnings(name, request));
-    // Drop the node that the request names, because that node is gone. Keep it if the workload has pinned
-    // directories, because only the operator knows where their data is.
+    // Drop the request's constraint to a specific node, because that node is gone. Keep it if the workload
+    // mounts host directories that tie it to the node, because only the operator knows where their data is
+    // now.
     const node = pinnedDirectories(request).length > 0 ? request.node : "";
     try {
       if (core.find(id).kind !== "found") await placer.place({ ...request, node }, { id, signal });

@@ -47,7 +47,8 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
     return versions.get(digest)!;
   };
-  // Skip quarantined image names, because a recovery would release them from quarantine.
+  // Skip image names that a revoked node has set and that are quarantined. After a recovery from the backup,
+  // they would be in force without having been reviewed.
   for (const { name, digest, isQuarantined } of imageRecords.list()) {
     if (!isQuarantined) versionOf(digest, name).names.push(name);
   }

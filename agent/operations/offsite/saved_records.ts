@@ -55,8 +55,9 @@ export function savedRecords(
       isSecret: record.isSealed,
       revokedWriter,
     });
-  // Include quarantined settings too. Without the list of trusted proxies, an IP allow list could admit all
-  // clients of a load balancer.
+  // Include settings in the backup even if they are quarantined because a revoked node wrote them. Leaving
+  // them out can be unsafe: without the list of trusted proxies, an IP allowlist could admit all clients of a
+  // load balancer.
   const settings = records.table.withPrefix(SETTING_PREFIX).filter(({ value }) => value !== undefined);
   return [
     ...settings.map((record) => saved(record, records.writers.unconfirmedWriter(record))),

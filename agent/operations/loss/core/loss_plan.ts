@@ -38,7 +38,7 @@ export interface VolumePlan {
   movedTo?: string;
   /** The mirror copy that becomes the volume's primary. */
   mirror?: MirrorCopy;
-  /** The stamp that says how recent `mirror` is. Set only if that copy is not in sync. */
+  /** The version stamp that says how recent the data of `mirror` is. Set only if that copy is not in sync. */
   stamp?: Stamp;
 }
 
@@ -57,10 +57,16 @@ export interface GroupPlan {
 /** The consequences of declaring nodes lost. */
 export interface LossPlan {
   nodes: NodeInfo[];
-  /** Whether the live members lack a majority for as long as the lost nodes are counted. */
+  /**
+   * Whether the live members lack a majority as long as the lost nodes still count as members. Declaring the
+   * nodes lost then overrides the majority rule.
+   */
   overridesMajority: boolean;
   groups: GroupPlan[];
-  /** Volumes, on live or lost nodes, whose remaining voters can never form a majority again. */
+  /**
+   * Volumes, on live or lost nodes, that have lost so many of their voters (the nodes that decide who may use
+   * the volume) that the rest can never form a majority again.
+   */
   outvoted: Register[];
   /** Volumes whose `min_copies` is lowered to `count`. */
   lowered: { register: Register; count: number }[];
@@ -143,8 +149,8 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
 }
 
 /**
- * Returns warnings that name the applications that own lost volumes which no workload mounts, so that nobody
- * mistakes such a volume for a leftover.
+ * Returns warnings about lost volumes that no workload mounts because their application is down. The warnings
+ * name the application, so that nobody mistakes such a volume for an unused leftover.
  */
 function downApplicationWarnings({ downApplications }: Snapshot, lost: readonly VolumePlan[]): string[] {
   return [...downApplications ?? []].flatMap(([application, volumes]) => {
@@ -242,9 +248,9 @@ function groupPlans(loss: Loss): GroupPlan[] {
 }
 
 /**
- * Returns whether a workload's volumes are recovered from the copies made by its unfinished move. They are
- * not if another node has taken the volumes, or if the sender has continued without the receiver and has made
- * newer backups.
+ * Decides how to recover the volumes of a workload that was moving away from the lost node. Returns true if
+ * they are recovered from the copies that the receiving node already has. Returns false if a third node has
+ * taken the volumes, or if the sender abandoned the move and has made newer backups since.
  */
 function completesMove({ move, nodeId, volumes }: WorkloadInfo, { ids }: Loss): boolean {
   if (move === undefined) return false;
@@ -282,15 +288,15 @@ function chooseMirrors(
 }
 
 /**
- * Chooses the backups for volumes that belong together. Prefers the newest restore point that the nodes have
- * for all of the volumes, and otherwise takes the newest backup of each.
+ * Chooses the backups from which to restore volumes that belong together.
  *
- * The offsite backup is used for volumes without backups on nodes. If the offsite backup contains all of the
- * volumes, it is a restore point too and is used for all of them, unless the nodes have a restore point that
- * is at most one offsite interval older. Backups on nodes are preferred then, because they do not depend on
- * the offsite target.
+ * The first choice is the newest restore point on the nodes that includes all of the volumes. If the offsite
+ * backup includes all of them, it competes as a restore point too. It wins only if it is newer by more than
+ * one offsite backup interval, because backups on nodes do not depend on the offsite storage.
  *
- * Backups of data that a restore has replaced are used only if there are no others.
+ * Without a common restore point, each volume gets its own newest backup, from a node if possible and
+ * otherwise from offsite. Backups of data that an earlier restore has replaced are used only if there are no
+ * others.
  */
 function chooseBackups(
   volumes: readonly VolumeInfo[],
@@ -334,13 +340,15 @@ function withoutNodeBackup(
 }
 
 /**
- * Returns whether a volume's remaining voters can never form a majority again. Throws if the plan needs a
- * response from voters that are unreachable but were not declared lost.
+ * Returns whether a volume needs a new set of voters (the nodes that decide who may use it), because the
+ * remaining ones can never form a majority again. Throws if the plan needs a response from voters that are
+ * unreachable but were not declared lost.
  */
 function needsGeneration(register: Register, loss: Loss): boolean {
   const left = votersLeft(register, loss);
   const away = left.filter((voter) => !isLiveVoter(loss.snapshot, voter));
-  // Without a majority, any voter may be the only one that knows the newest epoch.
+  // Require enough reachable voters: a majority or, if fewer than that are left, all remaining ones.
+  // Otherwise, an unreachable voter may be the only one that knows the latest decision about the volume.
   if (left.length - away.length < Math.min(left.length, majorityOf(register))) {
     throw loss.needs(`volume "${register.name}" needs the vote of`, away.map(({ nodeId }) => nodeId));
   }
@@ -360,9 +368,10 @@ function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["vo
 }
 
 /**
- * Returns warnings for a volume that is restored from a backup. Warns if the backup contains data that was
- * replaced earlier, and names any copies among the `live` volumes that were set aside after the backup. The
- * sender of a move has such a copy if the lost node had just taken over the volume.
+ * Returns warnings for a volume that is restored from a backup. One warns if the backup contains data that an
+ * earlier restore or failover had replaced. Others name the timestamped copies of the volume among the `live`
+ * volumes that are newer than the backup. Such a copy exists, for example, on the node from which the volume
+ * had just moved to the lost node.
  */
 function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeInfo[]): string[] {
   if (movedTo !== undefined) return [];
@@ -383,8 +392,9 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
 }
 
 /**
- * Returns a warning if the lost nodes were a majority of a volume's voters. They could then have dropped the
- * chosen mirror without that mirror noticing.
+ * Returns a warning that the mirror chosen for a volume's recovery may be outdated, if the lost nodes were a
+ * majority of the volume's voters. That majority could have marked the mirror as out of sync without the
+ * mirror's node learning of it.
  */
 function mirrorWarnings({ register, mirror, stamp }: VolumePlan, outvoted: readonly Register[]): string[] {
   if (stamp !== undefined || !outvoted.includes(register)) return [];

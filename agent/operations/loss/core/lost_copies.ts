@@ -84,7 +84,8 @@ export function canHaveCopy({ id, tags, refusesCopies }: NodeInfo, register: Reg
 }
 
 /**
- * Returns the stamp of a copy if the volume can be recovered from it. Otherwise, returns the reason why not.
+ * Returns the version stamp of a volume copy if the volume can be recovered from that copy. Otherwise,
+ * returns the reason why not.
  */
 function usableStamp(
   { id, nodeId }: MirrorCopy,

@@ -37,8 +37,9 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
   const siblings = siblingsOf(new Set(statuses.flatMap(({ name, used }) => used ? name! : [])));
   return statuses.flatMap((status): Finding[] => {
     const { name = "", used, problem, notAfterMs } = status;
-    // Report a name that only redirects only if its order has a problem. It has none if the name no longer
-    // points to this cluster.
+    // Skip names without a certificate, and names that no workload uses. The exception is a name that only
+    // redirects to a used one, such as its `www.` form, if renewing its certificate has reported a problem.
+    // No problem is reported if the name no longer points to this cluster.
     if (!notAfterMs || !(used || (siblings.has(name) && problem))) return [];
     const endMs = Number(notAfterMs);
     const lifetimeMs = endMs - Number(status.notBeforeMs);
@@ -112,7 +113,8 @@ function failureOf(
 ): Pick<Finding, "text" | "remedy"> | undefined {
   const dueOf = ({ workload }: ListedInstance) => Number(workload.sourceRequest!.job!.dueMs);
   const nameOf = ({ workload }: ListedInstance) => workload.sourceRequest!.name || workload.id;
-  // Ignore runs that are due after the last settled time. They were started while a clock was ahead.
+  // Ignore the runs that were due after the latest time up to which the schedule has been processed. Such
+  // runs were started while a clock was ahead.
   const runs = instances.filter((run) => dueOf(run) <= last.settledMs).sort((a, b) => dueOf(a) - dueOf(b));
   const running = runs.find(({ isLive, workload }) => isLive && !hasEnded(workload));
   if (running !== undefined && last.settledMs - dueOf(running) >= MAX_OVERLAP_MS) {

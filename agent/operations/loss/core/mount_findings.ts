@@ -4,8 +4,9 @@ import { ownerOf } from "./findings.ts";
 import type { Snapshot } from "./snapshot.ts";
 
 /**
- * Returns a warning for each mount whose source was replaced while its workload was running, which requires
- * the nodes' probe results. Also warns about each service whose writing calls Docker's socket has rejected.
+ * Returns a warning for each mount whose source was replaced on the host while its workload was running. This
+ * needs the nodes' probe results. Also warns about each service that has tried to change something through
+ * the read-only Docker socket.
  */
 export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const findings = workloads.flatMap((workload) => {

@@ -18,8 +18,9 @@ const CRITICAL = ["names", "services", "remote", "proxy", "forwarding", "tunnel"
 const PORTS_PER_PEER = 3;
 const OTHER_FILTERS = `look for other programs that filter or route its packets, and see its agent's log`;
 /**
- * Start of the remedy for a blocked published port. A port that is published on a single address is not
- * checked against the firewall, so that is how a user marks a port as not public.
+ * First part of the remedy for a published port that a firewall blocks. It tells users how to silence the
+ * finding if the block is intended: ports that are published on a single address are not checked against the
+ * firewall.
  */
 const IF_INTENDED = 'if that is intended, publish the port on one address ("ADDRESS:8080:80"); otherwise ';
 
@@ -33,7 +34,7 @@ export interface Failure {
   hosts?: readonly string[];
 }
 
-/** A firewall block, together with the node whose firewall causes it. */
+/** A firewall rule that blocks needed traffic, together with the node that has the rule. */
 type Cause = readonly [NodeInfo, Block];
 
 /** Returns the findings of the topics `port`, `tunnel`, `network` and `firewall`. */
@@ -144,7 +145,8 @@ function deadNodes(failures: readonly Failure[]): Set<NodeInfo> {
 }
 
 /**
- * Returns the firewall blocks that explain a failed probe: the definite blocks, or else the possible ones.
+ * Returns the firewall rules that explain a failed probe. These are the rules that definitely block its
+ * traffic or, if there are none, the rules that may block it.
  */
 function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   const fits = (block: Block) =>
@@ -171,7 +173,7 @@ function isRefuted(
   node: NodeInfo,
   nodes: readonly NodeInfo[],
 ): boolean {
-  // An IPv6 block cannot be refuted, because the probes of a node's own network use IPv4.
+  // Probes cannot disprove that IPv6 is blocked, because the probes of a node's own network use IPv4.
   if (family === "ip6") return false;
   const senders = isServer ? nodes.filter((each) => each !== node) : [node];
   return senders.some(({ packets }) =>

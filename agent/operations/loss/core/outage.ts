@@ -102,8 +102,8 @@ export function strandedWorkloads({ workloads, nodes }: Snapshot): WorkloadInfo[
 
 function outageEffects(snapshot: Snapshot, down: readonly NodeInfo[]) {
   const stranded = new Set(strandedWorkloads(snapshot));
-  // Fill in replicas that no node reports. After all agents have restarted, only the records say where a
-  // replica was, and whether it is mirrored.
+  // Fill in the details of replicas that no live node reports. If all agents have restarted since a node
+  // died, only the stored records say which replicas were on that node, and whether they are mirrored.
   const workloads = snapshot.workloads.map((each) => {
     if (each.nodeId !== undefined || !stranded.has(each)) return each;
     const mirrored = each.volumes.length > 0 && each.volumes.every(({ register }) => isMirrored(register));
@@ -138,8 +138,8 @@ function predictedOutcomesOf(
 ): PredictedOutcome[] {
   const nodes = new Map(snapshot.nodes).set(node.id, { ...node, life: "live" });
   const headcount = { ...snapshot.headcount, alive: snapshot.headcount.alive + 1 };
-  // Assume that the machine is still writing, which gives the longest wait. Only the mirrors know whether it
-  // really is.
+  // Assume that the unreachable machine is still running and writing to its mirrors, in which case a failover
+  // waits longest. Only the mirrors' nodes know whether that is so.
   const absence = { agent: node.life === "left" ? "stopped" : "failed", writes: "arriving" } as const;
   return new Forecast({ ...snapshot, nodes, headcount, workloads }).ofNode(node.id, absence)
     .filter(({ workload, outcome }) => workload.nodeId === node.id || outcome === "waits");
@@ -151,7 +151,8 @@ function nextOf(predicted: PredictedOutcome, snapshot: Snapshot): Next {
   const register = volumes.at(0)?.register;
   const name = nodeName(snapshot, nodeId);
   if (home === nodeId && register !== undefined && snapshot.nodes.get(register.holder)?.life === "live") {
-    // Another node has already taken over the workload's volumes.
+    // Another node has already taken over the workload's volumes. The workload starts there, unless a volume
+    // has fewer than its minimum number of copies.
     const short = volumes.map(({ register }) => register)
       .find((each) => isMirrored(each) && copiesLeft(snapshot, each) < minCopiesOf(each));
     if (short === undefined) return starting(snapshot, register.holder);

@@ -7,8 +7,9 @@ export function rebootState(
   { headcount, homes = [], nodes }: Snapshot,
 ): MessageInitShape<typeof RebootStateSchema> {
   const failbacks = homes.filter(({ isLost }) => !isLost).flatMap(({ application, nodeId, groups }) => {
-    // Ignore groups without a failback time. They stay away until an operator acts, or wait for a node or a
-    // copy, which the caller can see for itself.
+    // The times at which the application's services that run away from their home node will move back. The
+    // time is zero, and has no effect, for services that wait for an operator, a node or a volume copy. The
+    // caller detects these waits by other means.
     const timesMs = groups.filter(({ isAway }) => isAway).map(({ returnsAtMs }) => returnsAtMs);
     const dueAtMs = Math.max(0, ...timesMs);
     return dueAtMs === 0 ? [] : { application, node: nodes.get(nodeId)?.name ?? nodeId, dueAtMs };

@@ -25,7 +25,7 @@ export { someOf } from "../../../../runtime/lib/wording/repeats.ts";
 
 /** The state of a cluster at one point in time. */
 export interface Snapshot {
-  /** Time of the snapshot, in milliseconds since the Unix epoch. */
+  /** Time of this snapshot of the cluster state, in milliseconds since the Unix epoch. */
   nowMs: number;
   headcount: Headcount;
   /** Members, and former members that something still refers to, by id. */
@@ -39,8 +39,8 @@ export interface Snapshot {
   /** Status of the offsite backups; absent if no offsite target is set. */
   offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
   /**
-   * Set if the forecast must work without probes. It then assumes that all nodes have the images, and use the
-   * same `--quorum` as the local node.
+   * Set if the effects of a node's failure must be predicted without probing the nodes. The prediction then
+   * assumes that all nodes have the images, and use the same `--quorum` as the local node.
    */
   unprobed?: { needsNoMajority: boolean };
   /**
@@ -66,7 +66,9 @@ export interface NodeInfo {
   isCordoned: boolean;
   /** The fault conditions that the node reports. Absent if nothing is heard from its agent. */
   conditions?: readonly Condition[];
-  /** The capabilities that the node's beacon announces, such as `runtime:vm/qemu`. Absent if unknown. */
+  /**
+   * The capabilities that the node announces through gossip, such as `runtime:vm/qemu`. Absent if unknown.
+   */
   capabilities?: readonly string[];
   /**
    * Resources that are not allocated to workloads. Once the node has responded to a probe, the memory that is
@@ -88,8 +90,8 @@ export interface NodeInfo {
   /** The required traffic that the node's firewall blocks. Absent if unknown. */
   blocks?: readonly Block[];
   /**
-   * Stamps that say how recent the node's copies of mirrored volumes are, by copy id. Absent if the node was
-   * not asked or cannot tell.
+   * The version stamps that say how recent the node's copies of mirrored volumes are, by copy id. Absent if
+   * the node was not asked or cannot tell.
    */
   stamps?: ReadonlyMap<string, Stamp | undefined>;
   /** Whether the node has responded that it cannot store a new volume copy. */
@@ -110,8 +112,8 @@ export interface WorkloadInfo {
   nodeId?: string;
   state: WorkloadState;
   /**
-   * The spawn request with which another node can start the workload. Unless `isComplete` is set, this is
-   * only the published, truncated request.
+   * The request with which another node can start the workload. Unless `isComplete` is set, this is only the
+   * truncated version that nodes publish to each other.
    */
   request: VmSpawnRequest;
   isComplete: boolean;
@@ -119,18 +121,27 @@ export interface WorkloadInfo {
   usedMemoryMib?: number;
   /** Whether the workload's image was loaded from an archive, so that no registry has it. */
   hasLoadedImage: boolean;
-  /** Whether the workload's application is mirrored, so that other nodes should keep a spare of its image. */
+  /**
+   * Whether the workload's application has mirrored volumes. If so, other nodes should keep the workload's
+   * image, so that a failover needs no download.
+   */
   isProtected?: boolean;
   /**
-   * Whether the workload is a replica for which neither the service nor the application sets a number of
-   * copies.
+   * Whether the workload is a replica for which neither the service nor the application says how many copies
+   * its volumes should have.
    */
   lacksCopies?: boolean;
   /** The workload's own volumes, and the other volumes of its group on the same node. */
   volumes: readonly VolumeInfo[];
-  /** Id of the node with the workload's pinned directories; absent if it has none. */
+  /**
+   * Id of the node with the host directories that tie the workload to that node. Absent if the workload
+   * mounts no such directories.
+   */
   directoryNodeId?: string;
-  /** The application that manages all of the workload's pinned directories, if there is one. */
+  /**
+   * If all host directories that tie the workload to a node are managed directories of one application, the
+   * name of that application.
+   */
   directoryOwner?: string;
   /**
    * Id of the unreachable node from which the workload has failed over. Set only until the workload has
@@ -165,8 +176,8 @@ export interface ReceivedMove {
 /** A volume of a {@linkcode Snapshot}. */
 export interface VolumeInfo {
   /**
-   * The volume's register. If a transaction is in progress, this is the value after the transaction, so it
-   * may not be committed yet.
+   * The volume's register: the majority-agreed record of its primary and its copies. If a transaction is in
+   * progress, this is the value after the transaction, so it may not be committed yet.
    */
   register: Register;
   /**
@@ -207,7 +218,10 @@ export function reachIn({ nodes }: Pick<Snapshot, "nodes">): NodeReach {
   );
 }
 
-/** Returns whether a volume's voter is on a live node that still has the same vote store. */
+/**
+ * Returns whether one of a volume's voters can still vote. Its node must be live, and must still have the
+ * same voter id, which changes if the node loses its stored votes.
+ */
 export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: Voter): boolean {
   const node = nodes.get(nodeId);
   return node?.life === "live" && node.tags[TAG.voter] === id;

@@ -16,7 +16,10 @@ const EFFECT = `all clients from the internet appear as ${SNAT_ADDRESS}`;
 
 type Cluster = Pick<Snapshot, "nodes" | "workloads" | "homes">;
 
-/** An ingress, which is a floating address or {@linkcode COMMAND}, and the node that currently has it. */
+/**
+ * A way for outside traffic to enter the cluster, and the node that currently receives that traffic. It is a
+ * floating IP address, or the operator's ingress command ({@linkcode COMMAND}).
+ */
 interface Ingress {
   address: string;
   node: NodeInfo;
@@ -110,8 +113,9 @@ function lossesAt(port: HostPorts, scene: ServiceContext): Loss[] {
 }
 
 /**
- * Returns the home node to which a workload fails back, and the application that has this home node. `isTied`
- * says whether a workload in the same group cannot leave that node.
+ * Returns the home node to which a workload moves back after a failover, and the application that has this
+ * home node. `isTied` says whether the workload, or one that must run together with it, cannot leave that
+ * node.
  */
 function homeOf({ request }: WorkloadInfo, { nodes, homes = [], workloads }: Cluster) {
   for (const { application, nodeId, isLost, groups, project } of homes) {
@@ -179,7 +183,10 @@ function soleOwner(address: string, live: readonly NodeInfo[]): NodeInfo | undef
   return owners.length === 1 ? owners[0] : undefined;
 }
 
-/** Returns the ingresses at which the clients of a port are known to arrive. */
+/**
+ * Returns the floating addresses and ingress commands through which the clients of a published port are known
+ * to arrive, each with the node that currently has it.
+ */
 function ingressesOf({ hostAddress }: HostPorts, { live, ways }: ServiceContext): readonly Ingress[] {
   if (hostAddress === undefined) return ways;
   const node = ways.find(({ address }) => address === hostAddress)?.node ?? soleOwner(hostAddress, live);

@@ -122,7 +122,8 @@ export class FindingList implements AsyncDisposable {
   #look(): CheckResult {
     const { check, probed } = this.#options;
     const look = check.look();
-    // Do not report an application that is being updated, because an update may briefly interrupt a service.
+    // Do not report problems of an application that is being updated, because an update may briefly interrupt
+    // a service.
     const updating = new Set(
       look.applications.filter((each) => isUpdating(each) && each.troubles.length === 0).map(({ name }) =>
         name

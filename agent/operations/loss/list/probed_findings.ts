@@ -27,8 +27,8 @@ export class ProbedFindings {
   #answered = new Set<string>();
   #probedAtMs: number;
   /**
-   * Whether the latest probes included trial containers. `#areTrialsAwaited` says whether an earlier finding
-   * needs them in the next round.
+   * Whether the latest probes included starting test containers. `#areTrialsAwaited` says whether the next
+   * probes must include them, to recheck an earlier finding.
    */
   #hadTrials = false;
   #areTrialsAwaited = false;
@@ -48,8 +48,8 @@ export class ProbedFindings {
   }
 
   /**
-   * Whether the next probes need trial containers and test packets from a workload network, to confirm or
-   * refute a finding.
+   * Whether the next probes must start test containers and send test packets from a workload's network, to
+   * confirm or refute a finding.
    */
   get needsTrials(): boolean {
     return this.#areTrialsAwaited || this.#findings.some(needsTrial);
@@ -90,8 +90,8 @@ export class ProbedFindings {
   }
 
   /**
-   * Returns whether the latest probes would have detected an earlier finding. If that needs trial containers
-   * and the latest probes had none, requests them for the next round.
+   * Returns whether the latest probes would have detected an earlier finding if it still applied. If
+   * detecting it needs test containers and the latest probes started none, requests them for the next round.
    */
   hasSeen(earlier: Identity, { nodes, volumes }: Snapshot): boolean {
     if (needsTrial(earlier) && !this.#hadTrials) {
