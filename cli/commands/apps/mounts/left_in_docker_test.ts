@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { create } from "@bufbuild/protobuf";
+import { create, type DescService } from "@bufbuild/protobuf";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ApplicationSchema, GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -25,7 +25,10 @@ function upOnOtherNode(
     known: create(GetFoldersResponseSchema, { nodeId: "2", folders: { dockerMigration } }),
     options: { fromDocker },
     action: 'Cannot deploy "shop"',
-    api: { client: (service) => createClient(service, transport), failure: () => assert.fail },
+    api: {
+      client: <T extends DescService>(service: T) => createClient(service, transport),
+      failure: () => assert.fail,
+    },
   });
   return rejectVolumesLeftInDocker(deployment, { hasAskedDocker: true });
 }
