@@ -33,8 +33,8 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
   };
   const root = { env, files: { [`${node.dataDir}/${TOKEN_FILE}`]: TOKEN } };
   /** Runs a command in a project's folder, by default as on another machine, and returns all its output. */
-  const cli = async (line: string, { code = 0, project = "shop", isAtHome = false } = {}) => {
-    const world = isAtHome
+  const cli = async (line: string, { code = 0, project = "shop", isInPlace = false } = {}) => {
+    const world = isInPlace
       ? root
       : { env: { ...env, HYPERCORE_TOKEN: TOKEN, HYPERCORE_DATA_DIR: `${dir}/none` } };
     const result = await runCli(line.split(" "), { ...world, cwd: `${dir}/${project}` });
@@ -189,7 +189,7 @@ Deno.test("the agent guards filled volumes, and nothing is merged", async ({ ste
   await step(
     "a change of the kind of deploy needs a choice, and a change of real paths does not",
     async () => {
-      const home = { project: "kind", isAtHome: true };
+      const home = { project: "kind", isInPlace: true };
       const choice = "--mount-data db:/db=switch";
       define("kind", "./db:/db");
       write(`${dir}/kind/db/1`, "row");

@@ -10,7 +10,7 @@ import type { Locks } from "../../cluster/state/locks.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import type { AppStore, Growth } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
-import { MAX_REVISIONS, ORPHAN_MS, RANGE_TOMBSTONE_END, RANGE_TOMBSTONE_START } from "./core/limits.ts";
+import { CLEANUP_END, CLEANUP_START, MAX_REVISIONS, ORPHAN_MS } from "./core/limits.ts";
 import {
   EVICTED_QUOTAS,
   evictionOf,
@@ -119,10 +119,10 @@ export class AppGarbage {
       await store.removeOrphans(nowMs() - ORPHAN_MS);
     }
     const excess = (share: number) => excessOf((quota) => store.level(quota), share);
-    if (this.#isEvicting || !isLacking(excess(RANGE_TOMBSTONE_START))) return;
+    if (this.#isEvicting || !isLacking(excess(CLEANUP_START))) return;
     this.#isEvicting = true;
     try {
-      await this.#evict(excess(RANGE_TOMBSTONE_END), { passes: SPARED.slice(0, -1) });
+      await this.#evict(excess(CLEANUP_END), { passes: SPARED.slice(0, -1) });
     } finally {
       this.#isEvicting = false;
     }

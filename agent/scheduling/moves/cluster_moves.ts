@@ -167,8 +167,8 @@ export class ClusterMoves {
    * Locks a workload's group to prevent concurrent moves. `holder` describes this move, and is shown to other
    * callers whose attempt to lock is rejected.
    */
-  lock(groupKey: string, primary: string): Promise<Lock | LockConflict> {
-    return this.#options.locks.take(`workload/${groupKey}`, primary);
+  lock(groupKey: string, holder: string): Promise<Lock | LockConflict> {
+    return this.#options.locks.take(`workload/${groupKey}`, holder);
   }
 
   /** Reports whether a workload was stopped permanently. */

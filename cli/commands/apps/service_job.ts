@@ -74,7 +74,7 @@ export async function startServiceJob(
   const known = await knownDirectories(read, { api, action });
   const command = { project: read, known, services: [name], options, action, api, io };
   const kind = chooseKind(command);
-  const project = withJob(read, { name, flags, isAtHome: kind.isAtHome });
+  const project = withJob(read, { name, flags, isInPlace: kind.isInPlace });
   const { application } = project;
   const mounting = { ...command, ...kind, project };
   if (isRootOnNode(command)) {
@@ -141,13 +141,13 @@ async function prepareJob(mounts: MountPlan, job: Mounting & { interrupt: Interr
  */
 function withJob(
   project: ComposeApplication,
-  { name, flags, isAtHome }: { name: string; flags: SpawnMessage; isAtHome: boolean },
+  { name, flags, isInPlace }: { name: string; flags: SpawnMessage; isInPlace: boolean },
 ): ComposeApplication {
   const application = clone(ApplicationSchema, project.application);
   const [service] = selectServices(application, [name]);
   service.template = withFlags(service.template!, flags);
   const isGiven = (target: string) => flags.mounts?.some((each) => each.target === target);
-  const added = bindsOf([service]).filter(({ mount }) => isAtHome && isGiven(mount.target));
+  const added = bindsOf([service]).filter(({ mount }) => isInPlace && isGiven(mount.target));
   const localMounts = [
     ...project.localMounts.filter((each) => each.service !== name || !isGiven(each.target)),
     ...added.map(({ path, mount }) => ({

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../../tests/support/fake.ts";
-import { type Move, moveProblem } from "../../commands/migration/from_docker/choices.ts";
+import { type MigrationSource, moveProblem } from "../../commands/migration/from_docker/choices.ts";
 import type { DockerContainer } from "../../commands/migration/docker/engine.ts";
 
 Deno.test("a move from Docker ends the project's Traefik, but no other inactive service", () => {
@@ -10,7 +10,11 @@ Deno.test("a move from Docker ends the project's Traefik, but no other inactive 
       fake<DockerContainer>({ Name: "/proxy", State: { Running: true }, Config: { Image, Labels } }),
     ];
     return moveProblem(
-      fake<Move>({ application: { services: [] }, project: { containers }, docker: { containers } }),
+      fake<MigrationSource>({
+        application: { services: [] },
+        project: { containers },
+        docker: { containers },
+      }),
       [],
     );
   };

@@ -7,10 +7,10 @@ import { QUOTAS } from "../../../agent/cluster/records/core/quotas.ts";
 import { storeLimits } from "../../../agent/operations/loss/store_limits.ts";
 import { isNearlyUsedUp } from "../../../agent/spec/limits.ts";
 import {
+  CLEANUP_START,
   MAX_APPLICATIONS,
   MAX_REVISIONS,
   ORPHAN_MS,
-  RANGE_TOMBSTONE_START,
 } from "../../../agent/scheduling/apps/core/limits.ts";
 
 const START_MS = Date.UTC(2030, 0, 1);
@@ -36,7 +36,7 @@ Deno.test("rule 8: old revisions give way to new contents, first those of the la
   const member = await open();
   for (const edit of [1, 2, 3]) await member.deploy(site("small", edit, 100));
   for (const edit of [1, 2, 3, 4, 5]) await member.deploy(site("large", edit));
-  fill(member, RANGE_TOMBSTONE_START * LIMIT - SITE_BYTES / 2);
+  fill(member, CLEANUP_START * LIMIT - SITE_BYTES / 2);
   await member.deploy(site("small", 4, 100));
   assert.deepEqual(numbers(member, "large"), [5, 4, 3, 2, 1]);
   fill(member, LIMIT - SITE_BYTES / 2);

@@ -29,12 +29,12 @@ export const MAX_REVISIONS = 10;
  * Fraction of the quotas for revisions and file contents above which old revisions are deleted early. It is
  * lower than the fraction at which `check` warns.
  */
-export const RANGE_TOMBSTONE_START = 0.75;
+export const CLEANUP_START = 0.75;
 /**
  * Fraction of the quotas at which the early deletion of old revisions stops. The gap to {@linkcode
- * RANGE_TOMBSTONE_START} keeps every rollout from having to search for revisions to delete.
+ * CLEANUP_START} keeps every rollout from having to search for revisions to delete.
  */
-export const RANGE_TOMBSTONE_END = 0.7;
+export const CLEANUP_END = 0.7;
 /**
  * Age after which an unreferenced revision or file content can no longer belong to a change in progress, and
  * may be deleted, in milliseconds.

@@ -80,7 +80,7 @@ export interface Deployment {
    * Whether services bind-mount the project's paths in place. True if root deploys on a node without
    * `--no-in-place`.
    */
-  isAtHome: boolean;
+  isInPlace: boolean;
   /** Host paths that the other projects in the same migration from Docker write to. */
   writtenByOthers?: readonly string[];
   isDryRun: boolean;

@@ -33,9 +33,9 @@ export interface Allowance {
  * Returns the mounted paths that services use directly on this machine, as bind mounts or managed
  * directories, rather than as copies.
  */
-export function rowsAtHome(rows: readonly PathRow[], { isAtHome }: Pick<Mounting, "isAtHome">): PathRow[] {
+export function rowsInPlace(rows: readonly PathRow[], { isInPlace }: Pick<Mounting, "isInPlace">): PathRow[] {
   return rows.filter(({ kind, facts }) =>
-    isAtHome && facts !== undefined && ["real", "covered"].includes(kind)
+    isInPlace && facts !== undefined && ["real", "covered"].includes(kind)
   );
 }
 
@@ -48,7 +48,7 @@ export function planMissingPaths(rows: readonly PathRow[], mounting: Mounting): 
   const refuse = (service: string, reason: string) =>
     new CommandError(printable(`${action}: service "${service}" mounts ${reason}`, Infinity));
   const missing = new Set<string>();
-  for (const row of rowsAtHome(rows, mounting)) {
+  for (const row of rowsInPlace(rows, mounting)) {
     const away = row.mounts.find(({ nodes }) => nodes === "each" || nodes === "other");
     if (away?.isOfProject) {
       throw refuse(
@@ -103,7 +103,7 @@ export function missingFileNotes(rows: readonly PathRow[], missing: readonly str
 export async function useBindMounts(rows: readonly PathRow[], mounting: Mounting): Promise<PathRow[]> {
   const { project: { application }, known } = mounting;
   const copied = new Set<PathRow>();
-  for (const row of rowsAtHome(rows, mounting)) {
+  for (const row of rowsInPlace(rows, mounting)) {
     const hasCopy = row.hasCopy && await addCopy(row, application);
     if (hasCopy) copied.add(row);
     const isPinned = !hasCopy && (!row.isReadOnly || row.mounts.some(({ isOfProject }) => isOfProject));
@@ -190,9 +190,11 @@ export async function allowPaths(
  * them again.
  */
 export async function recordDeclaredPaths(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
-  const { project: { folder, ownsFolder }, services, isAtHome } = mounting;
+  const { project: { folder, ownsFolder }, services, isInPlace } = mounting;
   const entries = rows.flatMap(({ path, facts, mounts }) =>
-    mounts.filter(({ service }) => isAtHome && facts && (services.length === 0 || services.includes(service)))
+    mounts.filter(({ service }) =>
+      isInPlace && facts && (services.length === 0 || services.includes(service))
+    )
       .map(({ service, target }) => ({
         service,
         target,

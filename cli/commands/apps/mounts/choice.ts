@@ -16,8 +16,8 @@ import { isOnNode, isRootOnNode } from "../deployment/root.ts";
  * will delete its checkout.
  */
 export function chooseKind(
-  command: Omit<Mounting, "isAtHome">,
-): { isAtHome: boolean; options: DeployOptions } {
+  command: Omit<Mounting, "isInPlace">,
+): { isInPlace: boolean; options: DeployOptions } {
   const { project, known: { folders, isDeployed }, options, action, io } = command;
   const refuse = (reason: string) => new UsageError(printable(`${action}: ${reason}`, Infinity));
   const isRoot = isRootOnNode(command);
@@ -41,5 +41,5 @@ export function chooseKind(
       );
     }
   }
-  return { isAtHome: isRoot && inPlace !== false, options: { ...options, inPlace } };
+  return { isInPlace: isRoot && inPlace !== false, options: { ...options, inPlace } };
 }

@@ -45,7 +45,7 @@ export interface PathFacts {
 /** The inputs of {@linkcode decideMounts}, other than the mounts. */
 export interface MountFacts {
   /** Whether root deploys on a node, without `--no-in-place`. */
-  readonly isAtHome: boolean;
+  readonly isInPlace: boolean;
   /** Facts about each local path, by `PathMount.path`. Paths that refer to other machines are absent. */
   readonly paths: ReadonlyMap<string, PathFacts>;
   /** Paths of the existing managed directories, without symbolic links. */
@@ -95,7 +95,7 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
   const local = mounts.filter(({ path }) => facts.paths.has(path));
   const copyOf = (mount: PathMount): "sent" | "filled" | undefined => {
     const { service, nodes, isOfProject } = mount;
-    if (!facts.isAtHome) return isOfProject ? copyElsewhere(mount, { local, facts }) : undefined;
+    if (!facts.isInPlace) return isOfProject ? copyElsewhere(mount, { local, facts }) : undefined;
     if (mount.takesOnlyCopies && isSmall(mount)) return "sent";
     if (nodes === "any") return undefined;
     if (nodes === "several") {

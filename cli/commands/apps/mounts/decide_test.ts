@@ -29,7 +29,7 @@ const MANAGE: ManagedDirectoryFacts = {
 };
 const SITUATIONS = {
   home: {},
-  elsewhere: { isAtHome: false },
+  elsewhere: { isInPlace: false },
   copies: { managedFacts: MANAGE },
   excluding: { managedFacts: { ...MANAGE, excluded: ["/p/media"] } },
   covered: { managed: ["/p"] },
@@ -80,7 +80,7 @@ Deno.test("each path becomes a bind mount, a managed directory, a sent copy or a
         nodes,
       };
     });
-    const rows = decideMounts(mounts, { isAtHome: true, managed: [], paths, ...SITUATIONS[situation] })
+    const rows = decideMounts(mounts, { isInPlace: true, managed: [], paths, ...SITUATIONS[situation] })
       .map(({ kind, folder, hasCopy, obstacle }) =>
         [kind, folder, hasCopy && "with a copy", obstacle && "for a reason"].filter(Boolean).join(" ")
       );

@@ -56,7 +56,7 @@ export function includedDirectories(deployment: Mounting): string[] {
   return resolved(deployment.options.includeFolder, deployment);
 }
 
-function resolved(paths: readonly string[] | undefined, { isAtHome, io }: Mounting): string[] {
+function resolved(paths: readonly string[] | undefined, { isInPlace, io }: Mounting): string[] {
   const absolute = (paths ?? []).map((path) => resolve(io.cwd(), path));
-  return isAtHome ? absolute.map(realPath) : absolute;
+  return isInPlace ? absolute.map(realPath) : absolute;
 }

@@ -47,18 +47,18 @@ export function pathMountsOf({ project, known }: Pick<Mounting, "project" | "kno
  * cannot be resolved.
  */
 export function pathFactsOf(mounts: readonly PathMount[], mounting: Mounting): Map<string, PathFacts> {
-  const { project, isAtHome, action } = mounting;
+  const { project, isInPlace, action } = mounting;
   const binds = bindsOf(project.application.services);
   const excluded = excludedDirectories(mounting);
   const facts = new Map<string, PathFacts>();
   for (const [path, own] of Map.groupBy(mounts, ({ path }) => path)) {
     const isHere = own.some(({ isOfProject }) => isOfProject) ||
-      (isAtHome && binds.every((bind) => bind.path !== path || isOnlyHere(bind, mounting)));
+      (isInPlace && binds.every((bind) => bind.path !== path || isOnlyHere(bind, mounting)));
     try {
       if (isHere) {
         facts.set(
           path,
-          isAtHome ? inspect(own, { ...mounting, excluded }) : inspectElsewhere(path, mounting),
+          isInPlace ? inspect(own, { ...mounting, excluded }) : inspectElsewhere(path, mounting),
         );
       }
     } catch (cause) {

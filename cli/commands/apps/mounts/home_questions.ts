@@ -9,11 +9,11 @@ import { confirmDespiteYes } from "../deployment/question.ts";
  * {@linkcode confirmDespiteYes}.
  */
 export async function confirmReverts(deployment: Deployment): Promise<void> {
-  const { project: { application }, known, services, isAtHome } = deployment;
+  const { project: { application }, known, services, isInPlace } = deployment;
   const reverted = staleImages(deployment).filter(({ service }) =>
     services.length === 0 || services.includes(service)
   );
-  if (!isAtHome || reverted.length === 0 || (application.merge?.keepsExisting && known.isDeployed)) return;
+  if (!isInPlace || reverted.length === 0 || (application.merge?.keepsExisting && known.isDeployed)) return;
   const lines = reverted.map(({ service, deployed, present }) =>
     `! ${service} goes back to ${deployed} from ${present}, which "hypercore update" has set`
   );

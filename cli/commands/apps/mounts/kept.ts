@@ -46,7 +46,7 @@ export function checkChoices(
  * earlier deployment.
  */
 export function planKeptMounts(
-  { project, known, options, isAtHome }: Pick<Deployment, "project" | "known" | "options" | "isAtHome">,
+  { project, known, options, isInPlace }: Pick<Deployment, "project" | "known" | "options" | "isInPlace">,
 ): KeptMounts {
   const { services } = project.application;
   const { folders = create(AppFoldersSchema) } = known;
@@ -64,7 +64,7 @@ export function planKeptMounts(
       const flag = entryFor(mount, sources.choices);
       if (guard === undefined || flag?.keeps === false) return [];
       const path = entryFor(mount, sources.localMounts)?.path;
-      const key = path === undefined ? sourceKey(given) : `${isAtHome ? "real" : "copy"}:${path}`;
+      const key = path === undefined ? sourceKey(given) : `${isInPlace ? "real" : "copy"}:${path}`;
       if (key === sourceKey(guard.mount!)) return [];
       if (flag !== undefined) flag.replaced = key;
       return [{

@@ -23,11 +23,11 @@ export function requireManageable(rows: readonly PathRow[], deployment: Checked)
 
 function inclusionProblem(
   directory: string,
-  { rows, facts, known, isAtHome }: Checked & { rows: readonly PathRow[] },
+  { rows, facts, known, isInPlace }: Checked & { rows: readonly PathRow[] },
 ): string | undefined {
   const isManaged = rows.some((row) => row.folder !== undefined && isWithin(directory, row.folder));
   if (isManaged || known.folders?.excluded.includes(directory)) return undefined;
-  const reason = isAtHome
+  const reason = isInPlace
     ? blockerOf(directory, facts) ?? "no service that has mirrors or backups mounts it or a path in it"
     : "this needs root on the node that has the directory, and does not work with --no-in-place";
   return `--include-folder cannot convert ${directory} to a managed directory: ${reason}`;

@@ -68,10 +68,10 @@ const UNPROTECTED: Protection = { copies: 0, hasBackup: false };
 export async function planMounts(
   deployment: Omit<ManagedDirectoryRequest, "wanted">,
 ): Promise<{ mounts: MountPlan; managedPlan: ManagedDirectoryPlan }> {
-  const { project: { application }, known, isAtHome } = deployment;
+  const { project: { application }, known, isInPlace } = deployment;
   const { mounts, facts } = await gather(deployment);
   const wanted = mounts.length > 0 ? await protectionOf(application, deployment) : UNPROTECTED;
-  const bindMounts = isAtHome ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
+  const bindMounts = isInPlace ? Array.from(facts.paths.values(), ({ realPath }) => realPath) : [];
   const managing = await managedDirectoryFacts(bindMounts, { ...deployment, wanted });
   const plan = await useRows(decideMounts(mounts, { ...facts, managedFacts: managing }), deployment);
   requireManageable(plan.rows, { ...deployment, facts: managing });
@@ -104,7 +104,7 @@ export async function planJobMounts(job: Mounting): Promise<MountPlan> {
 export async function planMountsOffline(project: ComposeApplication, action: string): Promise<CopyPlan> {
   const mounts = pathMountsOf({ project, known: create(GetFoldersResponseSchema) });
   const paths = new Map(project.localMounts.map(({ path }) => [path, inspectElsewhere(path, { project })]));
-  const rows = decideMounts(mounts, { isAtHome: false, managed: [], paths });
+  const rows = decideMounts(mounts, { isInPlace: false, managed: [], paths });
   const copies = await planCopies(rows, { project, action });
   useCopies(project, copies);
   project.reaches = accessesOfCopies(rows, project);
@@ -130,14 +130,14 @@ function resolvedPathsOf(rows: readonly PathRow[]): ComposeApplication["mountedP
 }
 
 async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts: MountFacts }> {
-  const { project, known: { folders }, isAtHome } = mounting;
+  const { project, known: { folders }, isInPlace } = mounting;
   await requireLivePaths(mounting);
   const { services, sources, lines } = planKeptMounts(mounting);
   Object.assign(project.application, { services, sources });
   if (lines.length > 0) await mounting.io.err(formatLines(lines));
   const mounts = pathMountsOf(mounting);
   const managed = folders?.volumes.map(({ path }) => path) ?? [];
-  return { mounts, facts: { isAtHome, managed, paths: pathFactsOf(mounts, mounting) } };
+  return { mounts, facts: { isInPlace, managed, paths: pathFactsOf(mounts, mounting) } };
 }
 
 /**
@@ -157,7 +157,7 @@ async function useRows(
   const images = [...new Set(needed.flatMap(({ image }) => image ?? []))];
   const unseeded = await planSeeding(needed.flatMap(({ seeded }) => seeded ?? []), mounting);
   useCopies(project, copies);
-  if (!mounting.isAtHome) project.reaches = accessesOfCopies(rows, project);
+  if (!mounting.isInPlace) project.reaches = accessesOfCopies(rows, project);
   useSharedVolumes(mounting);
   const grants = planGrants(mounting);
   project.reaches = [...await accessesWith(rows, mounting), ...grants.map(grantAccess)];

@@ -16,7 +16,7 @@ import { rootAccess } from "../deployment/root.ts";
  */
 export async function accessesWith(rows: readonly PathRow[], mounting: Mounting): Promise<ExternalAccess[]> {
   const root = rootAccess(mounting);
-  const local = rows.filter(({ facts }) => mounting.isAtHome && facts !== undefined);
+  const local = rows.filter(({ facts }) => mounting.isInPlace && facts !== undefined);
   const reaches = local.flatMap((row) => accessOf(row, { rows: local, mounting }) ?? []);
   // Skip the grants, such as host network access, that an earlier plan for this project has added. Each plan
   // determines its grants again.

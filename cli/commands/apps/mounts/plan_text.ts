@@ -116,8 +116,8 @@ export async function unmanagedDirectoryParagraph(
   { newDirectories }: MountPlan,
   mounting: Mounting,
 ): Promise<Paragraph | undefined> {
-  const { project: { folder, application }, known, isAtHome } = mounting;
-  if (!isAtHome || (known.isDeployed && !asksForPaths(mounting))) return undefined;
+  const { project: { folder, application }, known, isInPlace } = mounting;
+  if (!isInPlace || (known.isDeployed && !asksForPaths(mounting))) return undefined;
   const managed = [
     ...known.folders?.volumes ?? [],
     ...known.shared.filter(({ node }) => node === known.node),

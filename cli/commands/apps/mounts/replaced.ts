@@ -19,7 +19,7 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, Mounting } from "../deployment/deployment.ts";
 import { confirmDespiteYes, type Paragraph } from "../deployment/question.ts";
 import type { PathRow } from "./decide.ts";
-import { rowsAtHome } from "./bind_mounts.ts";
+import { rowsInPlace } from "./bind_mounts.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /** Maximum number of replicas that are inspected at the same time. */
@@ -148,7 +148,7 @@ export async function recordDisks(rows: readonly PathRow[], mounting: Mounting):
 
 function deployedPaths(rows: readonly PathRow[], mounting: Mounting): string[] {
   const { services } = mounting;
-  return rowsAtHome(rows, mounting)
+  return rowsInPlace(rows, mounting)
     .filter(({ mounts }) => services.length === 0 || mounts.some(({ service }) => services.includes(service)))
     .map(({ facts }) => facts!.realPath);
 }

@@ -9,7 +9,7 @@ import { CommandError } from "../../../exit.ts";
 import { printable } from "../../../output/mod.ts";
 import type { PathRow } from "./decide.ts";
 import type { Mounting } from "../deployment/deployment.ts";
-import { rowsAtHome } from "./bind_mounts.ts";
+import { rowsInPlace } from "./bind_mounts.ts";
 
 /**
  * Throws {@linkcode CommandError} if a first deployment would write to a path that another application from
@@ -18,7 +18,7 @@ import { rowsAtHome } from "./bind_mounts.ts";
  */
 export async function refuseSecondName(rows: readonly PathRow[], mounting: Mounting): Promise<void> {
   const { project: { application, managed }, known, api, action } = mounting;
-  const written = rowsAtHome(rows, mounting).flatMap(({ isReadOnly, facts }) =>
+  const written = rowsInPlace(rows, mounting).flatMap(({ isReadOnly, facts }) =>
     isReadOnly ? [] : facts!.realPath
   );
   if (known.isDeployed || written.length === 0) return;

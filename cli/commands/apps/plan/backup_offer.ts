@@ -17,8 +17,9 @@ const OFFERED = "every=1h";
  * suggests the flag instead.
  */
 export async function offerBackup(deployment: Deployment): Promise<BackupFields | undefined> {
-  const { project: { application }, known, options, isAtHome, isDryRun, action, notes, api, io } = deployment;
-  if (!isAtHome) return undefined;
+  const { project: { application }, known, options, isInPlace, isDryRun, action, notes, api, io } =
+    deployment;
+  if (!isInPlace) return undefined;
   const settled = [
     ...[...known.folders?.volumes ?? [], ...known.shared].map(({ path }) => path),
     ...known.folders?.excluded ?? [],

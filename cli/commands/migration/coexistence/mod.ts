@@ -11,7 +11,7 @@ import { DockerEngine } from "../docker/engine.ts";
 import { confirmFormerVersions } from "../docker/versions.ts";
 import { noticeDockerData } from "./notice.ts";
 import { pathsInDocker } from "./other_projects.ts";
-import { barDocker, planDockerBlock } from "./writers.ts";
+import { blockDocker, planDockerBlock } from "./writers.ts";
 
 /** This machine's Docker, as a deployment without `--from-docker` sees it. */
 interface LocalDocker extends DockerPlanner<undefined> {
@@ -28,8 +28,8 @@ interface LocalDocker extends DockerPlanner<undefined> {
  * planning, which replaces bind mounts with volumes.
  */
 export async function inspectDocker(deployment: Deployment): Promise<LocalDocker> {
-  const { project: { application: { name } }, known, options, isAtHome, io } = deployment;
-  const written = isAtHome ? await planDockerBlock(deployment) : [];
+  const { project: { application: { name } }, known, options, isInPlace, io } = deployment;
+  const written = isInPlace ? await planDockerBlock(deployment) : [];
   return {
     pathsInUse: () => pathsInDocker(deployment),
     async planData() {
@@ -44,7 +44,7 @@ export async function inspectDocker(deployment: Deployment): Promise<LocalDocker
       // it. A block from an earlier deployment stays.
       const hasRun = known.isDeployed || await hasDockerBlock(name, io);
       if (!hasRun) await confirmFormerVersions(deployment);
-      await barDocker(written, deployment);
+      await blockDocker(written, deployment);
       return { [Symbol.asyncDispose]: () => removeUnneededDockerBlock(name, { ...deployment, hasRun }) };
     },
   };

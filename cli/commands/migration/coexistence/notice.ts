@@ -123,7 +123,7 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
     // Also report the host paths that Docker's running containers write to, because the deployment could copy
     // these files in an inconsistent state. A deployment that bind-mounts the paths is checked by writers.ts
     // instead.
-    ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isAtHome))
+    ...writtenPaths(project.containers.filter(({ State }) => State.Running && !deployment.isInPlace))
       .filter((path) => !belongsToNode(path)).map((path) => `${path}, which Docker can still write to`),
   ];
   const project = [...named, ...others].find((each) => dataOf(each).length > 0);

@@ -28,7 +28,7 @@ interface WrittenPath {
 }
 
 /**
- * Returns the host paths that the application writes to, which {@linkcode barDocker} needs in order to keep
+ * Returns the host paths that the application writes to, which {@linkcode blockDocker} needs in order to keep
  * Docker from starting the project. Returns none if Docker is not running. Call this before the services'
  * bind mounts are replaced.
  *
@@ -47,7 +47,7 @@ export async function planDockerBlock(
  * an earlier attempt was interrupted. First repeats the check of {@linkcode planDockerBlock} and throws
  * likewise, because the prompt may have been open for a long time.
  */
-export async function barDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
+export async function blockDocker(written: readonly WrittenPath[], start: Start): Promise<void> {
   const containers = await checkContainers(written, start);
   if (containers === undefined) return;
   const live = written.map(({ path }) => path);

@@ -15,7 +15,7 @@ import type { DockerContainer, DockerState, DockerVolume } from "../docker/engin
 import { type DockerProject, labelOf, nameOf, serviceOf } from "../docker/project.ts";
 
 /** The inputs of a migration from Docker: the application, and its project in Docker. */
-export interface Move {
+export interface MigrationSource {
   application: Pick<Application, "name" | "services" | "folders">;
   project: DockerProject;
   docker: DockerState;
@@ -39,7 +39,7 @@ export interface VolumeCopy {
  * Returns the Docker volumes to copy. A target volume appears more than once if it has several possible
  * sources.
  */
-export function volumeCopies(move: Move): VolumeCopy[] {
+export function volumeCopies(move: MigrationSource): VolumeCopy[] {
   const all = move.application.services.flatMap((service) => [
     ...service.template!.mounts.flatMap((mount) =>
       sourcesOf(mount, { ...move, service }).map((source) => ({
@@ -61,7 +61,7 @@ export function volumeCopies(move: Move): VolumeCopy[] {
  */
 export function sourcesOf(
   { type, source, target }: Mount,
-  move: Move & { service: Service },
+  move: MigrationSource & { service: Service },
 ): DockerVolume[] {
   const { application: { name }, project, docker, service } = move;
   // A volume named `APP.DIRECTORY` holds a project directory, and has no Docker volume as its source. Do not
@@ -83,7 +83,7 @@ export function sourcesOf(
  */
 export function declaredCopies(
   service: Service,
-  { application: { name: application }, project, docker }: Move,
+  { application: { name: application }, project, docker }: MigrationSource,
 ): VolumeCopy[] {
   const { mounts } = service.template!;
   return containersOf(service, project).flatMap((container, at) => {
@@ -103,7 +103,7 @@ export function declaredCopies(
 
 /** Returns the host names that Docker has chosen for the containers, by slot id. */
 export function hostnamesOf(
-  { application: { name: application, services }, project }: Move,
+  { application: { name: application, services }, project }: MigrationSource,
 ): Record<string, string> {
   const kept = services.filter(({ template, isGlobal }) => usesDefaultHostname(template!) && !isGlobal);
   return Object.fromEntries(
@@ -125,7 +125,7 @@ export function portsOf({ containers }: Pick<DockerProject, "containers">): numb
 }
 
 /** Returns why the migration is impossible, with a remedy. Returns undefined if it is possible. */
-export function moveProblem(move: Move, copies: readonly VolumeCopy[]): string | undefined {
+export function moveProblem(move: MigrationSource, copies: readonly VolumeCopy[]): string | undefined {
   return containerProblem(move, copies) ?? proxiedPortProblem(move) ??
     copies.map((copy) => copyProblem(copy, { move, copies })).find(Boolean);
 }
@@ -134,7 +134,7 @@ export function moveProblem(move: Move, copies: readonly VolumeCopy[]): string |
  * Returns an error if `app_protocol` would send a port through the HTTP proxy. Docker ignores that key, so a
  * service that saw its clients' addresses in Docker would now see only a private address.
  */
-function proxiedPortProblem({ application }: Move): string | undefined {
+function proxiedPortProblem({ application }: MigrationSource): string | undefined {
   for (const { name, template, isDisabled } of application.services) {
     const [port] = isDisabled ? [] : template!.ownPorts;
     if (port === undefined) continue;
@@ -144,7 +144,7 @@ function proxiedPortProblem({ application }: Move): string | undefined {
 }
 
 function containerProblem(
-  { application, project, docker }: Move,
+  { application, project, docker }: MigrationSource,
   copies: readonly VolumeCopy[],
 ): string | undefined {
   const taken = new Set(copies.map(({ source }) => source.Name));
@@ -172,7 +172,10 @@ function containerProblem(
 /**
  * Returns the host directories that are about to be copied into volumes, and that the container can write to.
  */
-function copiedDirectories({ Mounts }: DockerContainer, { folders }: Move["application"]): string[] {
+function copiedDirectories(
+  { Mounts }: DockerContainer,
+  { folders }: MigrationSource["application"],
+): string[] {
   const all = folders?.volumes ?? [];
   const written = Mounts.flatMap(({ Type, Source, RW }) => Type === "bind" && RW ? Source : [])
     .filter((path) => !isSystemPath(path));
@@ -183,7 +186,7 @@ function copiedDirectories({ Mounts }: DockerContainer, { folders }: Move["appli
 
 function copyProblem(
   { volume, source, service, slotId }: VolumeCopy,
-  { move: { project }, copies }: { move: Move; copies: readonly VolumeCopy[] },
+  { move: { project }, copies }: { move: MigrationSource; copies: readonly VolumeCopy[] },
 ): string | undefined {
   if (source.Driver !== "local" || Object.keys(source.Options ?? {}).length > 0) {
     const kind = source.Driver === "local" ? "has driver options" : `has the driver ${source.Driver}`;
@@ -206,7 +209,7 @@ function copyProblem(
 }
 
 /** Returns the names of the project's Docker volumes that the migration does not copy. */
-export function volumesLeft({ project, docker }: Move, copies: readonly VolumeCopy[]): string[] {
+export function volumesLeft({ project, docker }: MigrationSource, copies: readonly VolumeCopy[]): string[] {
   const all = [
     ...project.volumes,
     ...project.containers.flatMap((each) => [...volumesOf(each, docker).values()]),
@@ -219,7 +222,10 @@ export function volumesLeft({ project, docker }: Move, copies: readonly VolumeCo
 }
 
 /** Returns the directories of the project's named volumes that stay in Docker, by the names that they would have in the cluster. */
-export function leftVolumeDirectories(move: Move, copies: readonly VolumeCopy[]): Record<string, string> {
+export function leftVolumeDirectories(
+  move: MigrationSource,
+  copies: readonly VolumeCopy[],
+): Record<string, string> {
   const { application, project } = move;
   const left = volumesLeft(move, copies);
   const nameInCluster = (name: string) =>

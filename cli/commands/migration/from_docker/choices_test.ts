@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
 import { readFiles } from "../../../compose/testing.ts";
-import { hostnamesOf, type Move, moveProblem, volumeCopies, volumesLeft } from "./choices.ts";
+import { hostnamesOf, type MigrationSource, moveProblem, volumeCopies, volumesLeft } from "./choices.ts";
 import type { DockerContainer, DockerVolume } from "../docker/engine.ts";
 import { leftMountProblem } from "./left_mounts.ts";
 import { projectsNamed, projectsOf } from "../docker/project.ts";
@@ -21,17 +21,17 @@ async function moveOf(
     volumes?: DockerVolume[];
     data?: string;
   },
-): Promise<Move> {
+): Promise<MigrationSource> {
   const text = `services: {db: {image: db, ${db}}}\nvolumes: {data: {${data}}}`;
   const { application } = await readFiles({ "compose.yaml": text }), docker = { containers, volumes };
   return { application, docker, project: projectsOf(docker)[0] };
 }
 
-function pairsOf(move: Move): string[] {
+function pairsOf(move: MigrationSource): string[] {
   return volumeCopies(move).map(({ source, volume }) => `${source.Name.slice(0, 9)} ${volume}`);
 }
 
-function problemOf(move: Move): string {
+function problemOf(move: MigrationSource): string {
   return moveProblem(move, volumeCopies(move)) ?? "";
 }
 

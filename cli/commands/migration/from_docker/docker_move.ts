@@ -19,7 +19,7 @@ import { holdRoots } from "../docker/held_roots.ts";
 import { takeImage } from "./images.ts";
 import { actionOf } from "./mod.ts";
 import { unblockCommands } from "../docker/network_block.ts";
-import { exposedServices, type MovePlan, type Moving } from "./plan.ts";
+import { exposedServices, type MigrationContext, type MigrationPlan } from "./plan.ts";
 import { mountedVolumes, refuseIfPresent } from "./present.ts";
 import { nameOf, projectsOf, without } from "../docker/project.ts";
 import { readSeededFilesAgain } from "../../apps/mounts/copies.ts";
@@ -29,7 +29,7 @@ import type { Deployment } from "../../apps/deployment/deployment.ts";
  * Records two things in the undo journal for each migration: the directories that will be converted to
  * volumes, and the container and network names that will be occupied so that Docker cannot start the project.
  */
-export async function noteDockerBlocks(all: readonly Moving[]): Promise<void> {
+export async function noteDockerBlocks(all: readonly MigrationContext[]): Promise<void> {
   for (const each of all) {
     const { move: { project, docker }, managedPlan, journal } = each;
     await journal.add("covers", {
@@ -40,7 +40,7 @@ export async function noteDockerBlocks(all: readonly Moving[]): Promise<void> {
 }
 
 /** Imports Docker's images into the cluster, and adds their digests to the request's `TakeOver`. */
-export async function takeImages(moving: Moving & Attempt, interrupt: Interrupt): Promise<void> {
+export async function takeImages(moving: MigrationContext & Attempt, interrupt: Interrupt): Promise<void> {
   const { move, journal, api, io } = moving;
   const { images } = await api.client(ImageService).listImages({}, { signal: interrupt.signal })
     .catch(api.failure(actionOf(moving), interrupt));
@@ -61,10 +61,10 @@ export async function takeImages(moving: Moving & Attempt, interrupt: Interrupt)
  * the site is up again.
  */
 export async function stopDocker(
-  all: readonly (Moving & Attempt)[],
+  all: readonly (MigrationContext & Attempt)[],
   { interrupt, afterDowntime }: { interrupt: Interrupt; afterDowntime: AsyncDisposableStack },
 ): Promise<void> {
-  const failure = (moving: Moving) => ({ message }: Error): never => {
+  const failure = (moving: MigrationContext) => ({ message }: Error): never => {
     const action = actionOf(moving);
     throw interrupt.error(
       action,
@@ -90,7 +90,7 @@ export async function stopDocker(
  * is recorded, a rollback knows that the application cannot exist yet, and restarts Docker's containers
  * without asking the agent.
  */
-export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
+export async function noteTakeOver({ move, journal }: MigrationContext): Promise<void> {
   const { application, copies } = move;
   const { names, slots } = mountedVolumes(application);
   const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
@@ -106,7 +106,7 @@ export async function noteTakeOver({ move, journal }: Moving): Promise<void> {
 
 /** Tells the user what to change after a successful migration from Docker. */
 export function reportMove(
-  { application, project, copies }: MovePlan,
+  { application, project, copies }: MigrationPlan,
   { options, io }: Deployment,
 ): Promise<void> {
   const jobs = `use "docker exec"${
@@ -126,7 +126,7 @@ export function reportMove(
  * Returns the project's current containers in Docker. Throws if they have changed so that the plan is no
  * longer valid.
  */
-async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
+async function unchangedContainers(moving: MigrationContext): Promise<DockerContainer[]> {
   const { application, project: planned, copies, others, engine } = moving.move;
   // Fetch the cluster's record of the application's volumes again. It now marks the volumes that this
   // deployment has begun to seed as incomplete, so the following check does not mistake them for existing
@@ -145,7 +145,7 @@ async function unchangedContainers(moving: Moving): Promise<DockerContainer[]> {
 }
 
 async function stopContainers(
-  moving: Moving & Attempt,
+  moving: MigrationContext & Attempt,
   { containers, signal }: { containers: DockerContainer[]; signal: AbortSignal },
 ): Promise<void> {
   const { move: { application: { name, services }, project, engine }, journal, io } = moving;

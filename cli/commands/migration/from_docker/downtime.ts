@@ -3,7 +3,7 @@
 import { stayingServices } from "../../../../agent/scheduling/apps/home_node/staying_services.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { Paragraph } from "../../apps/deployment/question.ts";
-import type { MovePlan } from "./plan.ts";
+import type { MigrationPlan } from "./plan.ts";
 
 /**
  * Time for copying the last changes and rolling out, in seconds; see "Migrating from Docker" in
@@ -14,8 +14,8 @@ const SWITCH_SECONDS = 5;
 const COPY_BYTES_PER_SECOND = 20 << 20;
 
 /** One of the projects that migrate together. */
-export interface MigratingProject extends Pick<MovePlan, "application" | "project"> {
-  copies: readonly Pick<MovePlan["copies"][number], "service" | "sizeBytes">[];
+export interface MigratingProject extends Pick<MigrationPlan, "application" | "project"> {
+  copies: readonly Pick<MigrationPlan["copies"][number], "service" | "sizeBytes">[];
   /** The project's directories that become managed directories. */
   directories: readonly { sizeBytes: number }[];
   /**

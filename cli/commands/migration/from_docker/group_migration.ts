@@ -45,7 +45,7 @@ import { findDocker, type FoundDocker, type GroupMigration, requireAllData } fro
 import { plan } from "../../apps/steps/plan.ts";
 import { pathsInDocker } from "../coexistence/other_projects.ts";
 import { reportMove } from "./docker_move.ts";
-import { type MovePlan, type Moving, volumeDirectories } from "./plan.ts";
+import { type MigrationContext, type MigrationPlan, volumeDirectories } from "./plan.ts";
 
 /**
  * Plans the migration of the command's own project and of the projects that migrate with it. Returns the
@@ -54,7 +54,7 @@ import { type MovePlan, type Moving, volumeDirectories } from "./plan.ts";
 export async function planGroupMigration(
   own: Deployment,
   read: (source: ProjectSource) => Promise<Deployment>,
-): Promise<Moving[]> {
+): Promise<MigrationContext[]> {
   const command = { ...own, action: actionOf(own) };
   await refuseIfPresent(command);
   const found = await findDocker(own).catch(failureOf(own));
@@ -62,7 +62,7 @@ export async function planGroupMigration(
   const all = await chooseProjects(found, command);
   const moving = inStartOrder(all);
   const last = moving.at(-1)!;
-  const plans: Moving[] = [];
+  const plans: MigrationContext[] = [];
   for (const [at, project] of moving.entries()) {
     const deployment = after(plans, await read(project === found.project ? own : sourceOf(project, command)));
     const external = externalProblem(deployment.project.application, { ...found, project, networks });
@@ -99,7 +99,7 @@ export async function planGroupMigration(
 }
 
 /** Runs the planning step of `up` for one of the projects. */
-async function planProject(deployment: Deployment, joint: GroupMigration): Promise<Moving> {
+async function planProject(deployment: Deployment, joint: GroupMigration): Promise<MigrationContext> {
   const planned = await plan(deployment, {
     pathsInUse: () => pathsInDocker(deployment, joint),
     planData: async () => migrationOf(await planMove(deployment, joint), deployment),
@@ -108,7 +108,7 @@ async function planProject(deployment: Deployment, joint: GroupMigration): Promi
 }
 
 /** Returns what the steps of `up` need to know about a migration. */
-function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move: MovePlan } {
+function migrationOf(move: MigrationPlan, deployment: Deployment): Migration & { move: MigrationPlan } {
   // Override the pull policy "never". The agent would reject a service with that policy, because its image
   // has not been imported from Docker yet.
   const neverPulls = move.images.some(({ services }) =>
@@ -129,7 +129,7 @@ function migrationOf(move: MovePlan, deployment: Deployment): Migration & { move
  * Returns a plan's input to the downtime forecast. Predicts which volumes `planTransfers` will copy while
  * Docker is still running.
  */
-function migratingProject(plan: Moving): MigratingProject {
+function migratingProject(plan: MigrationContext): MigratingProject {
   const project = { ...plan.move, directories: plan.managedPlan.folders };
   if (!isRootOnNode(plan)) return { ...project, copiedEarly: "none" };
   if (plan.known.isOnlyNode) return { ...project, copiedEarly: "all" };
@@ -152,16 +152,16 @@ function after(earlier: readonly Planned[], deployment: Deployment): Deployment 
 }
 
 /** Returns the local paths whose files the deployment copies into a volume or a revision. */
-function copiedPaths({ project, managedPlan, isAtHome }: Planned): string[] {
-  return isAtHome ? pathsOf(managedPlan) : project.localMounts.map(({ path }) => realPath(path));
+function copiedPaths({ project, managedPlan, isInPlace }: Planned): string[] {
+  return isInPlace ? pathsOf(managedPlan) : project.localMounts.map(({ path }) => realPath(path));
 }
 
 /**
  * Throws {@linkcode CommandError} if projects that share a directory in Docker would get separate copies of
  * it.
  */
-function checkSharedDirectories(plans: readonly Moving[], action: string): void {
-  for (const plan of plans.filter(({ isAtHome }) => !isAtHome)) {
+function checkSharedDirectories(plans: readonly MigrationContext[], action: string): void {
+  for (const plan of plans.filter(({ isInPlace }) => !isInPlace)) {
     const { project, others } = plan.move;
     for (const other of others) {
       const shared = sharedResourcesOf(project, other).flatMap(({ kind, name }) =>

@@ -13,7 +13,7 @@ import type { Io } from "../../../io.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { pushImage, savedImage } from "../../images/send_images.ts";
 import type { DockerContainer, DockerEngine, DockerImage } from "../docker/engine.ts";
-import { containersOf, type Move } from "./choices.ts";
+import { containersOf, type MigrationSource } from "./choices.ts";
 import { nameOf, serviceOf } from "../docker/project.ts";
 
 /** A Docker image to import into the cluster, and the services that use it. */
@@ -35,7 +35,7 @@ export interface TakenImage {
  * a message for each service that would get a different version than it ran in Docker.
  */
 export async function findImages(
-  { application, project }: Move,
+  { application, project }: MigrationSource,
   engine: DockerEngine,
 ): Promise<{ images: TakenImage[]; otherVersions: string[] }> {
   const taken = new Map<string, TakenImage>();

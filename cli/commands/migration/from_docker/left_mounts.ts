@@ -12,13 +12,13 @@ import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { statOf } from "../../../compose/local_files.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import { TIME_ZONE_FILES } from "../../../compose/service/volumes.ts";
-import { containersOf, isAnonymous, type Move, sourcesOf } from "./choices.ts";
+import { containersOf, isAnonymous, type MigrationSource, sourcesOf } from "./choices.ts";
 import type { DockerContainer, DockerImage, DockerVolume } from "../docker/engine.ts";
 import { shortName } from "./plan.ts";
 import { labelOf, nameOf } from "../docker/project.ts";
 
 /** A migration before its mounts are planned: the services still have the mounts from the Compose files. */
-export interface UnplannedMove extends Move {
+export interface UnplannedMove extends MigrationSource {
   /** Path of the project directory, with symbolic links resolved. */
   folder: string;
   /** The images of the project's containers, as far as Docker still has them. */
@@ -58,7 +58,7 @@ export function leftMountProblem(move: UnplannedMove): string | undefined {
  * Returns the containers' mounts that can hold data. Omits tmpfs, operating system files, and secrets and
  * configs that the service also gets.
  */
-function heldMounts({ application, project, docker }: Move): HeldMount[] {
+function heldMounts({ application, project, docker }: MigrationSource): HeldMount[] {
   return application.services.filter(({ isDisabled }) => !isDisabled).flatMap((service) =>
     containersOf(service, project).flatMap((container) =>
       container.Mounts.flatMap(({ Type, Name, Source, Destination, RW }) => {

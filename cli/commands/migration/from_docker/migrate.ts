@@ -21,7 +21,7 @@ import { recovery, undoMigration } from "../recovery.ts";
 import { noteDockerBlocks, noteTakeOver, stopDocker, takeImages } from "./docker_move.ts";
 import { planGroupMigration } from "./group_migration.ts";
 import { checkMove } from "./mod.ts";
-import type { Moving } from "./plan.ts";
+import type { MigrationContext } from "./plan.ts";
 import { isMigrated } from "./present.ts";
 
 /**
@@ -71,7 +71,7 @@ export async function migrateFromDocker(
  * Copies the images and data, stops Docker's projects, and deploys their replacements. If that fails, Docker
  * runs the projects again.
  */
-async function execute(plans: readonly Moving[], journal: CommandJournal): Promise<number> {
+async function execute(plans: readonly MigrationContext[], journal: CommandJournal): Promise<number> {
   await using execution = new Execution(plans, { journal, undo: undoMigration });
   const code = await execution.runOrRollBack(async (attempts) => {
     // The resources in this stack are released after the rollouts, but before a rollback restarts Docker's
@@ -95,7 +95,7 @@ async function execute(plans: readonly Moving[], journal: CommandJournal): Promi
   return code;
 }
 
-async function dryRunAll(plans: readonly Moving[]): Promise<number> {
+async function dryRunAll(plans: readonly MigrationContext[]): Promise<number> {
   const attempts = plans.map(attemptOf);
   await checkAll(attempts);
   const code = await deployInOrder(attempts);
@@ -106,7 +106,7 @@ async function dryRunAll(plans: readonly Moving[]): Promise<number> {
 /**
  * Deploys one application after the other, and stops at the first rollout that fails. Returns the exit code.
  */
-async function deployInOrder(attempts: readonly (Moving & Attempt)[]): Promise<number> {
+async function deployInOrder(attempts: readonly (MigrationContext & Attempt)[]): Promise<number> {
   for (const attempt of attempts) {
     const { project, isDryRun, options, io } = attempt;
     if (attempts.length > 1 && !options.json) await io.out(`${project.application.name}:\n`);
@@ -117,7 +117,7 @@ async function deployInOrder(attempts: readonly (Moving & Attempt)[]): Promise<n
   return exitCode.ok;
 }
 
-function notBlockedError(plans: readonly Moving[]): CommandError {
+function notBlockedError(plans: readonly MigrationContext[]): CommandError {
   const names = plans.map(({ project }) => `"${project.application.name}"`).join(", ");
   return new CommandError(
     `Cannot block ${names} in Docker: see the warning above. The migration is complete, so do not start the project in Docker; ` +

@@ -18,7 +18,7 @@ import { confirmDespiteYes, type Paragraph } from "../../apps/deployment/questio
 import { bindsOf } from "../../apps/mounts/binds.ts";
 import { hostnamesOf, leftVolumeDirectories, portsOf, type VolumeCopy } from "./choices.ts";
 import { pulledDigests } from "./images.ts";
-import { commonLines, type MovePlan, planJson, planText, planWarnings } from "./plan.ts";
+import { commonLines, type MigrationPlan, planJson, planText, planWarnings } from "./plan.ts";
 import { refuseIfPresent } from "./present.ts";
 import { type GroupMigration, survey } from "./survey.ts";
 import { isOnNode } from "../../apps/deployment/root.ts";
@@ -48,7 +48,7 @@ export function checkMove(deployment: Pick<Deployment, "project" | "services" | 
 }
 
 /** Plans `deploy --from-docker`. Throws {@linkcode CommandError} if the migration is impossible. */
-export async function planMove(deployment: Deployment, joint: GroupMigration): Promise<MovePlan> {
+export async function planMove(deployment: Deployment, joint: GroupMigration): Promise<MigrationPlan> {
   const { project, io } = deployment;
   const action = actionOf(deployment);
   const kept = await refuseIfPresent({ ...deployment, action });
@@ -79,7 +79,7 @@ export async function planMove(deployment: Deployment, joint: GroupMigration): P
 }
 
 /** Returns a migration's part of the confirmation prompt and of the `--json` result. */
-export function describeMove(plan: MovePlan): { paragraph: Paragraph; json: object } {
+export function describeMove(plan: MigrationPlan): { paragraph: Paragraph; json: object } {
   const text = planText(plan);
   const general = commonLines(plan);
   return {

@@ -11,7 +11,7 @@ import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { runCommand } from "../../../../runtime/lib/command.ts";
 import { bindsOf } from "../../apps/mounts/binds.ts";
-import { containersOf, declaredCopies, type Move, sourcesOf } from "./choices.ts";
+import { containersOf, declaredCopies, type MigrationSource, sourcesOf } from "./choices.ts";
 
 const LAST_ID = IDS_PER_CONTAINER - 1;
 const REASON = `its user namespace has only the ids 0 to ${LAST_ID}; add "userns_mode: host" to that service`;
@@ -49,7 +49,7 @@ interface Tree {
  * migration. Otherwise returns undefined. Scans every mounted file. Call this while the services still have
  * the mounts from the Compose files.
  */
-export async function ownerProblem(move: Move & { idMaps?: IdMaps }): Promise<string | undefined> {
+export async function ownerProblem(move: MigrationSource & { idMaps?: IdMaps }): Promise<string | undefined> {
   const searched = new Set<string>();
   for (const service of move.application.services) {
     const { name, template, isDisabled } = service;
@@ -70,7 +70,7 @@ export async function ownerProblem(move: Move & { idMaps?: IdMaps }): Promise<st
   }
 }
 
-function treesOf(service: Service, move: Move & { idMaps?: IdMaps }): Tree[] {
+function treesOf(service: Service, move: MigrationSource & { idMaps?: IdMaps }): Tree[] {
   const isShifted = containersOf(service, move.project).at(0)?.HostConfig.UsernsMode !== "host";
   const idMaps = isShifted ? move.idMaps : undefined;
   return [

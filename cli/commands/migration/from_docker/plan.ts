@@ -5,13 +5,13 @@ import type { TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatBytes, formatLines } from "../../../output/mod.ts";
 import type { CopiedDirectory } from "../../apps/deployment/deployment.ts";
 import type { TakenImage } from "./images.ts";
-import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
+import { containersOf, hostnamesOf, type MigrationSource, type VolumeCopy, volumesLeft } from "./choices.ts";
 import type { DockerEngine } from "../docker/engine.ts";
 import { directoriesOf, type DockerProject, nameOf } from "../docker/project.ts";
 import type { Planned } from "../../apps/plan/planned.ts";
 
 /** What a migration from Docker will do. */
-export interface MovePlan extends Move {
+export interface MigrationPlan extends MigrationSource {
   engine: DockerEngine;
   /** The other Docker projects that the same command stops. */
   others: readonly DockerProject[];
@@ -27,12 +27,12 @@ export interface MovePlan extends Move {
 }
 
 /** The plan of a deployment that replaces a project in Docker. */
-export type Moving = Planned & { move: MovePlan };
+export type MigrationContext = Planned & { move: MigrationPlan };
 
 /**
  * Returns the directories of the Docker volumes to copy, in the form that a deployment uses to seed volumes.
  */
-export function volumeDirectories({ copies, project, idMaps }: MovePlan): CopiedDirectory[] {
+export function volumeDirectories({ copies, project, idMaps }: MigrationPlan): CopiedDirectory[] {
   return copies.map(({ volume, source, sizeBytes, service, slotId }) => {
     const userns = containersOf(service, project)[0]?.HostConfig.UsernsMode ?? service.template!.userns;
     return {
@@ -47,7 +47,7 @@ export function volumeDirectories({ copies, project, idMaps }: MovePlan): Copied
 }
 
 /** Returns one project's lines of the confirmation prompt. */
-export function planText(plan: MovePlan): string {
+export function planText(plan: MigrationPlan): string {
   const { project, copies } = plan;
   const running = runningNames(plan);
   const directories = directoriesOf(project).map((directory) => ` in ${directory}`).join(" and");
@@ -67,7 +67,7 @@ export function planText(plan: MovePlan): string {
 }
 
 /** Returns the lines of the confirmation prompt that several projects may have in common. */
-export function commonLines({ images, otherVersions }: MovePlan): string[] {
+export function commonLines({ images, otherVersions }: MigrationPlan): string[] {
   return [
     ...images.filter(({ version, isBuilt }) => version === undefined && !isBuilt).map(({ imageRef, image }) =>
       `! copies Docker's image ${imageRef}, under that name for all applications (${formatBytes(image.Size)})`
@@ -82,7 +82,7 @@ export function commonLines({ images, otherVersions }: MovePlan): string[] {
  * Returns the names of the services on the host network, whose ports cannot be kept closed until the
  * migration has succeeded.
  */
-export function exposedServices({ application }: MovePlan): string[] {
+export function exposedServices({ application }: MigrationPlan): string[] {
   return application.services.flatMap(({ name, template }) => template!.networkMode === "host" ? name : []);
 }
 
@@ -90,7 +90,7 @@ export function exposedServices({ application }: MovePlan): string[] {
  * Returns warning lines about data that is not migrated. `shared` names the Docker volumes that this project
  * mounts, but that are migrated with another application.
  */
-export function planWarnings(plan: MovePlan, shared: readonly string[]): string {
+export function planWarnings(plan: MigrationPlan, shared: readonly string[]): string {
   const { application, project, copies, kept, images } = plan;
   const declared = images.flatMap(({ image, services }) =>
     services.filter((service) => containersOf(service, project).length === 0).flatMap(({ name, template }) =>
@@ -122,7 +122,7 @@ export function planWarnings(plan: MovePlan, shared: readonly string[]): string 
 }
 
 /** Returns the plan for `--json`. */
-export function planJson(plan: MovePlan) {
+export function planJson(plan: MigrationPlan) {
   return {
     project: plan.project.name,
     stopped: runningNames(plan),
@@ -140,7 +140,7 @@ export function planJson(plan: MovePlan) {
   };
 }
 
-function runningNames({ project }: MovePlan): string[] {
+function runningNames({ project }: MigrationPlan): string[] {
   return project.containers.filter(({ State }) => State.Running).map(nameOf).sort();
 }
 

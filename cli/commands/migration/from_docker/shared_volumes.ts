@@ -13,7 +13,7 @@ import { mountsOfOthers, sharedVolumePath } from "../../apps/mounts/shared_volum
 import { volumeCopies } from "./choices.ts";
 import type { DockerState } from "../docker/engine.ts";
 import type { DockerProject } from "../docker/project.ts";
-import type { Moving } from "./plan.ts";
+import type { MigrationContext } from "./plan.ts";
 
 /**
  * Returns the names of the volumes that an application migrates from the Docker `project`, and that the
@@ -28,7 +28,7 @@ export function volumesToShare(
     docker: DockerState;
   },
 ): string[] {
-  const { project: { application }, isAtHome, action } = deployment;
+  const { project: { application }, isInPlace, action } = deployment;
   const mounted = later.flatMap(({ containers }) => containers).flatMap(({ Mounts }) => Mounts);
   const ofOthers = mountsOfOthers(deployment).map(({ mount }) => mount.source);
   const volumes = volumeCopies({ application, project, docker })
@@ -36,7 +36,7 @@ export function volumesToShare(
       mounted.some(({ Name }) => Name === source.Name) && !ofOthers.includes(volume)
     )
     .map(({ volume }) => volume);
-  if (volumes.length === 0 || isAtHome) return volumes;
+  if (volumes.length === 0 || isInPlace) return volumes;
   throw new CommandError(
     `${action}: other projects share its volume ${
       volumes[0]
@@ -58,7 +58,7 @@ export function plannedSharedVolumes(plan: Planned): SharedVolume[] {
  * they would no longer share it.
  */
 export function checkSharedVolumes(
-  moves: readonly Moving[],
+  moves: readonly MigrationContext[],
   { action, docker }: { action: string; docker: DockerState },
 ): void {
   const owners = new Map<string, string>();

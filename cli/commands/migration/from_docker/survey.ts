@@ -6,13 +6,13 @@ import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { NodeService } from "../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import type { Deployment } from "../../apps/deployment/deployment.ts";
-import { type Move, moveProblem, volumeCopies } from "./choices.ts";
+import { type MigrationSource, moveProblem, volumeCopies } from "./choices.ts";
 import { DockerEngine, type DockerInfo } from "../docker/engine.ts";
 import { findImages } from "./images.ts";
 import { leftMountProblem } from "./left_mounts.ts";
 import { projectDirectories } from "../coexistence/notice.ts";
 import { ownerProblem } from "./owners.ts";
-import type { MovePlan } from "./plan.ts";
+import type { MigrationPlan } from "./plan.ts";
 import {
   directoriesOf,
   type DockerProject,
@@ -27,13 +27,13 @@ import { realPath } from "../../../compose/external_access.ts";
 import { entriesAt } from "../../apps/mounts/content.ts";
 
 /** The local Docker engine with its current state, and one of its projects. */
-export interface FoundDocker extends Pick<Move, "docker" | "project"> {
+export interface FoundDocker extends Pick<MigrationSource, "docker" | "project"> {
   engine: DockerEngine;
   info: DockerInfo;
 }
 
 /** One project's position in a migration of several projects. */
-export interface GroupMigration extends FoundDocker, Pick<MovePlan, "others"> {
+export interface GroupMigration extends FoundDocker, Pick<MigrationPlan, "others"> {
   /**
    * The other projects of the migration that are deployed after this one, or that are stopped without being
    * deployed.
@@ -103,8 +103,8 @@ export async function requireAllData(
 export async function survey(
   deployment: Deployment,
   { engine, info, docker, project, others, kept }: GroupMigration & { kept: readonly string[] },
-): Promise<Omit<MovePlan, "takeOver">> {
-  const move: Move = {
+): Promise<Omit<MigrationPlan, "takeOver">> {
+  const move: MigrationSource = {
     application: deployment.project.application,
     docker: without(others, docker),
     project,

@@ -11,7 +11,7 @@ import {
   normalizedNetworkName,
 } from "../../../../compose/service/network_keys.ts";
 import { INSTEAD_OF_MOUNTING } from "../../../../compose/service/volumes.ts";
-import type { Move } from "../choices.ts";
+import type { MigrationSource } from "../choices.ts";
 import type { DockerNetwork, DockerVolume } from "../../docker/engine.ts";
 import { labelOf } from "../../docker/project.ts";
 import { settingsOf } from "./mentions.ts";
@@ -22,8 +22,10 @@ import { settingsOf } from "./mentions.ts";
  * their files were imported.
  */
 export function externalProblem(
-  application: Move["application"],
-  { project, docker, networks }: Omit<Move, "application"> & { networks: readonly DockerNetwork[] },
+  application: MigrationSource["application"],
+  { project, docker, networks }: Omit<MigrationSource, "application"> & {
+    networks: readonly DockerNetwork[];
+  },
 ): string | undefined {
   const services = application.services.filter(({ isDisabled }) => !isDisabled);
   const usersOf = ({ Name }: DockerNetwork) =>

@@ -27,7 +27,7 @@ import type { Paragraph } from "../../../apps/deployment/question.ts";
 import { containersOf } from "../choices.ts";
 import type { DockerContainer, DockerNetwork, DockerState } from "../../docker/engine.ts";
 import { isLocalApi } from "../mod.ts";
-import type { MovePlan, Moving } from "../plan.ts";
+import type { MigrationContext, MigrationPlan } from "../plan.ts";
 import { type DockerProject, labelOf, nameOf } from "../../docker/project.ts";
 import {
   type Client,
@@ -63,7 +63,7 @@ interface Migration extends Deployment {
  * migration changes.
  */
 export async function planReachability(
-  plans: readonly Moving[],
+  plans: readonly MigrationContext[],
   migration: Migration,
 ): Promise<{ paragraph: Paragraph; json: object }> {
   const containers = migration.all.flatMap(({ containers }) => containers);
@@ -137,7 +137,7 @@ function reachabilityJson(
   };
 }
 
-function activeServices({ application }: MovePlan): Service[] {
+function activeServices({ application }: MigrationPlan): Service[] {
   return application.services.filter(({ isDisabled }) => !isDisabled);
 }
 
@@ -156,7 +156,7 @@ function addressesOf({ NetworkSettings }: DockerContainer): string[] {
  */
 async function clientOf(
   service: Service,
-  { move, machine }: { move: MovePlan; machine: MachinePorts },
+  { move, machine }: { move: MigrationPlan; machine: MachinePorts },
 ): Promise<Client> {
   const { extraHosts, mounts } = service.template!;
   const containers = containersOf(service, move.project);
