@@ -199,8 +199,8 @@ export class AdmissionLedger {
       ) {
         return refuse("already-exists", `the volume "${volume}" belongs to ${id}`);
       }
-      // As in Docker, unrelated workloads may share a host directory, but a replica and its successor never
-      // may.
+      // Check for a host directory that both workloads write to. As in Docker, unrelated workloads may share
+      // one, but a replica and the new replica that replaces it may not run on it at the same time.
       const directory = commonDirectory(allocation.writtenDirectories ?? [], other.writtenDirectories ?? []);
       if (directory !== undefined && isShared && !canShareData(allocation.replica, other.replica)) {
         return refuse("already-exists", `the directory "${directory}" belongs to ${id}`);
@@ -283,9 +283,11 @@ export class AdmissionLedger {
 }
 
 /**
- * Whether two workloads may use a volume or pinned directory at the same time. That holds for replicas of one
- * service, and for services that share the data in a revision of their application. A replica and its
- * successor never may, even if the service was renamed and two controllers start them at once.
+ * Whether two workloads may use a volume, or a writable host directory, at the same time. Replicas of one
+ * service may, and so may services that their application's Compose file gives the same data.
+ *
+ * A replica and the new replica that replaces it never may. That holds even if the service was renamed, and
+ * two nodes start the replicas at once.
  */
 export function canShareData(a: Sharer | undefined, b: Sharer | undefined): boolean {
   if (a === undefined || b === undefined || !isSameApplication(a, b) || a.slotId === b.slotId) return false;
@@ -293,8 +295,8 @@ export function canShareData(a: Sharer | undefined, b: Sharer | undefined): bool
 }
 
 /**
- * Returns the paths inside a volume that a workload can write to. In a managed directory, these paths
- * conflict only where bind mounts would.
+ * Returns the paths inside a volume that a workload mounts for writing. For the volume of a managed
+ * directory, two workloads conflict only if these paths overlap, as with bind mounts.
  */
 function writtenIn(volume: string, { mounts }: Allocation): string[] {
   return mounts.flatMap((mount) =>
@@ -304,7 +306,7 @@ function writtenIn(volume: string, { mounts }: Allocation): string[] {
 
 /** Restrictions that the policies impose on an admitted workload. */
 export interface Admission {
-  /** Restrictions of the workload's network; absent for none. */
+  /** Restrictions of the workload's network. If absent, the network is unrestricted. */
   networkRules?: NetworkRules;
   /**
    * Whether a policy's `allowed_capabilities` forbids NET_RAW. A replica then runs without that capability.
@@ -330,7 +332,10 @@ export interface AdmissionPolicies<Policy = unknown> {
     workload: WorkloadSpec & { id?: string },
     options?: { isDryRun?: boolean },
   ): Admission;
-  /** Returns the network restrictions for a workload with the policy `own`; undefined for none. */
+  /**
+   * Returns the network restrictions for a workload with the policy `own`, or undefined if its network is
+   * unrestricted.
+   */
   networkRules(own: Policy | undefined): NetworkRules | undefined;
 }
 
@@ -381,7 +386,10 @@ function isSameApplication(
   return a !== undefined && a.application === b?.application;
 }
 
-/** Whether two workloads belong to the same application, and at least one is a job of `run SERVICE`. */
+/**
+ * Whether two workloads belong to the same application, and at least one is a one-off job started by
+ * `hypercore run SERVICE`.
+ */
 function isJobBeside(a: Allocation, b: Allocation): boolean {
   const application = a.job?.application ?? b.job?.application;
   return application !== undefined &&

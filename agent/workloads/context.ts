@@ -96,7 +96,10 @@ export interface WorkloadManagerOptions {
   areNetworksReady: () => boolean;
   /** Whether another node is known to run the workload instead of this node's instance. */
   isReplaced: (id: string) => boolean;
-  /** Returns the volume group of a replica, or undefined until this node has joined its cluster. */
+  /**
+   * Returns the group of services that share volumes with a replica, and so must run on the same node.
+   * Returns undefined until this node has joined its cluster.
+   */
   groupOf: (replica: ReplicaSpec) => ServiceGroup | undefined;
   /** Reports whether a replica's application is being removed. */
   isRemoving: (replica: ReplicaSpec) => boolean;
@@ -323,8 +326,9 @@ export class WorkloadContext {
   }
 
   /**
-   * Returns the record of a run that has just started successfully. For a microVM, resets the start time to
-   * now, so that the boot does not use up the start periods of the health check and the proxy.
+   * Returns the workload's stored state after its process has started successfully. For a microVM, resets the
+   * start time to now, so that the boot does not use up the grace periods that the health check and the proxy
+   * allow after a start.
    */
   afterBoot(workload: Workload, record: Workload["record"]): Workload["record"] {
     if (!isVm(workload.spec)) return record;

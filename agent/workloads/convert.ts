@@ -15,7 +15,8 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     id,
     sourceRequest: redactRequest(record.request),
     proof: workload.proof,
-    // During a move with volumes, the source node owns the workload until the handover. Until then, this instance counts as starting.
+    // While a workload moves here with its volumes, the source node owns it until it hands the volumes over.
+    // Until then, report this instance as starting.
     status: record.takenFrom === undefined || phase === "stopping" ? phase : "starting",
     generation: BigInt(record.generation),
     restarts: record.restarts,

@@ -8,8 +8,9 @@ export interface Level {
 }
 
 /**
- * A workload's disk usage is measured again once the free space has dropped by this fraction. This limits how
- * much earlier growth can be blamed for a drop.
+ * A workload's disk usage is measured again once the node's free space has dropped by this fraction. Growth
+ * is known only between two measurements, so frequent measurements keep old growth from being blamed for a
+ * later drop.
  */
 const STEP = 1 / 8;
 /**
@@ -23,15 +24,18 @@ const [MIN_BLAME, MIN_EARLY_BLAME] = [0.25, 0.5];
  */
 const HORIZON_MS = 600_000;
 /**
- * If less than this fraction of the reserve is free, workloads are stopped regardless of {@linkcode
- * HORIZON_MS}.
+ * If less than this fraction of the disk's reserve is still free, growing workloads are stopped even if they
+ * would need longer than {@linkcode HORIZON_MS} to fill the disk.
  */
 const NEARLY_NONE = 0.1;
-/** Minimum growth of a workload's disk usage for it to be stopped, as a fraction of the reserve. */
+/**
+ * Minimum growth of a workload's disk usage for it to be stopped, as a fraction of the disk space that must
+ * stay free (the reserve).
+ */
 const MIN_GROWTH = 0.01;
 /**
- * How long to wait for a workload's measurement while free space is below the reserve, in milliseconds. After
- * that, its earlier growth rate is used instead.
+ * While the disk's free space is below the reserve, how long to wait for the measurement of a workload's disk
+ * usage, in milliseconds. After that, its earlier growth rate is used instead.
  */
 export const PATIENCE_MS = 2_000;
 /**
@@ -48,17 +52,21 @@ interface Reading {
 
 /** What a `DiskGuard` knows about one workload's disk usage. */
 interface DiskUsageRecord {
-  /** When the last measurement started, and the highest free amount seen since then. */
+  /**
+   * When the workload's disk usage was last measured (the start of that measurement), and the most free space
+   * that the disk has had since then.
+   */
   since: Reading;
-  /** The reading at the start of the measurement in progress, if there is one. */
+  /** The time and the disk's free space at the start of the measurement in progress, if there is one. */
   measuring?: Reading;
   /** The workload's disk usage at the last measurement. Absent before the first. */
   used?: number;
   /** Growth of the workload's disk usage per millisecond, between the last two measurements. */
   rate: number;
   /**
-   * The baseline for long-term growth: the last measurement at which the reserve was intact, or else the
-   * first measurement.
+   * The baseline from which the workload's long-term growth is calculated: the disk's free space and the
+   * workload's usage at the last measurement before the disk's reserve was touched. If there was none, those
+   * of the first measurement.
    */
   origin?: { free: number; used: number };
   /**
@@ -82,9 +90,9 @@ export class DiskGuard {
   #now?: Reading;
   #reserve = 0;
   /**
-   * Free amount below which more workloads are stopped. It starts at the reserve, and each stop lowers it to
-   * half of what is free. A stopped workload keeps its files, so without this all workloads would be stopped
-   * one after another.
+   * Free amount below which workloads that fill the disk are stopped. It starts at the reserve, and each stop
+   * lowers it to half of what is then free. A stopped workload keeps its files, so the free amount stays
+   * below the reserve. With a fixed threshold, all other workloads would then be stopped one after another.
    */
   #threshold = Infinity;
 
@@ -102,8 +110,8 @@ export class DiskGuard {
   }
 
   /**
-   * Whether at least half of the reserve is left, so that stopping a workload can wait for garbage
-   * collection.
+   * Whether at least half of the disk's reserve is still free. If so, there is time to delete unused images
+   * before stopping a workload.
    */
   get canWait(): boolean {
     return this.headroom > -this.#reserve / 2;
@@ -166,20 +174,21 @@ export class DiskGuard {
     if (used === undefined) return;
     const { free, atMs } = this.#now!;
     const lost = since.free - free;
-    // If the first measurement is much larger than the drop in free space, the workload already had these
-    // files, for example in its volumes.
+    // The workload's growth since its last measurement. At its first measurement, all of its usage counts as
+    // growth, unless that is much more than the disk has lost. In that case the workload must already have
+    // had these files, for example in its volumes.
     const growth = used - (account.used ?? (used <= 2 * lost ? 0 : used));
     const rate = growth / Math.max(1, atMs - since.atMs);
     const origin = this.headroom >= 0 ? { free, used } : account.origin ?? { free, used };
-    // Require a minimum growth. On a disk that another program has filled, even one block is a large share of
-    // the latest drop.
+    // Blame a workload only if it has grown by a minimum amount. On a disk that another program has already
+    // filled, even one block would be a large share of the latest drop in free space.
     const minGrowth = MIN_GROWTH * this.#reserve;
     const isCause = growth >= minGrowth ||
       used - origin.used >= Math.max(minGrowth, MIN_BLAME * (origin.free - free));
     const isFilling = this.#isLow && growth > 0 && lost > 0 && isCause && this.#isThreat(rate);
     const blame = isFilling ? Math.min(1, growth / lost) : undefined;
-    // Use the reading from the start of the measurement, which may have missed data that was written while it
-    // ran.
+    // Count the next drop in free space from the start of this measurement, not from its end, because the
+    // measurement may have missed data that was written while it ran.
     this.#accounts.set(id, { since: measuring, used, rate, origin, blame });
   }
 

@@ -39,8 +39,9 @@ export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
  */
 const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
 /**
- * Duration from which a measurement counts as long, in milliseconds. All long measurements on a node share
- * the time budget that {@linkcode SLOW_FACTOR} allows.
+ * Duration from which measuring a workload's disk usage counts as long, in milliseconds. The pauses between
+ * long measurements are stretched so that all of them together on a node take only the share of time that
+ * {@linkcode SLOW_FACTOR} allows for one.
  */
 const LONG_MS = 1_000;
 /** Minimum delay before retrying a failed measurement, in milliseconds. */
@@ -81,8 +82,8 @@ interface Watched {
 /** State of the measurements of a workload. */
 interface Measured {
   /**
-   * The workload's `version` when the last measurement started. If it has changed, the workload may have run
-   * since.
+   * The workload's change counter (`version`) when its disk usage was last measured. If the counter has
+   * changed, the workload may have run and written files since.
    */
   version?: number;
   /** The measurement in progress. `beganMs` is infinite while it is still queued. */
@@ -193,8 +194,8 @@ export class DiskWatch implements AsyncDisposable {
     const activity = new Map<string, boolean>();
     for (const { id, phase, version, record } of this.#context.workloads.values()) {
       if (phase === "stopping") continue;
-      // On the first poll, record each workload's version, because the workloads found at the agent's start
-      // have not run since.
+      // On the first poll after the agent's start, record each workload's change counter (`version`). A
+      // workload that had already exited then counts as inactive, and is not measured unless it runs again.
       if (!this.#measured.has(id)) this.#measured.set(id, this.#watched === undefined ? { version } : {});
       const measured = this.#measured.get(id)!;
       activity.set(
@@ -211,8 +212,8 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Cancels a long measurement of a workload that has exited without a notable drop in free space. Otherwise
-   * the measurements of frequent jobs would pile up.
+   * Cancels a slow measurement of a workload's disk usage if the workload has exited, and the disk's free
+   * space has not dropped notably. Otherwise the measurements of frequent jobs would pile up.
    */
   #cancelIfEnded(id: string): void {
     const { record, version } = this.#context.workloads.get(id)!;
@@ -294,8 +295,8 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Stops the workloads that are using up a disk's reserve, and then deletes ballast files to free space for
-   * the other workloads.
+   * Stops the workloads that are using up the space that a disk must keep free. Then deletes the ballast,
+   * placeholder files kept for this purpose, so that the other workloads can write again.
    */
   #stopFilling({ disk, resource, guard }: Watched): void {
     const ids = guard.judge();

@@ -12,9 +12,10 @@ import type { Workload } from "./workload.ts";
 const MAX_WAIT_MS = 10_000;
 
 /**
- * Removes this node's workloads when their time to live has passed, whatever their phase. Publishes no
- * tombstone, because after a partition an instance on another node may have been extended. Each instance
- * expires on its own.
+ * Removes this node's workloads when their time to live has passed, whatever their phase.
+ *
+ * Only the local instance is removed, and no tombstone tells other nodes to remove theirs. After a partition,
+ * another node may have an instance whose time to live was extended. Each instance expires on its own.
  */
 export class Expiry implements Disposable {
   readonly #context: WorkloadContext;
@@ -88,7 +89,8 @@ export class Expiry implements Disposable {
         await engine.setLabels(id, expiryLabels(workload.record.request.expiresAtMs));
       }
     };
-    // Before the first start there is no container to label, so wait in the queue for it.
+    // Store the new expiry time in the container's labels. Before the workload's first start there is no
+    // container yet, so queue this behind the start.
     await (workload.container === undefined ? queue.run(id, store) : store());
     return Number(workload.record.request.expiresAtMs);
   }

@@ -33,8 +33,10 @@ export class FreeMemory {
 
   /**
    * Returns the memory that would be free and unreserved if the workloads in `without` were gone, in bytes.
-   * `reservations` lists each workload's id and reserved bytes. The default reservation is ignored, because
-   * it only needs to be free at the start.
+   * `reservations` lists each workload's id and reserved bytes.
+   *
+   * Workloads that have only the small default reservation count with their actual usage. That reservation
+   * only has to be free when they start.
    */
   leftBytes(reservations: Iterable<readonly [string, number]>, without: ReadonlySet<string>): number {
     let bytes = this.gauge.measure().freeBytes;

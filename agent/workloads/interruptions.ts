@@ -33,7 +33,8 @@ export async function restartWorkload(
 ): Promise<void> {
   const { id, spec } = workload;
   const conditions = context.options.conditions?.() ?? [];
-  // Checked outside the queue, which a hung runtime may block.
+  // Check this before joining the workload's queue of operations, because a hung container runtime may be
+  // blocking that queue.
   if (startsNothing(conditions)) {
     throw refusal(id, `its node could not start it, because ${conditionRefusal(conditions)}`);
   }

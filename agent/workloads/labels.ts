@@ -36,8 +36,9 @@ export interface WorkloadRecord {
   createdAtMs: number;
   startedAtMs: number;
   /**
-   * How long the process of the latest run was waiting to be started while the workload slept, in
-   * milliseconds.
+   * How long the workload's current process had been created but not started, in milliseconds. While a
+   * workload sleeps, its next process is created in advance. This time is included in the process's age, but
+   * is not run time.
    */
   waitedMs?: number;
   /** Exit code of the last completed run. */
@@ -68,8 +69,8 @@ export interface WorkloadRecord {
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;
   /**
-   * Names of the volumes that move with the workload, including its group's. Set only with `givenTo` or
-   * `takenFrom`.
+   * Names of the volumes that move with the workload to or from another node, including those of the services
+   * that share volumes with it. Set only with `givenTo` or `takenFrom`.
    */
   groupVolumes?: readonly string[];
 }
@@ -161,8 +162,8 @@ export function givenLabels(nodeId: string, groupVolumes: readonly string[]): Re
 }
 
 /**
- * Returns the labels that list a group's volumes. Each name gets its own label, because the size of a label
- * is limited.
+ * Returns the labels that list the volumes which move together with a workload. Each name gets its own label,
+ * because the size of a label is limited.
  */
 function groupLabels(names: readonly string[]): Record<string, string> {
   return {

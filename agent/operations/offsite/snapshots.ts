@@ -31,7 +31,9 @@ export interface Snapshot {
   original?: string;
 }
 
-/** An ownership mark, which says which cluster may write to a target. */
+/**
+ * A marker snapshot in an offsite backup repository, which says which cluster may write to that repository.
+ */
 export interface Mark {
   generation: number;
   owner: string;
@@ -50,7 +52,10 @@ export interface ClusterSnapshot {
   uses: ReadonlySet<string>;
   /** Time of each volume's data, by volume id. */
   volumesAtMs: ReadonlyMap<string, number>;
-  /** Ids of the volumes for which the description records the images of an application. */
+  /**
+   * Ids of the volumes for which this backup also records the container images that their application was
+   * running.
+   */
   withImages: ReadonlySet<string>;
 }
 
@@ -71,8 +76,9 @@ export function markTags({ generation, owner }: Mark): string[] {
 }
 
 /**
- * Returns the ownership mark with the highest generation; undefined if there is none. The owner id breaks
- * ties between marks that were written concurrently.
+ * Returns the marker that names the cluster which owns an offsite repository, which is the marker snapshot
+ * with the highest generation. Returns undefined if there is none. The owner id breaks ties between markers
+ * that were written concurrently.
  */
 export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
   return snapshots.filter(({ tags }) => tags.includes("mark"))
@@ -125,9 +131,11 @@ export function isLabel(text: string): boolean {
 }
 
 /**
- * Returns the label for the next backup of a generation. The label must differ from the labels of failed
- * attempts, whose snapshots must not become part of this backup. It is therefore at least the current time,
- * because such snapshots may still be on the nodes and not yet in the target.
+ * Returns the label, `GENERATION.NUMBER`, that identifies the snapshots of the next offsite backup.
+ *
+ * The label must differ from those of failed attempts, whose snapshots must not become part of this backup.
+ * Counting up from the labels in the repository is not enough, because such snapshots may still be on the
+ * nodes. So the number is at least the current time.
  */
 export function nextLabel(
   snapshots: readonly Snapshot[],
@@ -144,9 +152,11 @@ export function isPartOf(snapshot: Snapshot, { label, uses }: ClusterSnapshot): 
 }
 
 /**
- * Returns the ids of the snapshots that no retained backup includes. The newest `keep` backups are retained,
- * and so is the last backup of each of the newest `keepDaily` days (UTC) that have any. The same rule is
- * applied again to only the complete backups, so that incomplete retries never displace them.
+ * Returns the ids of the restic snapshots that no retained backup includes.
+ *
+ * The newest `keep` backups are retained, and so is the last backup of each of the newest `keepDaily` days
+ * (UTC) that have any. These rules are applied once to all backups, and once to only the complete ones, so
+ * that incomplete backups never displace the complete ones.
  */
 export function expiredSnapshots(
   snapshots: readonly Snapshot[],

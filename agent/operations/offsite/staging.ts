@@ -10,8 +10,8 @@ import type { Target } from "./target.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
 /**
- * File in the staging repository that lists each volume's newest backup, as `[volume id, snapshot, mount]`.
- * Its presence also shows that the repository was fully created.
+ * File in the node's local staging repository that lists each volume's newest backup, as `[volume id,
+ * snapshot, mount]`. Its presence also shows that the repository was fully created.
  */
 const NEWEST_FILE = "newest.json";
 

@@ -394,7 +394,8 @@ export class TargetRepository implements AsyncDisposable {
     for (const path of sshFiles) await Deno.writeTextFile(path, "", { append: true, mode: 0o600 });
     return await confinedRestic(command, {
       ...places,
-      // The working directory is read-only, because later runs outside the sandbox obey the ssh_config in it.
+      // Make restic's working directory read-only in the sandbox. It contains an ssh_config, which later runs
+      // outside the sandbox obey, so a compromised restic must not be able to change it.
       readable: [...ofTarget, this.workDir],
       writable: [writable, ...sshFiles],
     });
@@ -458,7 +459,8 @@ export class TargetRepository implements AsyncDisposable {
 }
 
 /**
- * The id under which a cluster writes to a target, and the former ids whose ownership marks it may replace.
+ * The id under which a cluster writes to an offsite repository, and its earlier ids. The cluster may take
+ * over a repository that is marked as owned by one of the earlier ids.
  */
 export type Ownership = Pick<Settings, "owner" | "formerOwners">;
 
@@ -468,16 +470,16 @@ export function newOwnership(formerOwners: readonly string[]): Ownership {
 }
 
 /**
- * Returns whether a cluster may write to a target with this ownership mark. The cluster may have to replace
- * the mark first.
+ * Returns whether a cluster may write to an offsite repository whose newest ownership marker is `mark`. If
+ * the marker names one of the cluster's earlier ids, the cluster must replace it first.
  */
 export function mayWrite({ owner, formerOwners }: Ownership, mark: Mark | undefined): boolean {
   return mark === undefined || mark.owner === owner || formerOwners.includes(mark.owner);
 }
 
 /**
- * Ensures that the newest ownership mark among a target's `snapshots` belongs to this cluster, and returns
- * that mark. Throws `precondition` if another cluster has taken over the target.
+ * Ensures that the newest ownership marker among an offsite repository's `snapshots` names this cluster, and
+ * returns that marker. Throws `precondition` if another cluster has taken over the repository.
  */
 export async function claimTarget(
   repository: TargetRepository,

@@ -41,8 +41,8 @@ export class UploadProgress {
         current = { ...operations.begin(name, { kind: "upload" }), name };
       }
       const { packs = 0, bytes = 0 } = this.#added.get(name) ?? {};
-      // After an interrupted upload, the target also lacks older packs, whose size is estimated as a full
-      // pack each.
+      // Estimate the total size of the upload. restic may have more pack files to copy than this backup has
+      // added, because an earlier upload was interrupted. Count each of these as a full pack.
       const totalBytes = total > packs ? bytes + (total - packs) * FULL_PACK_BYTES : bytes * total / packs;
       current.report({ doneBytes: done / total * totalBytes, totalBytes });
     };

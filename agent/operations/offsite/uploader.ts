@@ -118,8 +118,8 @@ export class Uploader implements AsyncDisposable {
         };
         await this.#inTime(group, { ...session, work: (late) => read = work(late) });
       });
-      // Wait for the read outside the session. After the deadline, the next application gets its turn while
-      // this read continues.
+      // Wait for the volumes to be read only after leaving the backup session, which handles one application
+      // at a time. If reading misses the deadline, the next application can then start while it continues.
       await read;
       return {};
     };
@@ -224,8 +224,9 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Returns a problem for each late volume that this node is currently reading or uploading. If all late
-   * volumes are only waiting, returns a problem for each of them.
+   * Returns a problem message for each volume that has missed the backup's deadline and that this node is
+   * currently reading or uploading. If all such volumes are only waiting for their turn, returns a message
+   * for each of them.
    */
   #lateProblems(late: ReadonlySet<string>, { deadlineMs }: Session): string[] {
     const active = late.intersection(

@@ -128,8 +128,9 @@ export class Purge {
     const { application, volumeIds } = this.#request;
     const { homes } = this.#options.registers.records;
     const agreed = volumes.filter((volume) => volumeIds.includes(volume.id) && isPurgeable(volume));
-    // Delete the record of a lost home node. It protects the volumes of that node's managed directories, and
-    // the node can no longer withdraw it.
+    // If the application's home node was declared lost, delete the record of that home node, provided that
+    // the user has agreed to delete the volumes of all its managed directories. The record protects those
+    // volumes from deletion, and the lost node can no longer withdraw it.
     const isAgreed = ({ volume }: { volume: string }) =>
       volumes.every((each) => each.name !== volume || agreed.includes(each));
     if (homes.of(application)?.folders.every(isAgreed) ?? true) await homes.forgetLost(application);
@@ -143,8 +144,9 @@ export class Purge {
   }
 
   /**
-   * Stores the ids of the application's volumes whose names do not reveal their owner. Otherwise, set-aside
-   * data would lose its owner when its source volume is deleted, and offsite backups outlive both.
+   * Records the ids of the application's volumes whose names do not show that they belong to it, so that a
+   * repeated purge still finds their remains. A volume with old or diverged data is attributed only through
+   * the volume that it came from, which is about to be deleted. Offsite backups outlive both.
    */
   async #rememberOwner(
     volumes: readonly InventoryVolume[],
@@ -231,12 +233,13 @@ export class Purge {
     const existingIds = new Set(registers.records.holders().map(({ id }) => id));
     await store.putDirectories(application, {
       ...withoutDeployment(stored),
-      // Only root may clear the home node. Otherwise, a token could take over root's application with a purge
-      // that deletes nothing, followed by a deploy.
+      // Only root may clear the application's home node. Otherwise, a client with an API token could take
+      // over an application that root has deployed, with a purge that deletes nothing, followed by a deploy.
       home: isRoot(this.#options.client) ? undefined : stored.home,
       ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared, existingIds }),
-      // Keep this field set, because without it the home node's record would be mistaken for a migration made
-      // by version 0.4.0.
+      // Keep the record of the migration from Docker for as long as the application has a home node, and only
+      // mark it as purged. Without it, the home node's record would be mistaken for a migration made by
+      // version 0.4.0.
       dockerMigration: hasDocker
         ? migration
         : hasHome && migration
@@ -260,8 +263,9 @@ export class Purge {
 }
 
 /**
- * Returns an application's record without the settings that a new deployment would inherit. Keeps the marks
- * that bar tokens from the host paths that root has allowed, because those paths stay allowed on their nodes.
+ * Returns an application's record without the settings that a new deployment would inherit. It keeps the flag
+ * that bars clients with API tokens from deploying under this name, if root has allowed host paths for the
+ * application. Those paths stay allowed on their nodes.
  */
 function withoutDeployment(stored: AppFolders): AppFolders {
   return {
@@ -282,8 +286,10 @@ function withoutDeployment(stored: AppFolders): AppFolders {
 
 /**
  * Returns the parts of an application's record that describe what remains after a purge: the volumes that
- * other applications use, the external volumes, and what root still has to delete on a node. The claims list
- * no volume names, because a purged application must not count as a user of those volumes.
+ * other applications use, the external volumes, and what root still has to delete on a node.
+ *
+ * The returned `claims` omit the names of the volumes that the application has mounted, because a purged
+ * application must not count as a user of those volumes.
  */
 function describing(
   { volumes: remaining, convertedPaths, docker, calledNode, hasOffsiteTarget }: Inventory,
@@ -311,8 +317,9 @@ function describing(
   return {
     volumes,
     origins: stored.origins.filter(({ volume }) => hasDocker || isDescribed(volume)),
-    // The mark on another application's volume keeps that application from running on the outdated data, and
-    // from copying that data over Docker's.
+    // Keep the entries that mark a volume's data as outdated, if the volume still exists. Another application
+    // may use that volume. The entry keeps it from running on the outdated data, and from copying that data
+    // over the newer data in Docker.
     outdated: Object.fromEntries(
       Object.entries(stored.outdated).filter(([name, id]) => isDescribed(name) || existingIds.has(id)),
     ),

@@ -90,8 +90,9 @@ interface Named {
 }
 
 /**
- * Returns the name of a stopped replica in the same stateful set as this replica, if any. Replicas that are
- * merely unhealthy are ignored, because they may recover while the move waits.
+ * Returns the name of a stopped replica that shares volumes with this replica, so that both can only move
+ * together. Returns undefined if there is none. Replicas that are merely unhealthy are ignored, because they
+ * may recover while the move waits.
  */
 function stoppedMemberOf(
   { cluster: { core }, storage, scheduling: { desired: { apps } } }: RemovalContext,

@@ -73,13 +73,14 @@ export class NodeRemoval {
       await local.setCordoned(true);
       yield `cordoned ${nodeName}`;
       yield* this.#moveWorkloads();
-      // Announce the removal only after the workloads have moved, because a workload that is unhealthy on its
-      // new node moves back to its copy on this node.
+      // Announce the removal only after the workloads have moved. The announcement makes other nodes replace
+      // this node's volume copies, but a workload that turns out unhealthy on its new node must be able to
+      // move back to its copy here.
       announcement.use(local.announceRemoval());
       yield* this.#moveData();
     } finally {
-      // Release the lock now, because a former member could not. From here on, the announcement keeps other
-      // removals from starting.
+      // Release the cluster-wide removal lock now, because this node could not do so once its membership has
+      // ended. From here on, its announcement that it is being removed keeps other removals from starting.
       await lock.release();
     }
     this.#checkWanted();
@@ -198,7 +199,10 @@ export class NodeRemoval {
     return snapshot.nodes.get(id)!.name;
   }
 
-  /** Returns this node's volume copies and votes that the volumes' primaries have not replaced yet. */
+  /**
+   * Returns what the removal still waits for: this node's volume copies, and its votes in volumes' failover
+   * decisions, that have not been transferred to other nodes yet.
+   */
   async #pendingRegisters(): Promise<Pending[]> {
     const { nodeId, cluster: { network }, storage: { registers: { records }, copyFiles } } = this.#context;
     const isOwn = (each: { nodeId: string }) => each.nodeId === nodeId;
@@ -227,8 +231,9 @@ export class NodeRemoval {
     if (voted.length > 0) {
       pending.push({ text: `another node to take over the failover vote for volume ${someOf(voted)}` });
     }
-    // Wait for old copies to be deleted. Their storage daemons would outlive the agent, and a diverged copy
-    // becomes a volume of its own.
+    // Also wait until this node's obsolete volume copies are deleted. Their storage daemons would otherwise
+    // outlive the agent. And a copy that has diverged is turned into a separate volume, which must then be
+    // moved too.
     for (const file of copyFiles.list()) {
       const value = records.get(file.volumeId);
       if (value === undefined || actionForFile(file, value) === "keep") continue;
@@ -262,8 +267,8 @@ export class NodeRemoval {
   }
 
   /**
-   * Ends this node's membership and stops the agent. The operator can no longer cancel at this point, because
-   * the successor closes all calls with this node.
+   * Ends this node's membership and stops the agent. `successorId` is the member that revokes this node. The
+   * operator can no longer cancel at this point, because that member closes all connections to this node.
    */
   async #leave(successorId: string): Promise<void> {
     const { config: { dataDir }, cluster: { network, membership }, stop, log } = this.#context;
@@ -280,8 +285,8 @@ export class NodeRemoval {
   }
 
   /**
-   * Resolves if the call to the successor failed with `cause` only because this node was successfully
-   * revoked. Otherwise, throws.
+   * Handles the failure `cause` of the call that asked another member to revoke this node. Resolves if the
+   * call failed only because the revocation succeeded and closed the connection. Otherwise, throws.
    */
   async #requireRevoked(successorId: string, cause: unknown): Promise<void> {
     const { members, signal } = this.#context.cluster;

@@ -59,8 +59,8 @@ export class Successor implements AsyncDisposable {
         this.#settled = done.catch((error) =>
           log.warn("cannot remove a node from the list of members", { nodeId, reason: reasonOf(error) })
         );
-        // Without enrolment, do not wait. The retiring node ends its membership by leaving gossip, which it
-        // does only after this response.
+        // Wait for the end of the retiring node's membership only if the cluster uses join tokens. Otherwise,
+        // the node ends its membership by leaving gossip, which it does only after it gets this response.
         if (members.enrolled.isEnforced) await done;
         return {};
       },

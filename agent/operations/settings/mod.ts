@@ -226,7 +226,9 @@ export class Settings implements Feature {
   }
 }
 
-/** Describes a setting's value for the review after the record's writer was revoked. */
+/**
+ * Describes a setting's value for the operator who must review it because the node that wrote it was revoked.
+ */
 function detailOf(name: SettingName, value: Uint8Array): string {
   try {
     return shownValues(name, decodeSetting(name, value)).join(" ");

@@ -1,6 +1,6 @@
 /**
- * Checks whether this node can run containers, by running a trial container. `hypercore install` and
- * `hypercore check` request the trial, and report its result to the operator.
+ * Checks whether this node can run containers, by running a short-lived test container. `hypercore install`
+ * and `hypercore check` request this test, and report its result to the operator.
  */
 
 import type { ContainerEngine } from "../../../runtime/engine.ts";
@@ -11,13 +11,13 @@ import type { Log } from "../../../runtime/lib/log.ts";
 /** Timeout of a trial container, in milliseconds. */
 export const TRIAL_TIMEOUT_MS = 120_000;
 /**
- * How long the result of a trial is reused, in milliseconds. A failure expires sooner, because the operator
- * is likely to repair the machine and check again.
+ * How long the result of running a test container is reused, in milliseconds. A failure expires sooner,
+ * because the operator is likely to repair the machine and check again.
  */
 export const REUSE_MS = { success: 60_000, failure: 10_000 };
 /**
- * Error codes that make a trial inconclusive. They mean that the node is slow, full or restarting, which is
- * reported elsewhere.
+ * Error codes after which the failure of a test container says nothing about the container runtime. They mean
+ * that the node is slow, full or restarting, which is reported elsewhere.
  */
 const INCONCLUSIVE: readonly RuntimeError["code"][] = ["timeout", "canceled", "exhausted", "unavailable"];
 const REMEDY =

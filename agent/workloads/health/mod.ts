@@ -1,7 +1,9 @@
 /**
  * Health checks of this node's workloads, by Docker's rules. `schedule.ts` decides when a check runs and what
- * its result means, without I/O. `probes.ts` runs a command or a GET request. A moved instance without a
- * health check is put on probation instead: it must keep running for a minimum time.
+ * its result means, without I/O. `probes.ts` runs a command or a GET request.
+ *
+ * If a workload without a health check has just moved to this node, it gets a probation period instead: it
+ * counts as healthy once it has kept running for a minimum time.
  */
 
 import { Mutex } from "async-mutex";
@@ -15,8 +17,9 @@ import { HealthSchedule } from "./schedule.ts";
 import { openProbe, type Probe } from "./probes.ts";
 
 /**
- * Time after which a starting health check shell no longer counts toward the concurrency limit, in
- * milliseconds. Its container may be hung.
+ * Only a few of the long-lived shells that run health checks may be starting at once. After this time, a
+ * shell that is still starting no longer counts toward that limit, because its container may be hung. In
+ * milliseconds.
  */
 export const SHELL_TURN_MS = 1_000;
 
@@ -33,7 +36,10 @@ export interface HealthChecksOptions {
   hasRuntimeFailed: () => boolean;
   /** Called when the health status of a workload changes, and after each further check while the workload is unhealthy. */
   onResult: (workload: Workload, schedule: HealthSchedule) => void;
-  /** Called when a workload without a health check has kept running for its whole probation period. */
+  /**
+   * Called when a workload that has moved here, and has no health check, has kept running for the minimum
+   * time after which it counts as healthy.
+   */
   onProven: (workload: Workload) => void;
 }
 
@@ -44,7 +50,10 @@ export class HealthChecks implements AsyncDisposable {
   readonly #places = new Semaphore(MAX_CONCURRENT_CHECKS);
   readonly #shellStarts = new Semaphore(MAX_CONCURRENT_SHELL_STARTS);
   readonly #watches = new Map<string, HealthWatch>();
-  /** The running workloads that are on probation, by workload id. */
+  /**
+   * The workloads without a health check that have moved here, and must keep running for a minimum time
+   * before they count as healthy, by workload id.
+   */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
   /** Pending disposals of health watches, with the ids of their workloads. */
   readonly #ending = new Map<Promise<void>, string>();
@@ -59,8 +68,8 @@ export class HealthChecks implements AsyncDisposable {
    */
   follow(workload: Workload): void {
     const { id, phase, container, spec, record } = workload;
-    // End the probation of a sleeping workload: it worked until it went to sleep, and its next request must
-    // not wait.
+    // A workload that has gone to sleep need not prove any longer that it stays up. It worked until then, and
+    // its next request must not wait for that.
     if (phase === "sleeping") workload.probationMs = 0;
     const watch = this.#watches.get(id) ?? (workload.probationMs > 0 ? this.#probations.get(id) : undefined);
     const isRunning = phase === "running" && container !== undefined;
@@ -69,7 +78,9 @@ export class HealthChecks implements AsyncDisposable {
     if (!isRunning) return;
     const check = healthCheck(spec.health, container.healthcheck);
     if (check === undefined) {
-      // Mark the health as required. Otherwise the probation during a move would count as an optional check.
+      // The workload has no health check. Mark its health as required anyway: after a move, it must keep
+      // running for a minimum time before it gets requests, and that wait would otherwise be treated like an
+      // optional check.
       workload.requireHealth();
       return this.#beginProbation(workload, container);
     }
@@ -127,7 +138,10 @@ export class HealthChecks implements AsyncDisposable {
     for (const [ending, owner] of this.#ending) if (owner === id) await ending;
   }
 
-  /** Stops the health checks. Their shells keep running, so that the next agent can reuse them. */
+  /**
+   * Stops the health checks. The long-lived shells that run them in the containers keep running, so that the
+   * next agent can reuse them.
+   */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const watch of this.#watches.values()) watch.detach();
     for (const { workload } of [...this.#watches.values(), ...this.#probations.values()]) this.end(workload);
@@ -180,8 +194,8 @@ class HealthWatch implements AsyncDisposable {
   }
 
   /**
-   * Leaves the shell running for the next agent. Does nothing during a check, because nobody would enforce
-   * that check's timeout.
+   * Leaves the long-lived shell that runs the container's health checks running, for the next agent to reuse.
+   * Does nothing during a check, because nobody would enforce that check's timeout.
    */
   detach(): void {
     if (!this.#schedule.isChecking) this.#probe.detach?.();
@@ -220,8 +234,9 @@ class HealthWatch implements AsyncDisposable {
   }
 
   /**
-   * Limits how many health check shells start at once, because after an upgrade all workloads need one at the
-   * same time. A starting workload skips the limit, because a deployment is waiting for its first check.
+   * Limits how many of the long-lived shells that run health checks start at once, because after an upgrade
+   * all workloads need a new one at the same time. A starting workload skips the limit, because a deployment
+   * is waiting for its first check.
    */
   async #awaitShellTurn(): Promise<DisposableStack> {
     const { shellStarts, setTimer } = this.#options;

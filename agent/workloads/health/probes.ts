@@ -24,13 +24,19 @@ const LOOP =
 
 /** Checks the health of one container. */
 export interface Probe extends Partial<AsyncDisposable> {
-  /** Whether the next check must first start or resume a shell. */
+  /**
+   * Whether the next check must first start the long-lived shell that runs the check commands in the
+   * container, or reconnect to it.
+   */
   readonly needsShell?: boolean;
   /**
    * Runs a health check. Calls `onLaunch` once the command is running or the request is sent. Never rejects.
    */
   run(signal: AbortSignal, onLaunch: () => void): Promise<CheckResult>;
-  /** Leaves the shell running for the next agent, even after this probe is disposed. */
+  /**
+   * Leaves the long-lived shell that runs the check commands running for the next agent, even after this
+   * probe is disposed.
+   */
   detach?(): void;
 }
 

@@ -29,11 +29,11 @@ export interface User extends Pick<WorkloadInfo, "name" | "request" | "judge"> {
   isActive: boolean;
   /** Names of the volumes on the node that the workload or its group uses. */
   volumes: readonly string[];
-  /** A pinned directory that the workload has on the node. */
+  /** A host directory that the workload mounts on this node, and that ties the workload to the node. */
   folder?: string;
   /**
-   * Name of a stopped replica in the workload's stateful set. The workload cannot move while that replica is
-   * stopped.
+   * Name of a stopped replica that shares volumes with this workload, so that both can only move together.
+   * The workload cannot move while that replica is stopped.
    */
   stoppedMember?: string;
 }
@@ -178,8 +178,8 @@ function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
       }
     };
     const copiesOn = ({ id }: NodeInfo) => mirrored.filter((each) => isInSyncOn(each, id)).length;
-    // Prefer nodes without other volumes of the same application, because the replicas of a stateful set
-    // should stay on different nodes.
+    // Prefer nodes without other volumes of the same application, because replicas that each have their own
+    // data should stay on different nodes.
     const siblingsOn = ({ id }: NodeInfo) =>
       owners.filter(({ owner, nodeId }) =>
         nodeId === id && volumes.some((name) => ownerByName(name) === owner)
@@ -212,8 +212,9 @@ function placeUsers(plan: RemovalPlan, scene: PlanContext): void {
 }
 
 /**
- * Returns the groups of workloads and volumes that must move to one node together, largest first. Volumes
- * without a known user form one group, because an unknown user may need them together.
+ * Returns the groups of workloads and volumes that must move to one node together, largest first. All volumes
+ * that no known workload mounts form one group, because a workload that is not deployed now may need them
+ * together.
  */
 function groupsOn(
   { users, volumes }: NodeContents,
@@ -247,8 +248,8 @@ function tieOf(
       remedy: `start ${stoppedMember}, or run "hypercore move ${name}" if both may be down at once`,
     };
   }
-  // An inactive workload that names this node is stuck. A move overrides `--node`, but nothing updates a
-  // schedule.
+  // A workload that is not running, such as a schedule, blocks the removal if it is pinned to this node with
+  // `--node`. Moving a running workload overrides that option, but nothing updates a schedule.
   if (!isActive && [self.id, self.name].includes(request.node)) {
     return { reason: `it may run only on ${self.name}`, remedy: "create it again for another node" };
   }
