@@ -44,9 +44,11 @@ export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts
 }
 
 /**
- * Returns the address on which mirrors listen, given the bound and announced gossip addresses. It is the
- * announced address, because other nodes block their workloads only from that one. Behind NAT, where the
- * machine lacks that address, it is the bound address.
+ * Returns the address on which this node's volume mirrors listen, given the gossip address that the agent has
+ * bound and the one that it announces.
+ *
+ * Normally this is the announced address, because other nodes keep their workloads away from the mirror ports
+ * only on that address. Behind NAT, the machine does not have that address, and the bound address is used.
  */
 export function mirrorHost(
   { bound, announced }: { bound: string; announced: string },

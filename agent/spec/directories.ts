@@ -23,8 +23,8 @@ export function pinnedDirectories({ mounts }: Mounting): string[] {
 }
 
 /**
- * Returns the pinned directories that a workload can write to. A replacement for such a workload must not
- * start until the old one has stopped.
+ * Returns the host directories that pin a workload to its node and that it can write to. A replacement for
+ * such a workload must not start until the old one has stopped.
  */
 export function writtenDirectories({ mounts }: Mounting): string[] {
   return pinnedDirectories({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
@@ -36,8 +36,8 @@ export function dataPaths(request: Mounting): string[] {
 }
 
 /**
- * Returns the host paths that services write to, except for the services' excluded directories and paths
- * inside the `settled` directories.
+ * Returns the host paths that services write to, and that no backup includes. Leaves out the directories that
+ * the services explicitly exclude from backups, and paths inside the `settled` directories.
  */
 export function unprotectedPaths(services: readonly Service[], settled: readonly string[]): string[] {
   const left = [...settled, ...services.flatMap(({ excludedFolders }) => excludedFolders)];
@@ -64,7 +64,10 @@ export function unpinnedPaths({ mounts }: Mounting): string[] {
     .map(({ source }) => source);
 }
 
-/** Whether a workload has data that outlives it: a volume, or a writable pinned directory. */
+/**
+ * Whether a workload has data that outlives it: a volume, or a writable host directory that pins it to its
+ * node.
+ */
 export function hasData(request: Mounting): boolean {
   return requestedVolumes(request).length > 0 || writtenDirectories(request).length > 0;
 }
@@ -81,8 +84,9 @@ export function commonDirectory(paths: readonly string[], others: readonly strin
 }
 
 /**
- * Returns the name or id of the node to which a request is bound: by its `node` field, a placement
- * constraint, a bind mount on its home node, or a home tie. Returns undefined if there is none.
+ * Returns the name or id of the node to which a request is bound, or undefined if it can run anywhere. The
+ * binding can come from its `node` field, a placement constraint, a bind mount on its application's home
+ * node, or an automatic tie to that home node (`homeTie`).
  */
 export function namedNode(
   { node, constraints, mounts, homeTie }: Pick<VmSpawnRequest, "node" | "constraints" | "mounts" | "homeTie">,
@@ -93,8 +97,8 @@ export function namedNode(
 }
 
 /**
- * Whether the user has explicitly chosen a workload's node. Only such a choice lets the workload leave its
- * pinned directories behind; an automatic tie to the home node does not count.
+ * Whether the user has explicitly chosen a workload's node. Only such a choice lets a workload move away from
+ * the host directories that hold its data. An automatic tie to the application's home node does not count.
  */
 export function hasChosenNode(request: VmSpawnRequest): boolean {
   return namedNode({ ...request, homeTie: undefined }) !== undefined;
@@ -117,7 +121,8 @@ export function pinnedHome({ mounts }: Mounting): string | undefined {
 }
 
 /**
- * Returns the advice on how to move a workload with pinned directories to another node, for error messages.
+ * Returns the advice, for error messages, on how to move a workload to another node although it mounts host
+ * directories that pin it to its node.
  */
 export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" | "mounts">): string {
   if (pinnedHome({ mounts }) !== undefined) {
@@ -130,8 +135,8 @@ export function howToLeave({ replica, mounts }: Pick<VmSpawnRequest, "replica" |
 }
 
 /**
- * Whether a workload can run on any node: it is not global, names no node, and has no pinned directories.
- * Ignores volumes.
+ * Whether a workload can run on any node: it is not part of a global service, names no node, and mounts no
+ * host directories that pin it to a node. Ignores volumes.
  */
 export function isPortable(request: VmSpawnRequest): boolean {
   return !request.replica?.isGlobal && namedNode(request) === undefined &&

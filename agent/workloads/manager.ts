@@ -43,7 +43,7 @@ import { usersOfAny, volumesOf } from "./workload_volumes.ts";
 
 /** A volume of this node. */
 export interface NodeVolume extends ListedVolume {
-  /** Id of the workload that uses the volume; absent for none. */
+  /** Id of the workload that uses the volume. Absent if no workload uses it. */
   usedBy?: string;
 }
 
@@ -179,14 +179,18 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Runs `work` while one or more workloads and all that share their volumes are paused. `work` receives a signal that aborts after
-   * `MAX_PAUSE_MS` (`agent/spec/limits.ts`). `onIdle` is awaited just before the pause. Throws `not-found`.
+   * Runs `work` while one or more workloads are paused, together with all other workloads that share their
+   * volumes. `work` receives a signal that aborts after `MAX_PAUSE_MS` (`agent/spec/limits.ts`). `onIdle` is
+   * awaited just before the pause. Throws `not-found`.
    */
   whilePaused(ids: string | readonly string[], work: ResumingWork, onIdle?: PauseWork): Promise<void> {
     return whilePaused(this.#context, [ids].flat(), { work, onIdle });
   }
 
-  /** Changes the backup settings of a workload, which keeps running. `policy` is undefined for none. Throws `invalid`. */
+  /**
+   * Changes the backup settings of a workload, which keeps running. If `policy` is undefined, backups are
+   * turned off. Throws `invalid`.
+   */
   async changeBackups(workload: Workload, policy: BackupPolicy | undefined): Promise<void> {
     const { queue, options: { engine } } = this.#context;
     await queue.run(workload.id, async () => {
@@ -257,8 +261,8 @@ export class WorkloadManager implements AsyncDisposable {
     const volumes = await this.#context.options.volumes.list();
     return volumes.map((volume) => {
       const usedBy = this.#volumeOwner(volume.name);
-      // Prefer the current replicas' names. The volume records the last workload that mounted it, which can
-      // be a job that no longer exists.
+      // To say who uses the volume, prefer the names of the replicas that mount it now. The volume's own
+      // metadata names the last workload that mounted it, which can be a job that no longer exists.
       const names = this.usersOf(volume.name).flatMap(({ spec }) =>
         spec.replica ? replicaName(spec.replica) : []
       );
@@ -383,20 +387,28 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Stops the processes of a workload and its group members for the final step of a move; see {@linkcode
-   * holdWorkload}.
+   * Stops the processes of a workload, and of the workloads that share its volumes, so that the last changes
+   * of the volumes can be copied to another node. They stay stopped under a lease, called a hold; see
+   * {@linkcode holdWorkload}.
    */
   hold(id: string, options: HoldOptions): Promise<number> {
     return holdWorkload(this.#context, this.get(id), options);
   }
 
-  /** Renews the lease of a hold, or releases the hold if `leaseMs` is 0. Throws `precondition` if there is no hold to renew. */
+  /**
+   * Renews the lease that keeps a moving workload stopped while another node copies its volumes. If `leaseMs`
+   * is 0, ends the lease, so that the workload starts again here. Throws `precondition` if there is no such
+   * lease to renew.
+   */
   renewHold(id: string, successor: Successor & { leaseMs: number }): void {
     if (successor.leaseMs === 0) releaseHold(this.#context, id, successor);
     else renewHold(this.#context, this.get(id), successor);
   }
 
-  /** Hands a held workload over to its successor. Returns false if this node keeps the workload or does not have it. */
+  /**
+   * Completes a move on the source node: hands a workload that was stopped for the move over to its new
+   * instance on another node. Returns false if this node keeps the workload or does not have it.
+   */
   async give(id: string, successor: Successor): Promise<boolean> {
     const workload = this.find(id);
     return workload !== undefined && await giveWorkload(this.#context, workload, successor);
@@ -411,8 +423,8 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /**
-   * Settles an incoming move now; see {@linkcode decideNow}. Does nothing if this node does not have the
-   * workload.
+   * Completes or reverts a move of a workload to this node whose outcome was still unknown, without waiting
+   * for the next retry; see {@linkcode decideNow}. Does nothing if this node does not have the workload.
    */
   async decideMove(id: string): Promise<void> {
     const workload = this.find(id);

@@ -31,7 +31,8 @@ export async function whilePaused(
   // Lock the workloads in a fixed order, so that concurrent calls cannot deadlock.
   const [first, ...others] = [...new Set([...ids, ...ids.flatMap((each) => ledger.sharing(each))])].sort();
   const whileIdle = async (each: string, next: () => Promise<void>, signal?: AbortSignal) => {
-    // Must happen outside the queue to avoid a deadlock: `hold` waits for a check in progress, which can itself wait for the queue.
+    // Suspend the health checks before entering the workload's queue of operations, to avoid a deadlock.
+    // `hold` waits for a check in progress, which can itself be waiting for that queue.
     using _held = await health.hold(each);
     await queue.run(each, next, { signal });
   };

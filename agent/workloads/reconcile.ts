@@ -6,7 +6,7 @@ import type { Outcome } from "../spec/restart_policy.ts";
 export interface KnownState {
   id: string;
   phase: Phase;
-  /** Process id of the latest known run; 0 for none. */
+  /** Process id of the workload's latest known process, or 0 if it has had none. */
   pid: number;
   address?: string;
   /** Whether an operation on the workload is in progress. The reconciliation then skips the workload. */

@@ -81,7 +81,8 @@ export class RouteSync implements AsyncDisposable {
       const { changes, served, publishers = [], workloads = [], isInternal } = this.#options.routes();
       for (const [key, group] of changes) this.#httpPorts.set(key, hostPortsOf(group));
       const httpPorts = new Set(this.#httpPorts.keys());
-      // A workload's own node has checked its ports, but this node's agent may reserve different ones.
+      // Find the HTTP ports of routes that this node's agent uses itself. The workload's own node has checked
+      // its ports against its agent, but this node's agent may be configured with different ones.
       const reserved = ports.reservedAmong(httpPorts);
       for (const { hostPort } of reserved) httpPorts.delete(hostPort);
       const options = { isInternal, closedPorts: reserved.map(({ hostPort }) => hostPort) };
@@ -231,13 +232,15 @@ export interface UrlOptions {
 type ExposedPorts = Pick<WorkloadSpec, "ports" | "ownPorts">;
 
 /**
- * Returns the URL of a workload; empty if the workload exposes no ports.
+ * Returns the URL of a workload, or an empty string if the workload exposes no ports.
  *
- * - Host name: if only custom domains have certificates, the first one without a wildcard. Otherwise, or if there is none, a name
- *   below the base URL.
- * - Port: 443 if the workload has it with TLS, otherwise 80, otherwise the lowest host port. For 443 alone and without TLS, the result
- *   is `HOST:443`.
- * - A replica with rules has no host name of its own, and thus no URL.
+ * The host name is normally below the cluster's base URL. If only custom domains get certificates, it is the
+ * workload's first custom domain without a wildcard, if there is one.
+ *
+ * The port is 443 if the workload has that port with TLS, otherwise 80, otherwise the lowest host port. If
+ * the workload has only port 443 and TLS is off, the result is `HOST:443`, without a scheme.
+ *
+ * A replica with routing rules has no host name of its own, and thus no URL.
  */
 export function workloadUrl(
   { id, domains = [], rules, ...ports }:

@@ -53,9 +53,10 @@ export async function checkSharing(
 }
 
 /**
- * Returns the label that enables the setuid filter for a workload with `--userns host`. Without the filter,
- * it could set the setuid bit on any file that another workload passes to it. Returns no label if root trusts
- * the workload with host privileges, or with a directory that allows setuid files.
+ * Returns the label that forbids a workload with `--userns host` to create setuid files, by means of a
+ * seccomp filter. Without the filter, it could set the setuid bit on any file that another workload passes to
+ * it. Returns no label if root trusts the workload with host privileges, or with a directory that allows
+ * setuid files.
  */
 export function filterLabels(
   { options: { allowlist } }: WorkloadContext,
@@ -70,9 +71,12 @@ export function filterLabels(
 }
 
 /**
- * Starts a container that may join another workload's network, and so share its user ids. If this container
- * has the setuid filter and the network owner does not, first restarts the owner with the filter. `permit` is
- * the caller's start permit, which is released because that restart may need it.
+ * Starts a container that may join another workload's network, and so share that workload's user ids.
+ *
+ * Containers that share user ids must agree on the seccomp filter that forbids creating setuid files. If this
+ * container has the filter and the network's owner does not, this first restarts the owner with the filter.
+ * `permit` is the caller's place in the limit on concurrent starts. It is released, because that restart may
+ * need it.
  */
 export async function startJoined<T>(
   context: WorkloadContext,
@@ -87,8 +91,9 @@ export async function startJoined<T>(
   try {
     return await start();
   } catch (error) {
-    // Several workloads can join at once. One restart of the network owner serves them all, and their starts
-    // fail while its network is missing.
+    // The start may have failed because the owner of the joined network must be restarted with the seccomp
+    // filter against setuid files. Several workloads can join at once. One restart serves them all, and their
+    // starts fail while the owner's network is missing.
     const isUnfiltered = error instanceof UnfilteredNetworkError;
     if (!isUnfiltered && !queue.isBusy(key)) throw error;
     permit[Symbol.dispose]();

@@ -53,8 +53,9 @@ export interface WorkloadStart {
    */
   groupVolumes?: readonly string[];
   /**
-   * Whether the workload's health may depend on other members of its volume group or stateful set; see
-   * {@linkcode completeMove}. Set only with `takenFrom`.
+   * Whether the moved workload may be unable to become healthy until other workloads run or can reach it.
+   * These are the workloads that share its volumes, or the other replicas of its stateful service. If set,
+   * the move does not wait for its health; see {@linkcode completeMove}. Set only with `takenFrom`.
    */
   needsOthers?: boolean;
   /**
@@ -162,7 +163,8 @@ async function admit(
   if (context.workloads.has(id)) {
     throw new RuntimeError("already-exists", `Cannot spawn workload "${id}": it is on this node already`);
   }
-  // No await until the workload is recorded, so that concurrent spawns cannot both get the last resources.
+  // There must be no `await` from here until the workload is recorded, so that concurrent spawns cannot both
+  // get the last free resources.
   requireVolumesNotMoving(context, volumeNames(spec.mounts));
   const admission = policies.admit(chosen.own, { ...spec, id });
   context.ledger.reserve(id, spec);
@@ -238,8 +240,8 @@ async function createAndRoute(
     signal.throwIfAborted();
     if (record.takenFrom === undefined) await complete(context, workload, container);
     else {
-      // Release the start permit now that the container is running. It can take minutes to become healthy,
-      // and other workloads can start meanwhile.
+      // Release this workload's place in the limit on concurrent starts, now that the container is running.
+      // It can take minutes to become healthy, and other workloads can start meanwhile.
       place[Symbol.dispose]();
       await completeMove(context, workload, { container, needsOthers: options.needsOthers, signal });
     }
@@ -312,8 +314,9 @@ async function complete(
   rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
-    // Store a replica's request again, because `SlotVolumes` may have added mounts to it, and its image may
-    // have set the port.
+    // Store a replica's spawn request in the labels again, because creating the container may have changed
+    // it. Mounts may have been added for the volumes that the image declares, and the port may have been
+    // taken from the image.
     engine.setLabels(workload.id, {
       ...workload.spec.replica ? encodeLabels(record) : encodeState(record),
       ...expiryLabels(workload.record.request.expiresAtMs),
@@ -337,7 +340,8 @@ export async function reservePorts(
   try {
     await context.options.ports.check(spec.published);
     for (const { hostPort } of spec.ports) {
-      // Skip a port that the previous revision still publishes. It is handed over with the first route.
+      // Skip a port on which the proxy still listens because the application's previous revision publishes
+      // it. The proxy reuses that port once this workload gets its first route.
       if (context.options.ports.isOpen({ hostPort, protocol: "tcp" })) continue;
       const reservation = await context.options.proxy.reserve(hostPort);
       stack.defer(() => reservation.release());

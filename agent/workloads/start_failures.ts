@@ -20,8 +20,8 @@ export interface StartFailure {
   request: VmSpawnRequest;
   count: number;
   /**
-   * The failover start in which this node took over the workload's volumes from a failed node. Absent if
-   * there was none.
+   * Set if the start was part of a failover, in which this node took over the workload's volumes from a
+   * failed node.
    */
   takeover?: { lostNodeId: string; generation: number; createdAtMs?: number; restarts?: number };
   /** The reason for the latest failure. `atMs` is its time on the monotonic clock, in milliseconds. */
@@ -44,8 +44,9 @@ export class StartFailures {
     if (request.job !== undefined || !isOfNode(error)) return;
     if (this.list().length >= MAX_WORKLOADS && !this.has(id)) return;
     const known = this.#failures.get(id);
-    // Keep a takeover's request. The request of a placement offer lacks commands and secrets, so it must not
-    // replace that one.
+    // If an earlier failure was a failover start, keep its spawn request instead of the new one. The new
+    // request may come from a placement query, which omits commands and secrets, and so could not be used to
+    // start the workload elsewhere.
     const start = known?.takeover && !takeover
       ? known
       : { request: { ...request, workloadId: id }, takeover };
@@ -72,8 +73,8 @@ export class StartFailures {
 }
 
 function isOfNode(error: unknown): boolean {
-  // A full volume would be just as full on another node, and a node with a full disk hands its volumes to
-  // other nodes anyway.
+  // Do not blame this node for a bad command or a full disk. A full volume would be just as full on another
+  // node. And if the node's own disk is full, it hands its volumes to other nodes anyway.
   if (error instanceof ExecStartError || isCommandError(error) || isDiskFull(error)) return false;
   return OF_NODE.includes(error instanceof RuntimeError ? error.code : "failed");
 }

@@ -8,7 +8,10 @@ import { discardVolumes, removeVolumesOfRun, withdrawVolumes } from "./workload_
 import type { Workload } from "./workload.ts";
 
 export interface StopOptions {
-  /** Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. It also limits the drain. */
+  /**
+   * Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. It
+   * also limits the wait for in-flight requests to finish before the stop.
+   */
   graceMs?: number;
   /** Message for the operator that another instance replaces this one. If set, the container's writable layer is kept for a day. */
   replaced?: string;

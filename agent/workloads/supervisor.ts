@@ -122,7 +122,8 @@ export class Supervisor {
       return await this.#finish(workload, outcome, exit);
     }
     workload.enter("backing-off", STATE_REASONS.exited + exit, "exited");
-    // The system clock may have been set back since the end of the run.
+    // Calculate the delay before the restart. It is capped, because the system clock may have been set back
+    // since the process exited.
     const delayMs = workload.skipsBackoff
       ? 0
       : Math.min(plan.delayMs, Math.max(0, plan.restartAtMs - nowMs()));
@@ -343,8 +344,9 @@ export class Supervisor {
   }
 
   /**
-   * Whether a workload was started on another node while a boot or a move kept it down here. If so, schedules
-   * another check, which repeats until the workload is removed.
+   * Returns whether a workload that is down here, because of a reboot or a move, has meanwhile been started
+   * on another node. If so, it must not start here. This then schedules another check, which repeats until
+   * the local instance is removed.
    */
   #isReplaced(workload: Workload): boolean {
     const { isReplaced, setTimer } = this.#context.options;

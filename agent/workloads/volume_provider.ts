@@ -105,8 +105,8 @@ export interface MirrorStatus {
   /** Progress of each copy that is being resynced, from 0 to 1, by copy id. */
   progress: ReadonlyMap<string, number>;
   /**
-   * Which data path carries the volume's writes to its copies, and why that one was chosen. Absent while the
-   * volume is not mounted.
+   * The method by which the volume's writes are replicated to its copies, and why that method was chosen.
+   * Absent while the volume is not mounted.
    */
   dataPath?: { kind: string; reason: string };
 }
@@ -116,8 +116,8 @@ export interface VolumeUser {
   id: string;
   volumes: readonly string[];
   /**
-   * Whether a volume belongs to the workload's group, even if no workload currently mounts it. Absent if the
-   * group has no volumes besides `volumes`.
+   * Returns whether a volume moves and fails over together with this workload, even if no workload currently
+   * mounts it. Absent if there are no such volumes besides `volumes`.
    */
   isOfGroup?: (name: string) => boolean;
   /** Whether mirrors take over the workload's volumes if this node fails. The volumes then need leases. */

@@ -69,16 +69,26 @@ export interface Successor {
   generation: number;
 }
 
-/** Lease that keeps a workload's process stopped while its successor copies the latest changes of the volumes. */
+/**
+ * A lease that keeps a moving workload's process stopped while the new node copies the latest changes of the
+ * volumes.
+ */
 export interface Hold extends Successor {
-  /** Id of the workload that is being moved. The other workloads of its group are held with it. */
+  /**
+   * Id of the workload that is being moved. The other workloads that share its volumes are stopped along with
+   * it.
+   */
   leaderId: string;
-  /** Whether the workload is being handed over. If so, an expiring lease no longer releases the hold. */
+  /**
+   * Whether the workload is being handed over to the new node. If so, it no longer restarts here when the
+   * lease expires.
+   */
   isEnding?: boolean;
   /** Names of all volumes that move. */
   volumes: readonly string[];
   /**
-   * Incarnation of the successor's agent when the hold began. Absent if that agent was not considered alive.
+   * Incarnation number of the agent on the move's destination node when the workload was stopped. It changes
+   * if that agent restarts. Absent if that agent was not considered alive.
    */
   incarnation?: bigint;
   /** Cancels the timer of the lease. */
@@ -96,12 +106,15 @@ export class Workload {
   /** Reason why the workload does not run. */
   reason = "";
   reasonCode: ReasonCode | undefined;
-  /** Result of the health checks; absent while the workload does not run, and if it has neither a health check nor a probation. */
+  /**
+   * Result of the health checks. Absent while the workload does not run. Also absent if it has no health
+   * check, unless it has just moved here and must first run for a minimum time (`probationMs`).
+   */
   health?: WorkloadHealth;
   /**
-   * Probation period of an instance that a move has started, in milliseconds; 0 for none. Without a health
-   * check, its health stays "starting" until one run has lasted this long. Until then, the old instance keeps
-   * serving.
+   * For an instance that a move has started: how long it must keep running to count as healthy if it has no
+   * health check, in milliseconds. Until then, its health is "starting" and the old instance keeps serving.
+   * Zero if no such wait applies.
    */
   probationMs = 0;
   /** Status of the periodic backups; absent if the workload has none, or while the status is unknown. */
@@ -258,7 +271,7 @@ export class Workload {
     this.#changed(this);
   }
 
-  /** Replaces the backup settings; both are undefined for none. */
+  /** Replaces the backup settings. If both arguments are undefined, backups are turned off. */
   changeBackups(policy: BackupPolicy | undefined, plan: BackupPlan | undefined): void {
     this.spec = { ...this.spec, backup: plan };
     this.record = { ...this.record, request: { ...this.record.request, backup: policy } };
@@ -327,8 +340,8 @@ export class Workload {
   }
 
   /**
-   * The share of the node's memory that the workload's container was given, in bytes. Undefined if the
-   * workload has its own limit, or no container yet.
+   * The memory limit that this node has chosen for the workload's container as a share of its own memory, in
+   * bytes. Undefined if the workload sets its own limit, or has no container yet.
    */
   get memoryShareBytes(): number | undefined {
     return this.spec.usesFreeMemory ? this.container?.memoryLimitBytes : undefined;

@@ -7,8 +7,8 @@ import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
 /**
- * Returns the names of a workload's volumes, including volumes that its image declares, and its group's
- * volumes that move with it.
+ * Returns the names of a workload's volumes. Includes the volumes that its image declares, and the volumes of
+ * other services that move together with it.
  */
 export async function volumesOf(
   { options }: WorkloadContext,
@@ -37,7 +37,8 @@ export function usersOfAny({ workloads }: WorkloadContext, names: readonly strin
  */
 export function requireVolumesNotMoving({ workloads }: WorkloadContext, names: readonly string[]): void {
   for (const { hold, record, stopFailures } of names.length > 0 ? workloads.values() : []) {
-    // After a failed stop, the new node may be dead, so the handover must not keep blocking the volumes.
+    // The volumes of a workload that was handed over to another node are blocked until its local instance is
+    // removed. If that removal has failed, the new node may be dead, so stop blocking them.
     const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
     const name = (hold?.volumes ?? given)?.find((each) => names.includes(each));
     if (name === undefined) continue;
@@ -73,7 +74,10 @@ export async function withdrawVolumes(context: WorkloadContext, workload: Worklo
   await context.options.volumes.handover.withdraw(names, { isRefused: !workload.isUndecided });
 }
 
-/** Returns the mounts of a slot's volumes for the paths that an image declares as volumes. */
+/**
+ * Returns the mounts for the paths that a replica's image declares as volumes. The volumes are named after
+ * the replica's slot, its position in the service.
+ */
 function slotMounts(
   slotId: string,
   targets: readonly string[],

@@ -23,7 +23,10 @@ import { STATE_REASONS } from "../../spec/state_reasons.ts";
 import { allocationOf, lastSleep, msUntilSleep, totalUse } from "./sleep_plan.ts";
 import { noteSleep, resumeVm, suspendVm } from "./suspension.ts";
 
-/** Maximum number of tasks that are created concurrently for sleeping workloads. Further ones wait. */
+/**
+ * Maximum number of containerd tasks that are created concurrently for sleeping workloads, in advance of
+ * their next wake-up. Further ones wait.
+ */
 const MAX_CONCURRENT_PREPARATIONS = 2;
 /** Maximum number of workloads that fall asleep concurrently. Others stay awake until their turn. */
 const MAX_CONCURRENT_SLEEPS = 16;
@@ -33,7 +36,8 @@ const MAX_CONCURRENT_SLEEPS = 16;
  */
 const MAX_CONCURRENT_WAKES = 8;
 /**
- * Delay before retrying if the task of an adopted sleeping workload could not be created, in milliseconds.
+ * After an agent's start, a sleeping workload may need a new containerd task for its next wake-up. This is
+ * the delay before retrying if that task could not be created, in milliseconds.
  */
 export const PREPARE_AGAIN_MS = 5_000;
 /**
@@ -46,7 +50,10 @@ const CAPACITY_POLL_MS = 2_000;
 interface Watch {
   workload: Workload;
   container: ContainerInfo;
-  /** Time of the workload's start or the end of its last session, whichever is later; monotonic, in milliseconds. */
+  /**
+   * Time of the workload's start or the end of its last `exec` or `attach` session, whichever is later. In
+   * milliseconds on the monotonic clock.
+   */
   sinceMs: number;
   /** Number of `exec` and `attach` sessions. */
   sessions: number;
@@ -67,7 +74,10 @@ export class Sleeper implements WorkloadSleeper {
    * id.
    */
   readonly #gates = new Map<string, SleepGate>();
-  /** Secrets that were passed to the created tasks of sleeping workloads, by workload id. */
+  /**
+   * The secrets with which each sleeping workload's next process was created in advance, by workload id. If
+   * the secrets have changed by the time it wakes up, that process cannot be used.
+   */
   readonly #prepared = new Map<string, OpenedSecrets>();
   /** Limits how many tasks are created concurrently for sleeping workloads, so that other workloads start without delay. */
   readonly #preparations = new Semaphore(MAX_CONCURRENT_PREPARATIONS);
@@ -159,7 +169,8 @@ export class Sleeper implements WorkloadSleeper {
    * little free CPU or memory.
    */
   async keepAwake({ id, spec }: Workload): Promise<Disposable> {
-    // Only for workloads that can sleep, because `wake` waits for pending operations on the workload, such as a backup.
+    // Call `wake` only for workloads that can sleep. It waits for pending operations on the workload, such as
+    // a backup, which would needlessly delay other workloads' callers.
     if (spec.sleepAfterMs !== undefined) await this.wake(id);
     const watch = this.#watches.get(id);
     if (watch === undefined) return { [Symbol.dispose]() {} };
@@ -232,7 +243,9 @@ export class Sleeper implements WorkloadSleeper {
       // Wait for a microVM's health check to finish. A killed check would leave a zombie process in the
       // guest, whose processes survive the sleep.
       using _checks = isVm(watch.workload.spec) ? await health.hold(id) : undefined;
-      // Backpressure: held requests go first. Otherwise an overloaded node stops workloads faster than it wakes them.
+      // Before putting a workload to sleep, wait until there is capacity for waking workloads, so that
+      // waiting requests go first. Otherwise an overloaded node would stop workloads faster than it wakes
+      // them.
       await this.#wakes.run(() => Promise.resolve(), closing.signal);
       delayMs = await queue.run(id, () => this.#sleep(watch));
     } finally {
@@ -348,7 +361,9 @@ export class Sleeper implements WorkloadSleeper {
     const { signal } = scope;
     using _place = await this.#place(id, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
-    // Store the next generation before the start, so that the next agent finds it if this agent is killed.
+    // Store the generation (the instance number) of the workload's next run in its labels now. The wake-up
+    // starts the prepared task before it writes any label, so the next agent needs this if this agent is
+    // killed in between.
     const labels = encodeState({
       ...record,
       isAsleep: true,
@@ -499,8 +514,8 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   /**
-   * Releases the held requests of a workload. They are forwarded to it if it is running, and routed again
-   * otherwise.
+   * Releases the requests that the proxy has been holding for a sleeping workload. If the workload is now
+   * running, they are forwarded to it. Otherwise, the proxy looks up their route again.
    */
   #release(workload: Workload): void {
     const { id, phase, container } = workload;

@@ -11,7 +11,9 @@ export interface Usage {
   use: WorkloadActivity;
   /** Number of `exec` and `attach` sessions. */
   sessions: number;
-  /** Time since the workload's start or the end of its last session, whichever is later. */
+  /**
+   * Time since the workload's start or the end of its last `exec` or `attach` session, whichever is later.
+   */
   awakeMs: number;
 }
 
@@ -32,7 +34,10 @@ export function totalUse(
   return { inUse: proxied.inUse + forwarded.inUse, idleMs: Math.min(proxied.idleMs, forwarded.idleMs) };
 }
 
-/** Memory allocation of a sleeping workload, in bytes. It covers the created task, which is started when the workload wakes. */
+/**
+ * Memory that stays allocated to a sleeping workload, in bytes. It covers the container process that is
+ * created in advance, and is started when the workload wakes.
+ */
 export const SLEEPING_BYTES = 8 * 1_048_576;
 
 /**

@@ -56,9 +56,9 @@ export async function resumeVm(
 }
 
 /**
- * Handles the exit of a sleeping workload's task, for example when a lease expires. If its microVM was
- * suspended, reports the lost memory and removes the suspension file. The workload stays asleep, and the next
- * request boots it.
+ * Handles the exit of a sleeping workload's containerd task, for example because it was killed when the lease
+ * on its volume expired. If its microVM was suspended, reports that the saved memory is lost, and removes the
+ * file with that memory. The workload stays asleep, and the next request boots it.
  */
 export async function discardVm(
   context: WorkloadContext,

@@ -14,16 +14,21 @@ const STORE_AGAIN_MS = 1_000;
 const UNANSWERED: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled"];
 
 export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes" | "incarnation">> {
-  /** Ids of the other workloads in the moving workload's volume group. */
+  /**
+   * Ids of the other workloads that share volumes with the moving workload, and so must be stopped with it.
+   */
   companionIds?: readonly string[];
   leaseMs: number;
 }
 
 /**
- * Stops the processes of a workload and its group members, so that its successor on another node can copy the
- * last changes of the volumes. They restart, regardless of their restart policy, if the lease is not renewed
- * within `leaseMs`. Returns the successor's generation, which is unique to this hold. Throws `precondition`
- * if one of them cannot be held, or another workload uses the volumes.
+ * Stops the processes of a moving workload and of the workloads that share its volumes, so that the new node
+ * can copy the last changes of the volumes. This state is called a hold. If its lease is not renewed within
+ * `leaseMs`, the workloads restart here, regardless of their restart policy.
+ *
+ * Returns the generation (instance number) for the new instance, which is unique to this hold. Throws
+ * `precondition` if one of the workloads cannot be stopped for a move, or if another workload uses the
+ * volumes.
  */
 export async function holdWorkload(
   context: WorkloadContext,
@@ -37,9 +42,9 @@ export async function holdWorkload(
   const members = [...groupMembers, workload];
   for (const { id, spec, hold, record } of members) {
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
-    // Reject the hold while the restart after an earlier hold is pending, because that restart would get the
-    // same generation as the successor. Mirrored volumes are exempt: their restart may be pending forever
-    // because this node's disk has failed.
+    // Reject the move if the workload is still waiting to restart after an earlier, abandoned move. That
+    // restart would get the same generation (instance number) as the new instance on the other node. Mirrored
+    // volumes are exempt, because their restart may be pending forever if this node's disk has failed.
     if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) {
       throw refusal(id, "it is starting again after another move");
     }
@@ -58,7 +63,7 @@ export async function holdWorkload(
       await endRun(context, member, { reason: "the rest of its data is being moved" });
     });
   try {
-    // Stop the other group members first, because they may depend on the workload.
+    // Stop the other workloads that share the volumes first, because they may depend on the moving workload.
     await allDone(groupMembers.map((each) => end(each)));
     await end(workload);
     renewHold(context, workload, { ...successor, leaseMs });
@@ -77,7 +82,10 @@ export function awaitsSuccessor({ record, phase }: Workload): boolean {
   return record.isHeld === true && record.isMoving === true && phase === "backing-off";
 }
 
-/** Renews the lease of a hold. Throws `precondition` if the hold has ended. */
+/**
+ * Renews the lease that keeps a moving workload stopped while another node copies its volumes. Throws
+ * `precondition` if that lease has already ended.
+ */
 export function renewHold(
   context: WorkloadContext,
   workload: Workload,
@@ -85,7 +93,8 @@ export function renewHold(
 ): void {
   const members = heldFor(context, workload.id, successor);
   if (!members.includes(workload)) throw refusal(workload.id, "its node has canceled the move");
-  // Give each group member its own lease timer, because stopping a workload cancels that workload's timer.
+  // Give each of the workloads that are stopped for the move its own lease timer. Removing a workload cancels
+  // its timer, and the others must still restart when the lease expires.
   for (const { hold } of members) {
     hold!.cancel();
     hold!.cancel = context.options.setTimer(() => releaseHold(context, workload.id, successor), leaseMs);
@@ -93,8 +102,8 @@ export function renewHold(
 }
 
 /**
- * Releases the hold for a workload's move, so that the workload and its group members start again. Does
- * nothing if there is no hold for this successor.
+ * Abandons a move on the source node, so that the workload and those that share its volumes start again. Does
+ * nothing unless they were stopped for a move to this `successor`.
  */
 export function releaseHold(context: WorkloadContext, leaderId: string, successor: Successor): void {
   for (const workload of heldFor(context, leaderId, successor)) {
@@ -107,9 +116,10 @@ export function releaseHold(context: WorkloadContext, leaderId: string, successo
 }
 
 /**
- * Hands a held workload and its group's volumes over to the successor, which can then begin the volumes' next
- * epoch. After one durable write, this node never starts the workload again. The other group members are
- * removed. Returns false if the workload stays on this node.
+ * Hands a workload that was stopped for a move over to its new instance on another node, together with its
+ * volumes. That node can then become the volumes' owner. After one durable write, this node never starts the
+ * workload again. The other workloads that share the volumes are removed here. Returns false if the workload
+ * stays on this node.
  */
 export function giveWorkload(
   context: WorkloadContext,
@@ -125,8 +135,8 @@ export function giveWorkload(
     if (!isHeld) return false;
     const holds = members.map(({ hold }) => hold!);
     const { volumes } = workload.hold!;
-    // Keep the lease from expiring now. A group member that restarted would write to volumes that are about
-    // to be released.
+    // From now on, an expiring lease must not restart the workloads that were stopped for the move. They
+    // would write to volumes that are about to be handed over.
     for (const hold of holds) hold.isEnding = true;
     try {
       const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];
@@ -165,7 +175,9 @@ async function storeUntilAnswered(context: WorkloadContext, write: () => Promise
   });
 }
 
-/** Returns all workloads that are held for the move of the workload `leaderId`, including that workload. */
+/**
+ * Returns all workloads that were stopped for the move of the workload `leaderId`, including that workload.
+ */
 function heldFor(context: WorkloadContext, leaderId: string, { nodeId, generation }: Successor): Workload[] {
   return [...context.workloads.values()].filter(({ hold }) =>
     hold?.leaderId === leaderId && hold.nodeId === nodeId && hold.generation === generation

@@ -26,10 +26,11 @@ const ASK_MAX_MS = 30_000;
 export class UndecidedMove extends RuntimeError {}
 
 /**
- * Completes, on the new node, a move whose old instance has been stopped. Waits until the workload is
+ * Completes a move on the new node, after the old instance has been stopped. Waits until the workload is
  * healthy, then takes ownership of it from the former node. The workload receives no requests before that.
- * With `needsOthers`, does not wait for health, because its group members start, and the other members of its
- * stateful set can reach it, only after the move is complete.
+ *
+ * With `needsOthers`, does not wait for health. The workload may then depend on other workloads, which start
+ * or can reach it only after the move is complete.
  *
  * Throws if the former node keeps the workload. Throws {@linkcode UndecidedMove} if the former node does not
  * respond; {@linkcode decideLater} then completes or reverts the move in the background.
@@ -47,7 +48,8 @@ export async function completeMove(
   workload.run(container, { ...workload.record, request, startedAtMs: context.options.nowMs() });
   if (!needsOthers) await requireUp(context, workload, signal);
   signal.throwIfAborted();
-  // From here on, `signal` is ignored: only the former node and the volumes' voters decide the outcome of the move.
+  // From here on, `signal` is ignored. Only the former node, and the nodes that vote on who owns the volumes,
+  // decide the outcome of the move.
   let isGiven: boolean;
   try {
     isGiven = await isGivenWithRetries(context, workload);
@@ -99,8 +101,8 @@ export interface IncomingMove {
 }
 
 /**
- * Returns the undecided moves from these nodes. First waits for moves in progress, which end within seconds
- * if their source node is unresponsive.
+ * Returns the moves from these nodes to this node whose outcome is still unknown. First waits for moves in
+ * progress, which end within seconds if their source node is unresponsive.
  */
 export async function undecidedMoves(
   context: WorkloadContext,
@@ -180,8 +182,9 @@ async function isGivenWithRetries(context: WorkloadContext, workload: Workload):
 }
 
 /**
- * Accepts a moving workload's volumes if the former node has released or lost them. Returns whether this node
- * now owns them. Throws if the former node or the volumes' voters do not respond.
+ * Takes ownership of a moving workload's volumes, if the former node has released them or is no longer their
+ * owner. Returns whether this node now owns them. Throws if the former node does not respond, or the nodes
+ * that vote on the volumes' ownership do not.
  */
 async function isGiven(context: WorkloadContext, workload: Workload): Promise<boolean> {
   const { handover } = context.options.volumes;
@@ -191,13 +194,15 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
   if (await handover.areOwn(names)) return true;
   workload.isUndecided = true;
   const isReleased = await context.transfers().isGiven(takenFrom, { id, generation }).catch(async (error) => {
-    // Proceed without the former node if there are no volumes, or their voters have already decided. Waiting
-    // for a node that may be dead would only keep the workload down, so the move becomes a failover.
+    // The former node does not respond. Proceed without it if the workload has no volumes, or if a majority
+    // has already decided who owns them. Waiting for a node that may be dead would only keep the workload
+    // down, so the move becomes a failover.
     if (names.length === 0 || await handover.areDecided(names, takenFrom)) return true;
     throw error;
   });
-  // The former node also returns false once it has removed the workload. In that case, this node already owns
-  // the volumes.
+  // Accept the volumes if the former node says that it has handed the workload over. That node also answers
+  // "no" once it has removed the workload after a successful handover, but then this node already owns the
+  // volumes.
   const isAccepted = isReleased && (await handover.accept(names, takenFrom)).length === names.length;
   const isHeld = isAccepted || await handover.areOwn(names);
   workload.isUndecided = false;
