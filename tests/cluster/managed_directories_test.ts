@@ -89,13 +89,18 @@ Deno.test("with copies or backups, root's project lies in volumes at its own pat
     ], [[], [], []]);
   });
 
-  await step("a device is refused until another node has it too", async () => {
-    site.define(services, { devices: ["/dev/full"] });
-    await new Allowlist(n1).add(["device:/dev/full"]);
-    assert.match(await cli("up --copies 2 --dry-run", refused), /db needs \/dev\/full of this node/);
-    await new Allowlist(n2).add(["device:/dev/full"]);
-    await cli("up --copies 2 --dry-run");
-  });
+  await step(
+    "the plan names the services that cannot fail over until another node allows a device",
+    async () => {
+      site.define(services, { devices: ["/dev/full"] });
+      assert.match(
+        await cli("up --copies 2 --dry-run"),
+        /db, web cannot fail over until .* db needs; .* node allow app:site:device:\/dev\/full$/m,
+      );
+      await new Allowlist(n2).add(["app:site:device:/dev/full"]);
+      assert.doesNotMatch(await cli("up --copies 2 --dry-run"), /cannot fail over/);
+    },
+  );
 
   await step("a running project is covered whole, with all that it has written", async () => {
     site.define(services);

@@ -19,7 +19,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
-import { hasData, pinnedDirectories } from "../../spec/directories.ts";
+import { hasData, hasPlacement, pinnedDirectories } from "../../spec/directories.ts";
 import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { FreeCapacity } from "./core/packing.ts";
@@ -31,6 +31,7 @@ import { withoutVolumes } from "../placement/volume_nodes.ts";
 import { refusal, specOf } from "./check_application.ts";
 import {
   failoverProblem,
+  failoverWarning,
   type ManagedProject,
   needsOfNode,
 } from "./managed_directories/core/failover_blockers.ts";
@@ -133,12 +134,16 @@ export class Preflight {
         `service "${idle.service!.name}": no schedulable node meets its constraints`,
       );
     }
-    if (subject.managed !== undefined) {
-      await this.#requireFailover(application, { ...subject, managed: subject.managed });
-    }
+    const failoverWarnings = await this.#checkFailover(application, subject);
     const turnover = await this.#turnover(application, subject);
     if (turnover.starts.length === 0) {
-      return { plannedNodes: {}, volumeNodes: {}, forcedOrders: {}, sharedData: [], warnings: [] };
+      return {
+        plannedNodes: {},
+        volumeNodes: {},
+        forcedOrders: {},
+        sharedData: [],
+        warnings: failoverWarnings,
+      };
     }
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
     const names = new Map(nodes.map(({ id, name }) => [id, name]));
@@ -194,7 +199,7 @@ export class Preflight {
           plannedNodes,
           volumeNodes: near ?? plan.volumeNodes,
           sharedData: [...shared.values()],
-          warnings: combined(warned),
+          warnings: [...failoverWarnings, ...combined(warned)],
         };
       }
       if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
@@ -227,38 +232,44 @@ export class Preflight {
   }
 
   /**
-   * Throws `precondition` if a path or device of this node would prevent a project in a managed directory
-   * from failing over.
+   * Returns warnings about the services that ask for mirrors, but need a path, device or privilege that no
+   * other node provides. Throws `precondition` if a directory of this node would prevent a project in a managed
+   * directory from ever failing over.
    */
-  async #requireFailover(
+  async #checkFailover(
     application: string,
-    { managed, key, value, action, signal }: Subject & { managed: ManagedProject },
-  ): Promise<void> {
+    { managed, key, value, action, signal }: Subject,
+  ): Promise<string[]> {
     const { store, core, nodeId } = this.#options;
-    const requests = managed.services.map((service) => {
-      const release = value.services.find((each) => each.service === service)!;
-      const request = replicaRequest({ id: "", slot: 1, release }, {
-        application,
-        revision: key,
-        services: value.services,
-      });
+    const isNew = !store.folders(application).volumes.some(({ volume }) => volume === managed?.volume);
+    const problem = managed && failoverProblem(managed, { isNew });
+    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    const active = value.services.filter(({ service }) => !service!.isDisabled);
+    const needy = active.filter(({ service }) =>
+      Math.max(value.copies ?? 0, service!.template!.volumeCopies) > 1 && !service!.isGlobal &&
+      !hasPlacement(service!.template!) && needsOfNode(service!).length > 0
+    );
+    if (needy.length === 0) return [];
+    const requests = needy.map((release) => {
+      const replica = { id: "", slot: 1, release };
+      const request = replicaRequest(replica, { application, revision: key, services: value.services });
       return withoutSecrets(withoutVolumes(request));
     });
-    const others = managed.services.flatMap(needsOfNode).length === 0
-      ? []
-      : core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
+    const others = core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
     const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
-    // Assume that a node that is not asked, or does not respond, has all required paths and devices.
-    const refusals = await Promise.all(others.map(async (node, at) => {
-      const isAsked = at < MAX_ASKED && couldTake(node);
-      const answer = isAsked
-        ? await this.#ask(node.id, question).catch(() => signal?.throwIfAborted())
-        : undefined;
-      return requests.map((_, index) => answer?.verdicts[index].refusal ?? "");
-    }));
-    const isNew = !store.folders(application).volumes.some(({ volume }) => volume === managed.volume);
-    const problem = failoverProblem(managed, { refusals, isNew });
-    if (problem !== undefined) throw refusal(action, "precondition", problem);
+    // Assume that a node that is not asked, or does not respond, provides everything.
+    const answers = await Promise.all(
+      others.map((node, at) =>
+        at < MAX_ASKED && couldTake(node)
+          ? this.#ask(node.id, question).catch(() => signal?.throwIfAborted())
+          : undefined
+      ),
+    );
+    const services = active.map(({ service }) => service!);
+    return needy.flatMap(({ service }, at) => {
+      const refusals = answers.map((answer) => answer?.verdicts[at].refusal ?? "");
+      return failoverWarning(service!, { application, services, refusals }) ?? [];
+    });
   }
 
   async #turnover(

@@ -6,6 +6,7 @@
 import { posix } from "node:path";
 import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import { commonDirectory, overlaps } from "../../../../agent/spec/directories.ts";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
 import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -18,6 +19,7 @@ import { mountsOfOthers } from "./shared_volumes.ts";
 import { excludedDirectories, includedDirectories } from "./exclusions.ts";
 import { directoriesAround, type ForeignPath, type ManagedDirectoryFacts } from "./directories_to_manage.ts";
 import { rootAccess } from "../deployment/root.ts";
+import { nodeGrants } from "../../../../agent/spec/host_privileges.ts";
 
 /**
  * Matches general-purpose directories, such as /srv or a home directory, that hold the files of many
@@ -84,6 +86,10 @@ export async function managedDirectoryFacts(
     ...mountsOfOthers(request).map(({ shared }) => shared.path),
   ];
   if (shared.length > 0) obstacles.set(projectDirectory, `it mounts ${shared[0]} of another application`);
+  for (const directory of open.flatMap((path) => directoriesAround(path, projectDirectory))) {
+    const needy = !open.some((path) => isWithin(directory, path)) && needyNeighbor(directory, request);
+    if (needy) obstacles.set(directory, `${needy} needs devices or privileges that other nodes may lack`);
+  }
   const remote = bindsOf(services).filter((bind) =>
     !mayBeHere(bind, known) && !paths.includes(realPath(bind.path))
   )
@@ -107,6 +113,19 @@ export async function usedPaths({ known, api, action }: Deployment): Promise<Use
     return request.mounts.filter(({ type }) => type === "bind")
       .map(({ source }) => ({ path: realPath(posix.resolve("/", source)), owner, application, service }));
   });
+}
+
+/**
+ * Returns the name of a service that needs devices or privileges and mounts a path in `directory`, if a service
+ * without such needs mounts a path there too. As one volume, the directory would let neither service fail over
+ * until another node meets those needs.
+ */
+function needyNeighbor(directory: string, { project, known }: Deployment): string | undefined {
+  const users = bindsOf(project.application.services).filter(({ path }) =>
+    isWithin(realPath(path), directory)
+  );
+  const needy = users.filter(({ service }) => nodeGrants(service.template!).length > 0);
+  return known.isOnlyNode || needy.length === users.length ? undefined : needy.at(0)?.service.name;
 }
 
 async function machineBlocker(directory: string, deployment: Deployment): Promise<string | undefined> {

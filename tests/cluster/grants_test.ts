@@ -1,0 +1,121 @@
+import assert from "node:assert/strict";
+import { RootAccess } from "../../agent/node/root_access.ts";
+import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
+import { startMountingNodes } from "./mounting_nodes.ts";
+import { clientOf } from "./nodes.ts";
+
+Deno.test("root's answer grants one application what its file needs", async ({ step }) => {
+  await using cluster = await startMountingNodes(["n1", "n2"]);
+  const { nodes: [n1, n2], dir } = cluster;
+  /** Runs a command, by default as root on n1, and returns its output. `~` is the test's directory. */
+  const cli = async (line: string, { code = 0, node = n1, isRoot = true, world = {} as CliWorld } = {}) => {
+    const env = {
+      HOME: "/home/ann",
+      HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+      HYPERCORE_DATA_DIR: node.dataDir,
+    };
+    const files = isRoot ? { [`${node.dataDir}/${TOKEN_FILE}`]: "root" } : {};
+    const result = await runCli(line.replaceAll("~", dir).split(" "), { env, files, ...world });
+    assert.equal(result.code, code, result.out + result.err);
+    return (result.out + result.err).replaceAll(dir, "~");
+  };
+  /** Writes a project with these settings for each service, and returns the flag that selects the project. */
+  const project = (name: string, settings: Record<string, object>) => {
+    const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
+    const services = Object.entries(settings)
+      .map(([service, keys]) => [service, { image: `${service}:1`, healthcheck, ...keys }]);
+    Deno.mkdirSync(`${dir}/${name}`, { recursive: true });
+    Deno.writeTextFileSync(
+      `${dir}/${name}/compose.yaml`,
+      JSON.stringify({ services: Object.fromEntries(services) }),
+    );
+    return `-f ~/${name}/compose.yaml`;
+  };
+  const granted = async (node = n1) => (await cli("node allow", { node })).match(/^app:\S+/gm) ?? [];
+  const services = {
+    probe: { pid: "host", devices: ["/dev/full"] },
+    proxy: { volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"] },
+  };
+  const home = project("home", services);
+
+  await step("the plan lists every need, and nothing is stored without an answer", async () => {
+    const plan = await cli(`up ${home} --dry-run --yes`);
+    assert.match(plan, /^! is granted host-pid \(services.probe\) on this node/m);
+    assert.match(plan, /^! is granted device:\/dev\/full \(services.probe\) on this node/m);
+    assert.match(plan, /^! is granted docker-socket \(services.proxy\) on every node: .* logs/m);
+    assert.match(plan, /^ +sudo hypercore node allow app:home:host-pid app:home:device:\/dev\/full$/m);
+    assert.match(await cli(`up ${home}`, { code: 2 }), /needs your consent/);
+    await cli(`up ${home}`, { code: 1, world: { terminal: true, stdin: new Blob(["n\n"]).stream() } });
+    assert.deepEqual(await granted(), []);
+  });
+
+  await step("a rejected deployment keeps no grant", async () => {
+    const broken = project("broken", { ...services, probe: { devices: ["/dev/absent"] } });
+    assert.match(await cli(`up ${broken} --dry-run --yes`, { code: 1 }), /\/dev\/absent/);
+    await cli(`up ${broken} --yes`, { code: 1 });
+    assert.deepEqual(await granted(), []);
+  });
+
+  await step("only the socket's grant reaches the other node", async () => {
+    await cli(`up ${home} --yes`);
+    assert.deepEqual(await granted(), [
+      "app:home:device:/dev/full",
+      "app:home:host-pid",
+      "app:home:docker-socket",
+    ]);
+    assert.doesNotMatch(await cli(`up ${home} --dry-run`), /is granted/);
+    // A change on n2 takes the application's lock, which fetches the records of n1.
+    await cli("scale home/proxy=2", { node: n2 });
+    assert.deepEqual(await granted(n2), ["app:home:docker-socket"]);
+  });
+
+  await step("other applications and standalone workloads get nothing", async () => {
+    const notRoot = { code: 1, isRoot: false };
+    const other = (settings: object) => cli(`up ${project("home-2", { web: settings })} --yes`, notRoot);
+    assert.match(await other({ pid: "host" }), /node allow app:home-2:host-pid/);
+    assert.match(await other({ devices: ["/dev/full"] }), /node allow app:home-2:device:\/dev\/full/);
+    assert.match(await other(services.proxy), /node allow app:home-2:docker-socket/);
+    const api = clientOf(n1, ClusterService);
+    await assert.rejects(api.spawn({ imageRef: "web:1", devices: ["/dev/full"] }), /node allow device:/);
+    const mounts = [{ type: "docker-socket", target: "/docker.sock" }];
+    await assert.rejects(api.spawn({ imageRef: "web:1", mounts }), /only the services of an application/);
+  });
+
+  await step("a withdrawn grant needs a new answer", async () => {
+    await cli("node disallow app:home:docker-socket app:home:host-pid");
+    assert.deepEqual(await granted(), ["app:home:device:/dev/full"]);
+    assert.match(await cli("node disallow app:home:docker-socket", { code: 1 }), /not in the list/);
+    assert.match(await cli("scale home/proxy=3", { code: 1 }), /node allow app:home:docker-socket/);
+    assert.match(
+      await cli(`up ${home}`, { code: 2 }),
+      /^! is granted host-pid [^]*^! is granted docker-socket/m,
+    );
+    assert.match(await cli("node allow docker-socket", { code: 2 }), /app:NAME:docker-socket/);
+    await cli("node allow app:home:docker-socket", { node: n2 });
+    await cli("scale home/proxy=3");
+  });
+
+  await step("with --copies 2, a service with a device does not hold the others back", async () => {
+    const media = project("media", {
+      player: { devices: ["/dev/full"], volumes: ["./data/player:/data"] },
+      db: { volumes: ["./data/db:/data"] },
+    });
+    const root = new RootAccess(n1.dataDir, "media");
+    await using stack = new AsyncDisposableStack();
+    stack.defer(async () => {
+      for (const { path } of await root.managedDirectories()) await root.endManagedDirectory(path);
+    });
+    const output = await cli(`up ${media} --copies 2 --yes`);
+    console.log(output, await cli("volume list"));
+    assert.match(output, /^warning: player cannot fail over until .* app:media:device:\/dev\/full$/m);
+    assert.deepEqual(
+      (await root.managedDirectories()).map(({ path }) => path).sort(),
+      [`${dir}/media/data/db`, `${dir}/media/data/player`],
+    );
+    await new Allowlist(n2).add(["app:media:device:/dev/full"]);
+    assert.doesNotMatch(await cli(`up ${media} --dry-run --force-recreate`), /cannot fail over/);
+  });
+});
