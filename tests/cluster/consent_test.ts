@@ -113,7 +113,7 @@ Deno.test("consent grants what it shows", async ({ step }) => {
     assert.match(await cli("node disallow app:blog:~/rows"), /warning: blog can still mount ~\/rows/);
     assert.deepEqual(allowed(), ["~/other", "~/rows", "app:shop:~/rows:suid", "app:wiki:~/rows"]);
     await cli("node disallow app:blog:~/rows", { code: 1 });
-    await cli("node allow app:blog:privileged", { code: 2 });
+    await cli("node allow app:blog:port:80", { code: 2 });
     await cli("node disallow ~/rows ~/other");
     assert.deepEqual(allowed(), []);
   });

@@ -23,7 +23,11 @@ export const steps: Steps = async (test, trust) => {
   const inspect = async (service: string) => JSON.parse(await n1.ok("inspect", "--json", `host/${service}`));
 
   await test.step("host privileges need an administrator, and a node that allows them", async () => {
-    assert.match((await n1.cli(deploy)).err, /hypercore node allow host-network host-pid privileged/);
+    const admin = await trust.client("host-admin", "--role", "admin");
+    assert.match(
+      (await admin(deploy)).err,
+      /hypercore node allow app:host:host-network app:host:host-pid app:host:privileged/,
+    );
     const mount = "type=bind,source=/var,target=/host,readonly";
     const withDirectory = await n1.cli(["spawn", "--image", IMAGE, "--pid", "host", "--mount", mount]);
     assert.match(withDirectory.err, /hypercore node allow host-pid \/var:ro/);

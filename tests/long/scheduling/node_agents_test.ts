@@ -72,7 +72,7 @@ Deno.test("replicas run on each node, or beside the one whose network they join"
   await t.step("a global service needs the consent of each open node", async () => {
     await admin.cordon({ node: "n3", cordoned: true });
     await new Allowlist(nodes[0]).add(["host-pid"]);
-    await assert.rejects(watch(1), /n2.*hypercore node allow host-pid/);
+    await assert.rejects(watch(1), /n2.*hypercore node allow app:\S+:host-pid/);
     await new Allowlist(nodes[1]).add(["host-pid"]);
     await watch(1);
     await agentsOn("n1,n2");
