@@ -25,7 +25,7 @@ export const steps: Steps = async (test, trust) => {
   await test.step("host privileges need an administrator, and a node that allows them", async () => {
     const admin = await trust.client("host-admin", "--role", "admin");
     assert.match(
-      (await admin(deploy)).err,
+      (await admin.cli(n1, ...deploy)).err,
       /hypercore node allow app:host:host-network app:host:host-pid app:host:privileged/,
     );
     const mount = "type=bind,source=/var,target=/host,readonly";
