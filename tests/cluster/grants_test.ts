@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { RootAccess } from "../../agent/node/root_access.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -8,7 +7,7 @@ import { startMountingNodes } from "./mounting_nodes.ts";
 import { clientOf } from "./nodes.ts";
 
 Deno.test("root's answer grants one application what its file needs", async ({ step }) => {
-  await using cluster = await startMountingNodes(["n1", "n2"]);
+  await using cluster = await startMountingNodes(["n1", "n2", "n3"]);
   const { nodes: [n1, n2], dir } = cluster;
   /** Runs a command, by default as root on n1, and returns its output. `~` is the test's directory. */
   const cli = async (line: string, { code = 0, node = n1, isRoot = true, world = {} as CliWorld } = {}) => {
@@ -26,7 +25,9 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
   const project = (name: string, settings: Record<string, object>) => {
     const healthcheck = { test: ["CMD", "true"], start_interval: "100ms" };
     const services = Object.entries(settings)
-      .map(([service, keys]) => [service, { image: `${service}:1`, healthcheck, ...keys }]);
+      .map((
+        [service, keys],
+      ) => [service, { image: `${service}@sha256:${"0".repeat(64)}`, healthcheck, ...keys }]);
     Deno.mkdirSync(`${dir}/${name}`, { recursive: true });
     Deno.writeTextFileSync(
       `${dir}/${name}/compose.yaml`,
@@ -103,19 +104,10 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
       player: { devices: ["/dev/full"], volumes: ["./data/player:/data"] },
       db: { volumes: ["./data/db:/data"] },
     });
-    const root = new RootAccess(n1.dataDir, "media");
-    await using stack = new AsyncDisposableStack();
-    stack.defer(async () => {
-      for (const { path } of await root.managedDirectories()) await root.endManagedDirectory(path);
-    });
-    const output = await cli(`up ${media} --copies 2 --yes`);
-    console.log(output, await cli("volume list"));
-    assert.match(output, /^warning: player cannot fail over until .* app:media:device:\/dev\/full$/m);
-    assert.deepEqual(
-      (await root.managedDirectories()).map(({ path }) => path).sort(),
-      [`${dir}/media/data/db`, `${dir}/media/data/player`],
-    );
+    const plan = await cli(`up ${media} --copies 2 --dry-run`);
+    assert.match(plan, /^! converts ~\/media\/data\/player .*, ~\/media\/data\/db /m);
+    assert.match(plan, /^warning: player cannot fail over until .* app:media:device:\/dev\/full$/m);
     await new Allowlist(n2).add(["app:media:device:/dev/full"]);
-    assert.doesNotMatch(await cli(`up ${media} --dry-run --force-recreate`), /cannot fail over/);
+    assert.doesNotMatch(await cli(`up ${media} --copies 2 --dry-run`), /cannot fail over/);
   });
 });

@@ -67,7 +67,7 @@ export function grantsParagraph(
   if (needs.length > 0 && !known.isOnlyNode) {
     const entries = needs.flatMap(({ entries }) => entries.map((entry) => entryFor(application.name, entry)));
     lines.push(
-      `Before another node than ${known.node} can run ${
+      `Before a node other than ${known.node} can run ${
         needs.map(({ name }) => name).join(", ")
       }, run this on that node:`,
       `  ${allowCommand(...new Set(entries))}`,
