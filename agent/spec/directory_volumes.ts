@@ -64,7 +64,9 @@ export function withManagedMounts(
     });
     return [mount, ...inner.filter(({ target }) => nearest(target, targets)?.mount === mount)];
   });
-  // The volume moves with the workload, so these mounts need no fallback copy on other nodes.
+  // Find the bind mounts that were replaced by volume mounts, and drop the copies of their files that the
+  // request carries for other nodes. These copies are unnecessary, because the volume moves with the
+  // workload.
   const managed = binds.filter((each) => !mounts.includes(each)).map(({ target }) => target);
   return { ...request, mounts, files: request.files.filter(({ target }) => !managed.includes(target)) };
 }

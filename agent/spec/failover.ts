@@ -46,7 +46,10 @@ export type FailoverBlocker =
   | { reason: "ended" }
   | { reason: "stopped" }
   | { reason: "global-service" }
-  /** The workload, or another in its volume group, depends on its home node's machine. */
+  /**
+   * The workload, or another that shares volumes with it, depends on something that only the machine of its
+   * application's home node has.
+   */
   | { reason: "home-tie" }
   | { reason: "named-node"; node: string }
   | { reason: "restart-no" }
@@ -96,8 +99,9 @@ export interface FailoverFacts {
   /** Requests of the other workloads that share volumes with this one. */
   group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "routing" | "sleepAfterMs">[];
   /**
-   * Set if the workload depends on other services. It is `moved` if a replica of a dependency has changed its
-   * address since the workload's agent was last heard from.
+   * Set if the workload depends on other services. The value is `moved` if a replica of such a service has
+   * changed its address since the agent on the workload's node was last heard from. The workload then cannot
+   * reach that replica, because only the agent updates addresses.
    */
   dependencies?: "unmoved" | "moved";
   /** What is known about the workload's unreachable node. By default, the machine is assumed dead. */
@@ -148,12 +152,14 @@ function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
 }
 
 /**
- * Decides whether a volume's primary is still writing to its mirror. `idleMs` is the time since the mirror's
- * latest write, and `awayMs` the time since the primary's agent became unreachable.
+ * Decides whether a volume's primary node is still writing to its mirror, although its agent is unreachable.
+ * `idleMs` is the time since the mirror's latest write, and `awayMs` the time since the agent became
+ * unreachable.
  *
- * A machine that has written since its agent became unreachable may just be overloaded, so it is allowed
- * twice the usual gap. If the `agent` was stopped, the machine was alive at that time, so only the silence
- * since then counts.
+ * Writes count as ceased once the usual gap between heartbeat writes has passed. If the machine is known to
+ * have outlived its agent, it may just be overloaded, and gets twice that gap. That is the case if it has
+ * written since, or if the `agent` was stopped deliberately. Only the silence since the agent's end counts
+ * then.
  */
 export function judgeWrites(
   { idleMs, awayMs, agent }: { idleMs: number | "unknown"; awayMs: number; agent?: Absence["agent"] },
@@ -168,9 +174,12 @@ export function judgeWrites(
 }
 
 /**
- * Whether a workload may run only while it holds a lease on its volumes. Constraints that tie it to its node
- * are ignored: `node lost` reassigns the volumes anyway, and an expiring lease is also what frees a mirrored
- * volume whose agent is gone.
+ * Whether a workload may run only while its node holds a lease on its volumes. That is so if the workload
+ * could fail over.
+ *
+ * Constraints that tie the workload to its node do not exempt it, for two reasons. `hypercore node lost` can
+ * reassign its volumes regardless. And an expiring lease is also what frees a mirrored volume whose agent is
+ * gone.
  */
 export function needsLease(
   { restart }: VmSpawnRequest,

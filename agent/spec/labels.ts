@@ -1,7 +1,8 @@
 /**
- * Which labels the Docker socket shows. Labels configure reverse proxies such as Traefik, so a missing or forged
- * label can open a route. The socket therefore lists a workload only if it has all its labels, and if no scoped
- * token has chosen them.
+ * Decides which workloads the emulated Docker socket lists with their labels. Reverse proxies such as Traefik
+ * are configured by these labels, so a missing or forged label can expose a route. The socket therefore lists
+ * a workload only if none of its labels was dropped, and if they were not chosen by a client with a scoped
+ * token.
  */
 
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -9,8 +10,9 @@ import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Principal } from "../rpc/principal.ts";
 
 /**
- * Request header with which the CLI states that a deployment has every label of the Compose files. The CLI of
- * 0.4.0 dropped some labels. It is not a field, because agents of 0.4.0 reject unknown fields from scoped tokens.
+ * Request header with which the CLI states that a deployment includes every label of the Compose files.
+ * Version 0.4.0 of the CLI dropped some labels. This is a header and not a request field, because agents of
+ * 0.4.0 reject unknown fields from scoped tokens.
  */
 export const ALL_LABELS_HEADER = "hypercore-all-labels";
 
@@ -24,7 +26,11 @@ export function listedLabels(service: Service): Record<string, string> | undefin
   return service.isListed ? allLabels(service) : undefined;
 }
 
-/** Returns a spawn request with `is_listed` set for the client. Without a client, another node is calling. */
+/**
+ * Returns a spawn request with `is_listed` set, which decides whether the emulated Docker socket lists the
+ * workload. It is false if the client's token is scoped. If `client` is undefined, another node is calling,
+ * and the request is returned unchanged.
+ */
 export function withListing(request: VmSpawnRequest, client: Principal | undefined): VmSpawnRequest {
   return client === undefined ? request : { ...request, isListed: client.scope === undefined };
 }
@@ -35,9 +41,12 @@ export function isProxyLabel(name: string): boolean {
 }
 
 /**
- * Keys in `Service.privateLabels` for the names that Docker would use, if they differ from the cluster's names.
- * `network` is followed by the network's name in the cluster. These names can steer a proxy too, so they are
- * stored as labels, to which the rules for scoped tokens apply.
+ * Keys in `Service.privateLabels` that hold the names which Docker would give to a service, its container and
+ * its networks, if these differ from the cluster's names. The key `network` is followed by the network's name
+ * in the cluster.
+ *
+ * Reverse proxies that read the Docker socket route by these names too. So they are stored as labels, and are
+ * hidden like other labels if a client with a scoped token has chosen them.
  */
 export const DOCKER_NAMES = {
   prefix: "hypercore.docker.",

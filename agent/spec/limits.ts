@@ -91,8 +91,8 @@ export const MAX_BOOT_MS = 600_000;
 export const MAX_GRACE_MS = 600_000;
 /**
  * Timeout for draining in-flight requests before a workload's process receives the stop signal, in
- * milliseconds. It is half the time for which new requests may wait, which leaves the other half for the stop
- * and the next start.
+ * milliseconds. The proxy holds new requests for twice this time during a restart, so the other half is left
+ * for the stop and the next start.
  */
 export const MAX_DRAIN_MS = 15_000;
 /** Default grace period of a stop, in milliseconds. */
@@ -131,8 +131,8 @@ export const MAX_HEALTH_PATH_LENGTH = 1_024;
 /** Maximum number of concurrent health checks per node. Further ones wait. */
 export const MAX_CONCURRENT_CHECKS = 64;
 /**
- * Maximum number of health check shells that start concurrently. Further ones wait. Workloads that are still
- * starting are exempt.
+ * Maximum number of the long-lived shells that run health checks in containers which may be starting at once.
+ * Further ones wait. Workloads that are still starting are exempt.
  */
 export const MAX_CONCURRENT_SHELL_STARTS = 4;
 

@@ -73,8 +73,8 @@ export interface WorkloadSpec extends ContainerOptions {
   /** CPU limit, in thousandths of a vCPU. */
   milliCpus: number;
   /**
-   * CPU that the node reserves for the workload, in thousandths of a vCPU. Equals `milliCpus`, or 0 if that
-   * limit is only the default or a ceiling.
+   * CPU that the node reserves for the workload, in thousandths of a vCPU. Equals `milliCpus` if the user has
+   * asked for that much CPU. Zero if `milliCpus` is only the default, or only an upper limit as in Compose.
    */
   reservedMilliCpus: number;
   memoryBytes: number;
@@ -91,7 +91,7 @@ export interface WorkloadSpec extends ContainerOptions {
   published: readonly PublishedMapping[];
   /** Time between the stop signal and SIGKILL, in milliseconds. */
   stopGraceMs: number;
-  /** Name of the workload, a DNS label; absent for none. */
+  /** Name of the workload, a DNS label. Absent if the workload has no name. */
   name?: string;
   /** Labels that the selectors and quotas of policies refer to. */
   labels: Readonly<Record<string, string>>;
@@ -117,11 +117,14 @@ export interface WorkloadSpec extends ContainerOptions {
   sleepAfterMs?: number;
   /** Mounts besides the volumes that the image declares. */
   mounts: readonly ContainerMount[];
-  /** Paths of the pinned host directories that the workload can write to. Absent if there are none. */
+  /**
+   * Paths of the host directories that pin the workload to its node and that it can write to. Absent if there
+   * are none.
+   */
   writtenDirectories?: readonly string[];
   /** Secrets and file contents that are read at each start. */
   secrets: SecretSources;
-  /** Periodic backups of the workload's volumes; absent for none. */
+  /** Periodic backups of the workload's volumes. Absent if the workload has no periodic backups. */
   backup?: BackupPlan;
   /** Number of copies requested for the workload's volumes. Absent if none is requested. */
   volumeCopies?: number;
@@ -322,9 +325,9 @@ export function parseImage(text: string): string {
 }
 
 /**
- * Throws `invalid` if a client selects an image version by `image_digest` alone. Policies check only
- * `image_ref`, and would mistake the image for its tag's version. Built images are exempt, because all their
- * versions come from clients.
+ * Throws `invalid` if a client selects an image version with `image_digest` but does not name that digest in
+ * `image_ref`. Policies check only `image_ref`, so they would approve the tag while a different version runs.
+ * Images that were built for the cluster are exempt, because all their versions come from clients anyway.
  */
 export function checkClientDigest({ imageRef, imageDigest }: VmSpawnRequest): void {
   if (imageDigest === "" || imageRef.includes("@") || imageRef.startsWith(`${BUILT_REGISTRY}/`)) return;

@@ -1,6 +1,6 @@
 /**
- * A read-only path that is too large for a record is distributed like a built image: as an image whose only
- * layer holds the path's files.
+ * Distributes a project path that a service mounts read-only, if it is too large to be stored in a cluster
+ * record. Its files become the only layer of an OCI image, which nodes share like a built image.
  */
 
 import { createHash } from "node:crypto";
@@ -13,8 +13,8 @@ export { IMAGE_ENTRY } from "../../runtime/volumes/names.ts";
 export type ImageVersion = Pick<VmSpawnRequest, "imageRef" | "imageDigest">;
 
 /**
- * Returns the name of the image that carries a project path. It cannot collide with a built image, because it
- * contains a dot and service names do not.
+ * Returns the name of the OCI image that packages the files of a project path. It cannot collide with the
+ * name of a service's built image, because it contains a dot and service names do not.
  */
 export function sentImage(application: string, path: string): string {
   return `${BUILT_REGISTRY}/${application}/files.${

@@ -16,7 +16,7 @@ export interface PortMapping {
 /** A range of `count` consecutive TCP or UDP host ports, starting at `hostPort`. */
 export interface HostPorts {
   protocol: "tcp" | "udp";
-  /** IP address in its canonical form; absent for all addresses. */
+  /** IP address in its canonical form. If absent, the ports are bound on all addresses. */
   hostAddress?: string;
   hostPort: number;
   count: number;
@@ -122,8 +122,8 @@ export function overlap(a: HostPorts, b: HostPorts): boolean {
 }
 
 /**
- * Returns the host ports of a published range on which the proxy listens: all of them, or none if the range
- * is too long.
+ * Returns the host ports of a published range on which the proxy opens listening sockets. These are all ports
+ * of the range, or none if the range is too long. A long range is forwarded only by the kernel.
  */
 export function relayedPorts({ hostPort, count }: HostPorts): number[] {
   return count > MAX_RELAYED_RANGE ? [] : Array.from({ length: count }, (_, index) => hostPort + index);

@@ -14,9 +14,10 @@ type MemoryRequest = Pick<
 >;
 
 /**
- * Returns the memory that a workload requests for its processes, in MiB. This is its limit or, if it may use
- * free memory, its `memory_reservation_bytes`. A microVM cannot grow, so there a reservation only raises the
- * default limit.
+ * Returns the memory that a workload requests for its processes, in MiB. Normally this is its memory limit.
+ * For a workload without a fixed limit, which may use the node's free memory, it is its
+ * `memory_reservation_bytes`. A microVM's memory cannot grow, so it always has a fixed limit, and a
+ * reservation can only raise the default one.
  */
 export function requestedMemoryMib(request: MemoryRequest): number {
   const { memory, exceedsDefaults, memoryReservationBytes } = request;

@@ -12,7 +12,7 @@ export const BACKOFF_RESET_MS = 600_000;
 /** Restart policy of a workload. After exit code 0, the workload restarts only in the mode `always`. */
 export interface RestartPolicy {
   mode: "no" | "on-failure" | "always";
-  /** Maximum number of consecutive restarts with `on-failure`; absent for no limit. */
+  /** Maximum number of consecutive restarts with `on-failure`. If absent, there is no limit. */
   maxRestarts?: number;
 }
 

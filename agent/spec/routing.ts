@@ -121,7 +121,7 @@ function parsePath(text: string): string {
       throw new Error("it must begin with /, and contain no pattern or query");
     }
     const path = normalPath(latin1(bytes, 0, bytes.length).replaceAll(" ", "%20"));
-    lenientReadings(path); // throws if the proxy could not compute the path's lenient readings
+    lenientReadings(path); // Called only for validation. It throws if the proxy cannot compute the alternative spellings of the path that a lenient server could treat as the same path.
     return path;
   } catch (cause) {
     throw new Error(`"${excerpt(text, 64)}" is not a path: ${reasonOf(cause)}`, { cause });

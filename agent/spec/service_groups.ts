@@ -14,24 +14,25 @@ export interface Group<T> {
 }
 
 /**
- * A replica's volume group as defined by its application, including services that have no running replica.
+ * The services that share volumes with a replica's service, directly or transitively, according to their
+ * application. They must run on the same node. Includes services that have no running replica.
  */
 export interface ServiceGroup {
   /**
-   * The group's services, dependencies first. Empty if the replica's service is global, or its template has
-   * neither volumes nor a shared network.
+   * The services that must run on the same node, dependencies first. Empty if the replica's service is
+   * global, or if it has no volumes and shares no network namespace.
    */
   services: Service[];
   /** Names of the volumes in the templates of the group's services. */
   volumes: string[];
   /**
-   * Ids of all slots that the group's services have had. Volumes that an image declares are named after these
-   * ids.
+   * Ids of all replica slots (positions within a service) that these services have had. Volumes that an image
+   * declares are named after these ids.
    */
   slotIds: string[];
 }
 
-/** Looks up the groups of replicas. */
+/** Looks up which services share volumes with a replica, and so must run on the same node. */
 export interface ServiceGroups {
   groupOf(replica: Pick<Replica, "application" | "service" | "slotId">): ServiceGroup;
 }
@@ -62,14 +63,20 @@ export function writerCount(services: readonly Service[], volume: string): numbe
     .reduce((count, { replicas }) => count + (replicas || 1), 0);
 }
 
-/** Returns a key that is the same for all workloads of a volume group, and different for all others. */
+/**
+ * Returns a key that is the same for all workloads that share volumes and must run on one node, and different
+ * for all others.
+ */
 export function groupKey(id: string, replica: Replica | undefined, groups: ServiceGroups): string {
   const { volumes = [], services = [] } = replica ? groups.groupOf(replica) : {};
   if (volumes.length > 0) return `group/${volumes[0]}`;
   return services.length > 0 ? `group/${replica!.application}/${services[0].name}` : id;
 }
 
-/** Whether a volume belongs to a group. Volume copies that were set aside do not. */
+/**
+ * Whether a volume belongs to a group of services that share volumes. A volume that only preserves old or
+ * diverged data of one of them does not.
+ */
 export function isOfGroup(name: string, { volumes, slotIds }: ServiceGroup): boolean {
   return volumes.includes(name) || slotIds.some((id) => id === slotOfVolume(name));
 }

@@ -23,7 +23,10 @@ export function providerOf({ runtime }: Partial<Pick<ContainerSpec, "runtime">>)
   return runtime?.options.provider ?? VM_PROVIDERS[0];
 }
 
-/** Whether a request's runtime cannot bind-mount host paths, so that it gets small files as copies. */
+/**
+ * Whether a request's runtime cannot bind-mount host paths. Such a workload gets copies of small mounted
+ * files instead.
+ */
 export function takesOnlyCopies(request: Partial<Pick<ContainerSpec, "runtime">>): boolean {
   return providerOf(request) === "firecracker";
 }

@@ -29,7 +29,8 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   if (request.privileged) return named("security option", "privileged");
   if (request.unconfinedPaths) return named("security option", "systempaths=unconfined");
   if (request.hostNamespaces?.length) return named("namespace of the node", request.hostNamespaces[0]);
-  // `service:` is exempt, because only a service is known to belong to the same application.
+  // Sharing the host's network or another container's counts as weaker containment. The mode `service:` does
+  // not, because a service is known to belong to the same application, while a container can be anyone's.
   if (/^(host|container:)/.test(request.networkMode ?? "")) {
     return named("network mode", request.networkMode!);
   }
@@ -44,8 +45,8 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   // A runtime selected by its containerd name may run without a user namespace, and its options can name
   // files on the node.
   if (runtime?.name.includes(".")) return named("runtime", runtime.name);
-  // A private name server counts, because the agent forwards the workload's DNS queries and can reach servers
-  // that the workload cannot.
+  // A name server with a private address counts as weaker containment. The agent forwards the workload's DNS
+  // queries to it, and can reach servers that the workload itself cannot.
   const server = dns.find((address) => isIPv4(address) && isPrivateAddress(address));
   return server === undefined ? undefined : named("private name server", server);
 }

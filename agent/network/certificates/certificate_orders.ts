@@ -231,9 +231,10 @@ export class CertificateOrders implements Disposable {
   }
 
   /**
-   * Returns when a failed order is retried, in milliseconds since the epoch. An implausibly late stored time
-   * is replaced. It comes from a node whose clock was far ahead, to which every renewal looks due and the
-   * authority's own certificate looks expired.
+   * Returns when a failed certificate order is retried, in milliseconds since the epoch. If the stored retry
+   * time is implausibly far in the future, a nearer one is used. Such a time is written by a node whose clock
+   * is far ahead: that node considers every renewal due, and then fails because the authority's TLS
+   * certificate looks expired to it.
    */
   #nextAttemptMs(domain: string, order: StoredOrder | undefined): number {
     const nowMs = this.#options.nowMs();
@@ -464,8 +465,8 @@ export const RETRIES: Readonly<Record<FailureKind, { firstMs: number; factor: nu
 };
 
 /**
- * Delay per rank before a node begins a due certificate order, in milliseconds. If the first-ranked node has
- * not begun the order within this time, the next node takes over.
+ * Nodes take turns to order a due certificate, in a fixed ranking. This is the delay per rank, in
+ * milliseconds. If the first-ranked node has not begun the order within this time, the next node takes over.
  */
 export const TAKEOVER_MS = 30_000;
 /**

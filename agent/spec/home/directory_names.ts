@@ -7,14 +7,16 @@
 export type DirectoryPaths = Readonly<Record<string, string>>;
 
 /**
- * Matches a word that may be a volume name. Excludes parts of paths, and a period that ends a sentence. Also
- * excludes the argument of `volume remove`, because given a path, that command may only release the path.
+ * Matches a word in a message that may be a volume name, which can then be replaced by a managed directory's
+ * path. Excludes parts of paths, and a period that ends a sentence. Also excludes the argument of `volume
+ * remove`: given a path, that command may only detach the directory instead of deleting the volume.
  */
 const WORD = /(?<![\w./-]|volume remove )[\w.-]*\w(?::(?=\/))?/g;
 
 /**
- * Replaces the volume names of managed directories in a text by their paths, and `VOLUME:/file` by the path of that file. A copy that
- * was set aside keeps its name, because no path leads to it.
+ * Replaces the volume names of managed directories in a text by their paths, and `VOLUME:/file` by the path
+ * of that file. A volume that only preserves old data of such a directory keeps its name, because it is not
+ * mounted at any path.
  */
 export function withDirectoryPaths(text: string, paths: DirectoryPaths): string {
   return text.replace(WORD, (word) => {

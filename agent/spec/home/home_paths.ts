@@ -1,6 +1,7 @@
 /**
- * Handles small read-only project paths, which are bind mounts on the home node and copies on other nodes.
- * See `Mount.home`.
+ * Handles small paths of a Compose project that a service mounts read-only. On the application's home node,
+ * which has the project directory, they are bind mounts. On other nodes, the service gets copies of their
+ * files. See `Mount.home`.
  */
 
 import type { Mount, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -8,16 +9,18 @@ import { isPinned } from "../directories.ts";
 import { invalid } from "../invalid.ts";
 
 /**
- * Returns the name of the home node, on which a workload gets bind mounts instead of copies of its small
- * read-only paths. Returns undefined if it has no such paths.
+ * Returns the name of the home node of a workload's application. On that node, the workload bind-mounts the
+ * project's small read-only paths, while other nodes give it copies. Returns undefined if it mounts no such
+ * paths.
  */
 export function preferredHome({ mounts }: Pick<VmSpawnRequest, "mounts">): string | undefined {
   return mounts.find(hasCopy)?.home;
 }
 
 /**
- * Returns a request as the node `nodeName` runs it: each mount that has a fallback copy becomes either the
- * bind mount or the copy. Throws `invalid` if the copy is missing.
+ * Returns a request as the node `nodeName` runs it. A small read-only project path is in the request twice:
+ * as a bind mount for the home node, and as a copy of its files for other nodes. This keeps only the one that
+ * applies. Throws `invalid` if the copy is missing.
  */
 export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnRequest {
   const twofold = request.mounts.filter(hasCopy);
@@ -39,7 +42,10 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
   };
 }
 
-/** Returns a request that uses the fallback copies instead of their bind mounts, on every node. */
+/**
+ * Returns a request that never bind-mounts the project's small read-only paths, not even on the home node. It
+ * uses the copies of their files that the request carries instead.
+ */
 export function awayFromHome(request: VmSpawnRequest): VmSpawnRequest {
   return { ...request, mounts: request.mounts.filter((mount) => !hasCopy(mount)) };
 }

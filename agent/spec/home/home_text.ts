@@ -3,8 +3,8 @@ import type { AppHome, HomeFolder, HomeFolderState } from "../../../proto/gen/hy
 import { shellWord } from "../../../runtime/lib/text.ts";
 
 /**
- * Returns the text that `apps` and `check` print about a managed directory: whether it has the live files,
- * and where its old directory is.
+ * Returns the text that `apps` and `check` print about a managed directory: whether it currently shows the
+ * volume's files, and where the directory that it replaced is kept.
  */
 export function homeDirectoryText({ folder, absence }: HomeFolderState, { node, isLost }: AppHome): string {
   const { path, original, lateChanges } = folder!;
@@ -18,7 +18,10 @@ export function homeDirectoryText({ folder, absence }: HomeFolderState, { node, 
   return `${path} on ${node} ${state}${rest}`;
 }
 
-/** Describes what programs on `node` changed in a directory after its last copy: how much, where it is, and how to list it. */
+/**
+ * Describes what programs on `node` changed in a host directory after it had been copied into its volume: how
+ * much changed, where the changes are, and how to list them.
+ */
 export function lateChangesText(
   directory: Pick<HomeFolder, "path" | "original" | "lateChanges" | "lateEdits">,
   node: string,
@@ -45,8 +48,9 @@ function amountText({ files, directories }: { files: number; directories: number
 }
 
 /**
- * Returns a sentence that says where the old directory is, or none if that was deleted. It is printed when a
- * managed directory is released, because nothing records the old directory afterwards.
+ * Returns a sentence that says where the directory that a managed directory replaced is kept. Returns no
+ * sentence if it was deleted. This is printed when a path stops being a managed directory, because nothing
+ * records that location afterwards.
  */
 export function oldDirectoryText({ path, original }: { path: string; original?: string }): string[] {
   return original ? [`the old directory of ${path} from before the conversion stays at ${original}`] : [];

@@ -1,7 +1,7 @@
 /**
- * Detects changes to the sources of a service's mounts. A guard (`GuardedMount`) records the source that
- * currently holds a mount's data, so that a deployment cannot switch away from that data unnoticed. See
- * docs/explanations/files.md.
+ * Detects changes to the sources of a service's mounts. For each mount, a record called a guard
+ * (`GuardedMount`) names the source that currently holds the mount's data, so that a deployment cannot switch
+ * away from that data unnoticed. See docs/explanations/files.md.
  */
 
 import { posix } from "node:path";
@@ -70,7 +70,10 @@ export function isDirectoryVolume(volume: string, application: string): boolean 
   return volume.startsWith(`${application}.`) && !volume.includes("..");
 }
 
-/** Whether a volume was seeded from a project path, as opposed to backing a managed directory. */
+/**
+ * Whether a volume was filled once with the files of a project path and is independent of it since, as
+ * opposed to being mounted at that path as a managed directory.
+ */
 export function isSeededVolume(
   volume: string,
   { application, volumes }: Pick<AppFolders, "volumes"> & { application: string },
@@ -102,7 +105,10 @@ export function pathBelow(path: string, outer: string): string | undefined {
   return rest.split("/")[0] === ".." ? undefined : rest;
 }
 
-/** Returns the project directories whose current data is in seeded volumes, innermost first. */
+/**
+ * Returns the project directories whose files were copied into a volume once, so that their current data is
+ * in that volume and no longer in the directory. The innermost directory comes first.
+ */
 function seededDirectories({ origins, mounts }: AppFolders): VolumeOrigin[] {
   return origins.filter(({ kind, volume }) =>
     kind === "project" && mounts.some(({ mount }) => mount!.source === volume && mount!.subpath === "")
@@ -110,8 +116,9 @@ function seededDirectories({ origins, mounts }: AppFolders): VolumeOrigin[] {
 }
 
 /**
- * Returns the recorded mount sources (guards), plus an implied one for each other mount inside the {@linkcode
- * seededDirectories}, such as a mount of a renamed service.
+ * Returns, for each mount, the record of which source holds its data (its guard). Besides the stored records,
+ * this derives one for each mount that has none but lies in a project directory whose data is in a volume
+ * ({@linkcode seededDirectories}). That covers the mounts of a renamed service, for example.
  */
 export function guardsOf(directories: AppFolders, localMounts: readonly LocalMount[]): GuardedMount[] {
   const seeded = seededDirectories(directories);
@@ -184,7 +191,8 @@ export function withKeptSources(service: Service, changes: readonly SourceChange
   const mounts = mountsOf(service).flatMap((mount) => {
     const kept = changeAt(mount.target)?.guard.mount;
     if (kept === undefined) return mount.type === "content" ? [] : mount;
-    // Drop the mount, so that the replica keeps getting the volume that its image declares.
+    // The data to keep is in a volume that the image declares. Drop the explicit mount, so that the replica
+    // gets that volume automatically again.
     if (isOfSlot(kept.source)) return [];
     return { ...kept, readOnly: mount.readOnly, noCopy: kept.noCopy || kept.subpath !== "" };
   });

@@ -102,7 +102,8 @@ export function withHome(
     if (mount.type !== "bind") return { ...each, leftAt: `${to.node}:${moved(path)}` };
     // A mount without a home node refers to whichever node runs the service.
     if (mount.home === "") return each;
-    // After `recover`, a different machine can have the same name as the former home node.
+    // The name of the node on which the mount's data was left behind, for messages. Say "the former NAME" if
+    // the new home node is a different machine with the same name, as can happen after `hypercore recover`.
     const node = mount.home === to.node && home !== undefined && home.nodeId !== to.nodeId
       ? `the former ${to.node}`
       : mount.home;
@@ -163,8 +164,9 @@ export function controlsProject(
 }
 
 /**
- * Returns the names of the mounts that need an explicit `--mount-data` choice before the project directory
- * can change. These are the writable mounts or, if a deployed application has none, all its project mounts.
+ * Returns the names of the mounts for which the user must choose with `--mount-data` whether to keep the old
+ * data, before the application's project directory can change. These are the writable mounts of project
+ * paths. If a deployed application has none, they are all its mounts of project paths.
  */
 function changedMounts(
   directories: AppFolders,

@@ -24,8 +24,8 @@ export function withSource(mount: Mount, changes: readonly SourceChange[]): Moun
 }
 
 /**
- * Whether a change applies to a mount. The access mode must match too, because an earlier revision may mount
- * the path with more access than root has now agreed to.
+ * Whether a change of a mount's source applies to this mount. The access mode must match too: an earlier
+ * revision may mount the old source with more access than root has now allowed for the new one.
  */
 function isChangedBy(mount: Mount, { mount: old }: SourceChange): boolean {
   return mount.target === old!.target && mount.readOnly === old!.readOnly &&
