@@ -31,7 +31,7 @@ import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
-import { agentPorts } from "./spec/agent_ports.ts";
+import { agentPorts } from "./spec/host/agent_ports.ts";
 import { AccessLogFile } from "./proxy/mod.ts";
 import { stopProxies } from "./proxy/process/child.ts";
 import { ProxyClient } from "./proxy/process/client.ts";

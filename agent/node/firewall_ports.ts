@@ -5,7 +5,7 @@ import { everyTick } from "../../runtime/lib/ticks.ts";
 import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/state/core/contract.ts";
 import { TAG } from "../cluster/state/core/tags.ts";
-import { type AgentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
+import { type AgentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
 
 /** Maximum number of ports that the firewall blocks for containers. Further ports remain reachable. */
 export const MAX_NODE_PORTS = 256;

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { EXPORT_PORTS } from "../../runtime/mirror/requirements.ts";
-import { agentPorts } from "../spec/agent_ports.ts";
+import { agentPorts } from "../spec/host/agent_ports.ts";
 import { PORT_SETTINGS } from "../network/ports/testing.ts";
 import { FirewallPorts, MAX_NODE_PORTS, nodePorts } from "./firewall_ports.ts";
 

@@ -18,7 +18,7 @@ import { needsHostUsers, selectCapabilities, userNamespaceNeed } from "../../run
 import { isCdiName } from "../../runtime/oci/cdi.ts";
 import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
 import { DEFAULT_SHM_BYTES, isUlimit } from "../../runtime/oci/spec.ts";
-import { hasHostUsers } from "./host_privileges.ts";
+import { hasHostUsers } from "./host/host_privileges.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { hasPrivilegedGuest, isVm } from "./vm.ts";
 import { MAX_MEMORY_MIB } from "./limits.ts";

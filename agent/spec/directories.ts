@@ -5,7 +5,7 @@ import { isWithin, requestedVolumes } from "./mounts.ts";
 import { isPublicPath, isSystemPath } from "../../runtime/volumes/names.ts";
 import { entryFor } from "../../runtime/allowlist.ts";
 import { owningApplication } from "./replica_name.ts";
-import { belongsToNode } from "./system_paths.ts";
+import { belongsToNode } from "./host/system_paths.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 

@@ -26,7 +26,7 @@ import {
   MAX_SYSCTLS,
   parseEnv,
 } from "./container_options.ts";
-import { hostPrivileges } from "./host_privileges.ts";
+import { hostPrivileges } from "./host/host_privileges.ts";
 import * as limits from "./limits.ts";
 import { memoryLimit } from "./resources.ts";
 import { parseIdOrName, parseSpawn } from "./mod.ts";

@@ -2,7 +2,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { type WorkloadState, WorkloadStateSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ImageSchema, PullProgressSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Image, PullProgress } from "../../runtime/image/mod.ts";
-import { needsAdmin } from "../spec/host_privileges.ts";
+import { needsAdmin } from "../spec/host/host_privileges.ts";
 import { redactRequest } from "../spec/redaction.ts";
 import type { Workload } from "./workload.ts";
 

@@ -11,7 +11,7 @@ import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { impairmentOf } from "../cluster/state/core/liveness/impairment.ts";
 import type { AgentConfig } from "../config.ts";
-import { agentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
+import { agentPorts, tcpPortNumbers } from "../spec/host/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import type { NodeContext } from "../subsystem.ts";
 import { type AdmissionPolicies, NodeDevices } from "./admission.ts";

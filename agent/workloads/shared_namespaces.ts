@@ -4,7 +4,7 @@ import { entryFor, notAllowed } from "../../runtime/allowlist.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { allowedDirectory, missingEntries } from "../../runtime/volumes/node_paths.ts";
-import { hostPrivileges } from "../spec/host_privileges.ts";
+import { hostPrivileges } from "../spec/host/host_privileges.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import type { WorkloadContext } from "./context.ts";
 import { interruptWorkload, restartWorkload } from "./interruptions.ts";

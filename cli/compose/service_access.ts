@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { requestedSecrets } from "../../agent/cluster/secrets/requested_secrets.ts";
-import { weakerContainment } from "../../agent/spec/weaker_containment.ts";
+import { weakerContainment } from "../../agent/spec/host/weaker_containment.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";
 import type { AccessCollector } from "./external_access.ts";

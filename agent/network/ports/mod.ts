@@ -23,7 +23,7 @@ import {
   relayedPorts,
   tcpPort,
 } from "../../spec/ports.ts";
-import { type AgentPorts, agentPorts, portNumbers } from "../../spec/agent_ports.ts";
+import { type AgentPorts, agentPorts, portNumbers } from "../../spec/host/agent_ports.ts";
 import type { WorkloadPorts } from "../../workloads/routes.ts";
 import { PortWaits } from "./port_waits.ts";
 import { SourcePorts } from "./source_ports.ts";

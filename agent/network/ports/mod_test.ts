@@ -8,7 +8,7 @@ import { withoutCluster } from "../../cluster/state/routing/route_set.ts";
 import { hostPortsOf } from "../../proxy/routing/route_groups.ts";
 import { RouteSync } from "../../workloads/routes.ts";
 import { FakeProxy } from "../../workloads/testing.ts";
-import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "../../spec/agent_ports.ts";
+import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "../../spec/host/agent_ports.ts";
 import { PublishedPorts } from "./mod.ts";
 import { FakePortForwarding, PORT_SETTINGS } from "./testing.ts";
 

@@ -1,6 +1,6 @@
 import type { ListeningSocket } from "../../../runtime/network/probe/listening_sockets.ts";
 import type { Ipv6Port, PortRules } from "../../../runtime/network/published_ports.ts";
-import type { PortSettings } from "../../spec/agent_ports.ts";
+import type { PortSettings } from "../../spec/host/agent_ports.ts";
 
 /** The default ports of an agent. */
 export const PORT_SETTINGS: PortSettings = {

@@ -21,7 +21,7 @@ import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import { nameServers } from "../../network/discovery/node_resolvers.ts";
-import { mirrorHost } from "../../spec/agent_ports.ts";
+import { mirrorHost } from "../../spec/host/agent_ports.ts";
 import { NodeProbes } from "./node_probes.ts";
 import { OpenTargets, type OpenTargetsOptions } from "./probe_targets.ts";
 

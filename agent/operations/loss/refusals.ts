@@ -3,7 +3,7 @@ import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { Eligibility } from "../../scheduling/placement/eligibility.ts";
 import { isPortable, unpinnedPaths } from "../../spec/directories.ts";
-import { hostPrivileges } from "../../spec/host_privileges.ts";
+import { hostPrivileges } from "../../spec/host/host_privileges.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 
 /**

@@ -15,7 +15,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { revisionKey } from "../../cluster/state/core/revision_key.ts";
 import type { RequestFinder } from "../placement/request_finder.ts";
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
-import { checkHostRole } from "../../spec/host_privileges.ts";
+import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { parseImage } from "../../spec/mod.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { contentKeyAfter } from "./changes/content_names.ts";

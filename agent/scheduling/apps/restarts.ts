@@ -3,7 +3,7 @@ import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { setsLockKey } from "../moves/set_moves.ts";
 import { type Locks, waitForLock } from "../../cluster/state/locks.ts";
 import { preferredHome } from "../../spec/home/home_paths.ts";
-import { checkHostRole } from "../../spec/host_privileges.ts";
+import { checkHostRole } from "../../spec/host/host_privileges.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";

@@ -5,7 +5,7 @@ import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { PolicyFile } from "../../trust/policy/convert.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../../rpc/scope.ts";
 import { hasPrivilegedGuest, isVm } from "../../spec/vm.ts";
-import { type Privileges, weakerContainment } from "../../spec/weaker_containment.ts";
+import { type Privileges, weakerContainment } from "../../spec/host/weaker_containment.ts";
 import { senderOf } from "../../spec/mounted_images.ts";
 
 /** Rules that limit the fields of a spawn request, including nested messages, for tokens with a scope. */

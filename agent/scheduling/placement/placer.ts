@@ -27,7 +27,7 @@ import type { Records } from "../../cluster/records/records.ts";
 import { requiredRecords } from "../../cluster/secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { pinnedDirectories, pinnedHome } from "../../spec/directories.ts";
-import { checkPinnedImage } from "../../spec/host_privileges.ts";
+import { checkPinnedImage } from "../../spec/host/host_privileges.ts";
 import { invalid } from "../../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";

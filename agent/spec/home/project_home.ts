@@ -11,7 +11,7 @@ import { isWithin } from "../../../runtime/volumes/names.ts";
 import { checkoutCommand } from "../advice.ts";
 import { overlaps } from "../directories.ts";
 import { mountName, mountsOf } from "./mount_sources.ts";
-import { belongsToNode } from "../system_paths.ts";
+import { belongsToNode } from "../host/system_paths.ts";
 
 /**
  * The parts of a deployment or job that decide whether it comes from the project directory on the home node.

@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { lacksPinnedImage } from "../../spec/host_privileges.ts";
+import { lacksPinnedImage } from "../../spec/host/host_privileges.ts";
 import type { ImageRecords } from "./image_records.ts";
 import type { Images } from "./images.ts";
 

@@ -16,7 +16,7 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { startsNothing } from "../../cluster/state/core/liveness/conditions.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
-import { mirrorHost } from "../../spec/agent_ports.ts";
+import { mirrorHost } from "../../spec/host/agent_ports.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";

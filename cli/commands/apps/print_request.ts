@@ -10,7 +10,7 @@ import { grantConsent } from "./consent/mod.ts";
 import { consentParagraph, reviewConsent } from "./consent/review.ts";
 import type { DeployOptions } from "./deployment/deployment.ts";
 import { bindsOf } from "./mounts/binds.ts";
-import { belongsToNode } from "../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../agent/spec/host/system_paths.ts";
 import { NotePrinter } from "./deployment/notes.ts";
 import type { Paragraph } from "./deployment/question.ts";
 import { planMountsOffline } from "./mounts/mod.ts";

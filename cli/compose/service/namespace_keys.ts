@@ -1,5 +1,5 @@
 import { create } from "@bufbuild/protobuf";
-import { hasHostUsers, idleCapabilities } from "../../../agent/spec/host_privileges.ts";
+import { hasHostUsers, idleCapabilities } from "../../../agent/spec/host/host_privileges.ts";
 import { hasOwnNetwork, INTERNET_ONLY, isOwnSysctl } from "../../../agent/spec/namespaces.ts";
 import { DependencySchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";

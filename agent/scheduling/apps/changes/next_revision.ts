@@ -5,7 +5,7 @@ import {
   type Content,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { numberOf, revisionKey } from "../../../cluster/state/core/revision_key.ts";
-import { checkHostRole, checkPinnedImage } from "../../../spec/host_privileges.ts";
+import { checkHostRole, checkPinnedImage } from "../../../spec/host/host_privileges.ts";
 import { AppCopies } from "../app_copies.ts";
 import { projectContent } from "../app_projects.ts";
 import { refusal } from "../check_application.ts";

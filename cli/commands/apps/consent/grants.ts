@@ -6,7 +6,7 @@
 import { allowCommand, entryFor, isClusterGrant } from "../../../../agent/node/root_access.ts";
 import { namedNode, unpinnedPaths } from "../../../../agent/spec/directories.ts";
 import { clusterGrants } from "../../../../agent/spec/grants.ts";
-import { nodeGrants } from "../../../../agent/spec/host_privileges.ts";
+import { nodeGrants } from "../../../../agent/spec/host/host_privileges.ts";
 import { AppService, type Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ExternalAccess } from "../../../compose/types.ts";
 import { formatLines, printable } from "../../../output/mod.ts";

@@ -3,7 +3,7 @@
 import { posix } from "node:path";
 import { overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 
 /** A host path that services bind-mount. All paths in this file are absolute and free of symbolic links. */
 export interface MountedPath {

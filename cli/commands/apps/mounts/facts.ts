@@ -11,7 +11,7 @@ import {
 import { entryFor } from "../../../../agent/spec/home/mount_sources.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { hostPathOf } from "../../../../agent/spec/home/project_home.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { takesOnlyCopies } from "../../../../agent/spec/vm.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { fileProblem } from "../../../compose/local_files.ts";

@@ -8,7 +8,7 @@ import { hasEnded } from "../../../../agent/cluster/state/core/instances.ts";
 import { commonDirectory, overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { owningApplication } from "../../../../agent/spec/replica_name.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { ClusterService } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { realPath } from "../../../compose/external_access.ts";
 import type { Deployment } from "../deployment/deployment.ts";
@@ -19,7 +19,7 @@ import { mountsOfOthers } from "./shared_volumes.ts";
 import { excludedDirectories, includedDirectories } from "./exclusions.ts";
 import { directoriesAround, type ForeignPath, type ManagedDirectoryFacts } from "./directories_to_manage.ts";
 import { rootAccess } from "../deployment/root.ts";
-import { nodeGrants } from "../../../../agent/spec/host_privileges.ts";
+import { nodeGrants } from "../../../../agent/spec/host/host_privileges.ts";
 
 /**
  * Matches general-purpose directories, such as /srv or a home directory, that hold the files of many

@@ -10,7 +10,7 @@ import { create } from "@bufbuild/protobuf";
 import { withDirectoryVolumes } from "../../../../agent/spec/directory_volumes.ts";
 import { commonDirectory } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { AppFoldersSchema, type Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";

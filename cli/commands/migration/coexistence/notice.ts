@@ -4,7 +4,7 @@
  */
 
 import { dirname } from "node:path";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { nestedAnonymousTargets } from "../../../../agent/spec/home/mount_sources.ts";
 import { serviceVolumeName } from "../../../../runtime/volumes/generated_names.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";

@@ -7,7 +7,7 @@ import { existsSync } from "node:fs";
 import { basename } from "node:path";
 import { commonDirectory, dataPaths } from "../../../../agent/spec/directories.ts";
 import { isSystemPath, isWithin } from "../../../../agent/spec/mounts.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { enteredDirectory } from "../../../compose/managed_directories.ts";
 import { realPath } from "../../../compose/external_access.ts";

@@ -6,7 +6,7 @@
 
 import { join, posix, relative } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { statOf } from "../../../compose/local_files.ts";

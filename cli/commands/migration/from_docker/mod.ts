@@ -6,7 +6,7 @@
  */
 
 import { create } from "@bufbuild/protobuf";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import { TakeOverSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { GuardedMountSchema, VolumeOriginSchema } from "../../../../proto/gen/hypercore/v1/origin_pb.ts";
 import { bareHost, isLoopback } from "../../../../runtime/lib/hosts.ts";

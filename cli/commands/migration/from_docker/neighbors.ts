@@ -2,7 +2,7 @@
 
 import { overlaps } from "../../../../agent/spec/directories.ts";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { LabeledContainer } from "../label_routes.ts";
 import { portsOf } from "./choices.ts";
 import type { DockerContainer, DockerState } from "../docker/engine.ts";

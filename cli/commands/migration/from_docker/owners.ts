@@ -6,8 +6,8 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { type IdMaps, IDS_PER_CONTAINER } from "../../../../agent/node/root_access.ts";
-import { hasHostUsers } from "../../../../agent/spec/host_privileges.ts";
-import { belongsToNode } from "../../../../agent/spec/system_paths.ts";
+import { hasHostUsers } from "../../../../agent/spec/host/host_privileges.ts";
+import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { runCommand } from "../../../../runtime/lib/command.ts";
 import { bindsOf } from "../../apps/mounts/binds.ts";

@@ -8,7 +8,7 @@ import type { AppFolders, Service } from "../../../../../proto/gen/hypercore/v1/
 import { pinnedDirectories, unpinnedPaths } from "../../../../spec/directories.ts";
 import { requestedVolumes } from "../../../../spec/mounts.ts";
 import { groupWith } from "../../../../spec/service_groups.ts";
-import { nodeGrants } from "../../../../spec/host_privileges.ts";
+import { nodeGrants } from "../../../../spec/host/host_privileges.ts";
 import { allowCommand, entryFor, pathEntry, subjectOf } from "../../../../../runtime/allowlist.ts";
 
 /**

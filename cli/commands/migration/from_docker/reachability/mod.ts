@@ -7,7 +7,7 @@
 
 import { DEFAULT_SUBNET } from "../../../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetsInUse } from "../../../../../agent/cluster/subnets/own_subnet.ts";
-import { belongsToNode } from "../../../../../agent/spec/system_paths.ts";
+import { belongsToNode } from "../../../../../agent/spec/host/system_paths.ts";
 import type { Service } from "../../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { NodeService } from "../../../../../proto/gen/hypercore/v1/node_pb.ts";
 import { reasonOf } from "../../../../../runtime/lib/errors.ts";

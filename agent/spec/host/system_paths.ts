@@ -1,4 +1,4 @@
-import { isSystemPath, isWithin } from "./mounts.ts";
+import { isSystemPath, isWithin } from "../mounts.ts";
 
 /** System directories whose entire content belongs to the node's own programs. */
 const SYSTEM_TREES = (

@@ -1,7 +1,7 @@
 import { isIPv4 } from "node:net";
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isPrivateAddress } from "../../runtime/network/private_address.ts";
-import { affectsOnlyContainer } from "../../runtime/oci/capabilities.ts";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPrivateAddress } from "../../../runtime/network/private_address.ts";
+import { affectsOnlyContainer } from "../../../runtime/oci/capabilities.ts";
 
 /** Fields of a spawn request that determine how a workload is separated from its node. */
 export type Privileges = Pick<

@@ -1,7 +1,7 @@
 import { isIP, isIPv4 } from "node:net";
-import { EXPORT_PORTS } from "../../runtime/mirror/requirements.ts";
-import type { AgentConfig, HostPort } from "../config.ts";
-import { canonicalAddress, type HostPorts, isAnyAddress } from "./ports.ts";
+import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
+import type { AgentConfig, HostPort } from "../../config.ts";
+import { canonicalAddress, type HostPorts, isAnyAddress } from "../ports.ts";
 
 /**
  * A range of ports reserved for the agent, whether or not it currently listens on them. The reservation

@@ -1,15 +1,15 @@
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { deviceEntry, HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
-import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
-import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { deviceEntry, HOST_PRIVILEGES, type HostPrivilege } from "../../../runtime/allowlist.ts";
+import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
   controlsMachine,
   controlsNetwork,
   needsHostUsers,
   needsUserNamespace,
-} from "../../runtime/oci/capabilities.ts";
-import { hasRole, type Principal } from "../rpc/principal.ts";
-import { clusterGrants, DOCKER_SOCKET } from "./grants.ts";
+} from "../../../runtime/oci/capabilities.ts";
+import { hasRole, type Principal } from "../../rpc/principal.ts";
+import { clusterGrants, DOCKER_SOCKET } from "../grants.ts";
 
 /**
  * Returns the host privileges that a node must allow in order to run a request. Only administrators may
