@@ -6,15 +6,12 @@
  * inserted. It is a `raw` block node, because QEMU can replace the child of such a node while it is in use.
  * For that, QEMU 7.2 needs the graph below the node to be a tree.
  *
- * @module
- *
  * ```text
  * slot → copy-before-write ─┬─ next slot, or the volume
  *                           └─ NBD → the snapshot's daemon
  * ```
  *
- * A slot is a `raw` block node, because QEMU can replace the child of such a node while it is in use. For
- * that, QEMU 7.2 needs the graph below the node to be a tree.
+ * @module
  */
 import { MAX_SNAPSHOTS } from "../contract.ts";
 import type { DaemonOption } from "../daemon.ts";
