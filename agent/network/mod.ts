@@ -27,8 +27,8 @@ import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
 /**
- * Maximum time that the tunnel waits for the kernel rules that hold back connections to a dead node's
- * workloads, in milliseconds.
+ * When a node dies, the tunnel starts to refuse connections to it. This is the longest that the tunnel first
+ * waits for the kernel rules that hold back such connections until failover, in milliseconds.
  */
 const HOLD_MS = 2_000;
 
@@ -237,8 +237,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     async followAddresses(addresses) {
       stack.use(await subnets.follow({ membership, events: cluster.events }));
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
-      // The ports are disposed of before the node leaves the cluster, so that the kernel keeps forwarding the
-      // ports of other nodes' workloads.
+      // Disposal freezes the kernel's forwarding rules. It must happen before the node leaves the cluster,
+      // which would otherwise remove the rules for the ports of other nodes' workloads.
       stack.use(ports);
       for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
       stack.defer(addresses.listen(() => memberAddresses.addressesChanged()));

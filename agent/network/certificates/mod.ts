@@ -116,7 +116,8 @@ export class Certificates implements Feature {
       this.#followAuthority();
       if (this.#routedDomains === undefined) return;
       this.#secure(this.#routedDomains);
-      // Updates the routes, because the new base domain may gain or lack a wildcard certificate.
+      // Updates the routes, because the settings may name a different base domain for the cluster. HTTPS
+      // routes depend on whether that domain has a wildcard certificate.
       await syncRoutes();
     }));
     addMetrics(options.registry, {

@@ -20,8 +20,8 @@ export interface ProxyCertificatesOptions {
 
 /**
  * Returns the token with which a node checks whether a domain points to this cluster. The node requests the
- * token from the domain like an ACME HTTP-01 challenge. Only nodes of this cluster respond with the
- * thumbprint of the cluster's ACME account.
+ * token's URL on that domain, as a certificate authority does for an ACME HTTP-01 challenge. Only nodes of
+ * this cluster give the expected response, which contains the thumbprint of the cluster's ACME account.
  */
 export function domainCheckToken(accountId: string): string {
   return `hypercore-${accountId}`;

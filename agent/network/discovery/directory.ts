@@ -84,8 +84,9 @@ export class Directory {
   }
 
   /**
-   * Groups the DNAT targets by the set of containers that can see them. Each target is listed once, so a
-   * network that many applications share is not repeated for every application.
+   * Groups the DNAT targets, which map a virtual address to a container, by the set of local containers that
+   * may connect to them. Each target is listed once, so a network that many applications share is not
+   * repeated for every application.
    */
   #views(): PrivateNetworkRules["views"] {
     const groups = Map.groupBy(

@@ -79,16 +79,18 @@ function atContainers(
       return [{ kind: "start", address, clients: addressesOf(waiters()), awaitsHealth: status !== "ready" }];
     }
     if (!isAway && status !== "stopping") return [];
-    // Other nodes keep routing to this container until they learn that it is stopping. They then send the
-    // client's next connection attempt to the new target.
+    // Other nodes keep routing to this container until they learn that it is stopping, so connections from
+    // their containers are held back. Once those nodes know, they send the client's next connection attempt
+    // to the container's replacement.
     const remote = waiters().filter(({ nodeId }) => nodeId !== state.selfId);
     return [{ kind: "address", address, clients: addressesOf(remote) }];
   });
 }
 
 /**
- * Returns the containers whose connections to a service may be held back. The service's own replicas and
- * containers that are not ready are excluded, because the service may itself be waiting for them.
+ * Returns the containers whose connections to a service may be held back while the service is unavailable.
+ * Excludes the service's own replicas and all containers that are not ready, because the service may need
+ * them in order to start.
  */
 function waitersFor(owner: string, members: readonly NetworkMember[]): MemberInstance[] {
   return members.filter((member) => member.owner !== owner).flatMap(({ copies }) => copies)

@@ -88,8 +88,8 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#cluster = cluster;
     this.#closing.signal.addEventListener("abort", cluster.subnets.listen(() => this.changed()));
     cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // rejects only on disposal
-    // Polls, because no event fires when a node's state arrives without a member that was restored from the
-    // previous agent.
+    // A member that was restored from the previous agent must be dropped once its node's state has arrived.
+    // This needs polling, because no event fires if that state no longer contains the member.
     this.#rememberedPoll = setInterval(() => {
       if (this.#forgetKnown(cluster)) this.changed();
     }, REMEMBERED_POLL_MS);
@@ -132,8 +132,9 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /**
-   * Sends the list of this node's containers to the name server. This does not wait for the kernel rules,
-   * because an IP address may already belong to a different container.
+   * Sends the list of this node's containers and their IP addresses to the name server. This does not wait
+   * for the update of the kernel rules, because an address may already have been reused, and the name server
+   * would attribute its queries to the wrong container.
    */
   workloadsChanged(): void {
     if (this.#areClientsStale) return;
@@ -231,8 +232,8 @@ export class PrivateNetworks implements AsyncDisposable {
   }
 
   /**
-   * Drops the members restored from the previous agent for which current cluster state has arrived. Returns
-   * whether anything was changed.
+   * Drops each network member that was restored from the previous agent, once the cluster has provided
+   * current information about the member. Returns whether anything was changed.
    */
   #forgetKnown({ core, subnets }: NetworkCluster): boolean {
     const before = this.#remembered;

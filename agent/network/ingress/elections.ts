@@ -47,8 +47,9 @@ export class AddressElection implements Election {
   }
 
   get standing(): ElectionState {
-    // Publishes the MAC address even before the first tick. Otherwise, if an earlier agent left the floating
-    // address assigned here, the other nodes would mistake this machine for a foreign machine.
+    // Publishes this machine's MAC address even before the first tick. An earlier agent may have left the
+    // floating address assigned here, and the other nodes would take an unknown MAC address for a machine
+    // outside the cluster.
     return { ...this.#core.standing, mac: "mac" in this.#link ? this.#link.mac : undefined };
   }
 

@@ -257,8 +257,9 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   #takesFromAgent(port: HostPorts, own: AgentPorts): boolean {
-    // The agent's port is reserved on all loopback addresses. A client that connects to "localhost" tries
-    // several of them, and sends the API token to the first that responds.
+    // The agent's API port is reserved on all loopback addresses, so that no workload can receive an API
+    // token. A client that connects to "localhost" tries several of these addresses, and sends the token to
+    // the first that responds.
     const isOnLoopback = port.hostAddress !== undefined && isLoopback(port.hostAddress);
     return this.#collides(port, isOnLoopback ? { ...own, hostAddress: undefined } : own);
   }
@@ -319,8 +320,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   /**
-   * Returns the addresses on which the whole port range belongs to the workload. Undefined means all
-   * addresses.
+   * Returns the host addresses on which every port of a published range belongs to the workload. Returns
+   * undefined if that holds for all addresses.
    */
   #ownHosts(port: PublishedMapping): string[] | undefined {
     const { bindHosts, agentPorts } = this.#options;
@@ -330,8 +331,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   /**
-   * Returns the addresses on which the proxy listens for a single port. Undefined means the proxy's default
-   * addresses.
+   * Returns the addresses on which the proxy listens for a single published port. Returns undefined if the
+   * proxy uses its default addresses.
    */
   #listenHosts({ hostAddress, hostPort, protocol }: PublishedMapping): string[] | undefined {
     const { bindHosts, interfaces } = this.#options;

@@ -5,7 +5,7 @@ import { hostPortsText } from "../../spec/ports.ts";
 
 /**
  * A published TCP port with the targets that this node forwards to. `hosts` are the addresses on which the
- * port is open; undefined means all.
+ * port is open. If `hosts` is undefined, the port is open on all addresses.
  */
 export type OpenPort = ServedPort & { hosts: readonly string[] | undefined };
 

@@ -7,9 +7,12 @@ type Relay = RelayTable["published"][number];
 
 export interface SourcePortsOptions {
   proxy: Pick<Proxy, "checkPort">;
-  /** Returns the individual addresses on which a relay listens, with wildcard addresses expanded. */
+  /**
+   * Returns the individual addresses on which the proxy listens for a published port, with wildcard addresses
+   * expanded.
+   */
   addressesOf: (relay: Relay) => string[];
-  /** Reports whether another program listens on the port of a relay. */
+  /** Reports whether another program listens on a published port that the proxy should relay. */
   hasListener: (relay: Relay) => Promise<boolean>;
 }
 
@@ -27,8 +30,8 @@ export class SourcePorts {
   constructor(private readonly options: SourcePortsOptions) {}
 
   /**
-   * Reports whether a relay failed to open with `reason` because an outgoing connection uses the port as its
-   * source port. If so, records the blocked addresses.
+   * Reports whether the proxy failed to listen on a published port because an outgoing connection uses that
+   * port as its source port. `reason` is the error message. If so, records the blocked addresses.
    */
   async explain(relay: Relay, reason: string): Promise<boolean> {
     if (relay.hasProxyProtocol || !reason.endsWith(PORT_TAKEN) || await this.options.hasListener(relay)) {
@@ -41,16 +44,16 @@ export class SourcePorts {
       if (problem === undefined) free.push(address);
       else if (problem.endsWith(PORT_TAKEN)) taken.push(address);
     }
-    // If every one of several addresses is taken, the cause is a program that is about to listen, because an
-    // outgoing connection blocks only one address.
+    // An outgoing connection blocks the port on only one address. If the port is taken on all of several
+    // addresses, the cause must be a program that has bound the port and is about to listen.
     if (free.length === 0 && taken.length > 1) return false;
     this.#blocked.set(portKey(relay), { free, taken });
     return true;
   }
 
   /**
-   * Restricts each relay to the addresses that are not blocked by an outgoing connection. Also returns a
-   * failure for each address on which the port is not served at all.
+   * Restricts the proxy's listeners for published ports to the addresses on which no outgoing connection
+   * blocks the port. Also returns a failure for each address on which the port is not served at all.
    */
   async narrow(relays: readonly Relay[]): Promise<{ relays: Relay[]; failures: PortFailure[] }> {
     const keys = new Set(relays.map(portKey));

@@ -43,7 +43,10 @@ export const MAX_CHECKED_PATHS = 16;
  */
 const CHECK_PROBES = 4;
 const TICK_MS = 250;
-/** How long changes of tunnel paths are batched into one update, in milliseconds per peer. */
+/**
+ * Delay with which changes of tunnel paths are batched into one update, in milliseconds. It is multiplied by
+ * the number of peers.
+ */
 const PATH_PAUSE_MS = 5;
 /**
  * Minimum interval between two writes of this node's tunnel record, in milliseconds. The limit matters if
@@ -149,8 +152,9 @@ export class NodeTunnel implements Feature {
   }
 
   /**
-   * Reports whether no tunnel packets reach the machine of an unreachable node. If the machine has responded
-   * since the node's agent went down, several probes must be lost in a row.
+   * Reports whether a node is cut off from the tunnel: either it cannot be a peer, or it is not live and its
+   * machine does not answer probes. If the machine has answered since the node's agent went down, several
+   * probes in a row must be lost.
    */
   isCutOff(nodeId: string): boolean {
     return this.#blockers.has(nodeId) || this.#paths.isDead(nodeId);
@@ -246,8 +250,8 @@ export class NodeTunnel implements Feature {
     const addresses = new Set(Deno.networkInterfaces().map(({ address }) => address));
     const former = this.#peers;
     this.#choosePeers(addresses);
-    // Resets the connections to removed subnets first, because the resets need the routes that are about to
-    // be deleted.
+    // Resets the connections to subnets that no longer belong to a peer. This comes first, because the reset
+    // packets need the routes that are about to be deleted.
     for (const [id, peer] of former) {
       const kept = this.#peers.has(id) ? subnetsOf(this.#peers.get(id)!) : [];
       for (const subnet of subnetsOf(peer)) if (!kept.includes(subnet)) await this.#reset(subnet);

@@ -46,7 +46,10 @@ interface Path {
   probedMs: number;
   dueMs: number;
   probing?: Promise<void>;
-  /** Whether the peer's kernel has responded to a probe since `life` last changed. */
+  /**
+   * Whether the peer's kernel has responded to a probe since the peer's membership state (`life`) last
+   * changed.
+   */
   hasAnswered?: boolean;
   isDead?: boolean;
 }

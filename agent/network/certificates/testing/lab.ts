@@ -65,7 +65,7 @@ export class Lab {
     return lab;
   }
 
-  /** Sibling domains that only redirect, each mapped to its target. */
+  /** Domains that only redirect, each mapped to its target, such as `www.example.org` to `example.org`. */
   siblings = new Map<string, string>();
 
   /**

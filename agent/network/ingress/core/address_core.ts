@@ -33,8 +33,8 @@ import {
 import { Preemption } from "./preemption.ts";
 
 /**
- * An action that the driver must perform. Effects run in order. All except `roll-call` are methods of
- * `FloatingAddress`.
+ * An action that the election's state machine asks its driver to perform for a floating address. Effects run
+ * in order. All except `roll-call` are methods of `FloatingAddress`.
  */
 export type AddressEffect =
   /** Assigns the floating address to this machine. If that fails, the driver calls `assignFailed`. */
@@ -62,8 +62,8 @@ export interface LanView {
 }
 
 /**
- * State of the probes with which an elected node or a successor checks whether the floating address is in
- * use.
+ * State of the probes that check whether any machine responds at the floating address. A node probes when it
+ * has been elected as the owner, or is next in line after the current owner.
  */
 interface Watch {
   /** Node id and term of the address owner that is being probed. Empty if no node owns the address. */
@@ -74,7 +74,10 @@ interface Watch {
   unanswered: number;
   /** MAC address from which the last probe response came. Absent before the first response. */
   mac?: string;
-  /** Value of `unanswered` when a roll call confirmed that this node can reach a majority. */
+  /**
+   * Value of `unanswered` at the time when this node confirmed that it can reach a majority of the machines,
+   * and so is not itself cut off.
+   */
   reachedAt?: number;
   /**
    * Number of consecutive ticks in which this node had better connectivity than the current address owner.
@@ -86,10 +89,12 @@ interface Watch {
  * One node's part in the election for one floating address, as a state machine without I/O. Times are on a
  * monotonic clock.
  *
- * A node never takes an address that a machine outside the cluster is using. The successor probes the address
- * continuously, and takes over when the address stops responding. That is sooner than gossip reports a dead
- * machine, and much sooner than gossip reports a frozen agent. The successor also takes over from an owner
- * whose connectivity has been worse for a while. Any node can take over by {@linkcode Preemption}.
+ * The node that is next in line after the owner, the successor, probes the address continuously, and takes
+ * over when the address stops responding. That is sooner than gossip reports a dead machine, and much sooner
+ * than gossip reports a frozen agent. The successor also takes over from an owner whose connectivity has been
+ * worse for a while. Any node can take over if clients are better served there; see {@linkcode Preemption}.
+ *
+ * A node never takes an address that a machine outside the cluster is using.
  */
 export class AddressCore {
   #standing: ElectionState = { fitness: FITNESS.unfit };
@@ -122,8 +127,8 @@ export class AddressCore {
 
   assignFailed(nowMs: number, problem: string): void {
     this.#failure = { problem, untilMs: nowMs + ASSIGN_RETRY_MS };
-    // Withdraws the claim immediately, because a working owner would otherwise yield to this node's higher
-    // term.
+    // Withdraws this node's claim to the address immediately. The claim has a higher election term, so a
+    // working owner would otherwise give up the address.
     this.#standing = { ...this.#standing, term: undefined };
   }
 
@@ -161,8 +166,9 @@ export class AddressCore {
     const { router, unreached } = reach;
     const own = () => ({ router, unreached, fitness, affinity, term: this.#term });
     const outranked = this.#preemption.tick(own(), ballot);
-    // Preempts only after the owner has responded on the LAN, which proves that this node is on the same LAN
-    // as the clients. Gossip proves nothing, because it may use another network.
+    // Takes the address from a working owner only after that owner has responded on the LAN, which proves
+    // that this node is on the same LAN as the clients. Hearing from the owner by gossip does not prove that,
+    // because gossip may use another network.
     if (outranked?.mac !== undefined && answers.includes(outranked.mac)) this.#take(nextTerm(ballot.others));
     else if (outranked !== undefined) effects.push({ kind: "ask", mac: outranked.mac });
     let role = roleOf(own(), ballot);
@@ -218,9 +224,9 @@ export class AddressCore {
   }
 
   /**
-   * Postpones the routine announcement of the address if another node has claimed it on the LAN. The LAN
-   * reveals a new owner sooner than gossip does, and an announcement would draw clients back just before this
-   * node releases the address.
+   * Postpones the periodic announcement of the floating address if another node has claimed the address on
+   * the LAN. That node is probably the new owner, which gossip has not reported yet. An announcement would
+   * draw clients back to this node just before it releases the address.
    */
   #deferAnnouncement(nowMs: number, { others }: ElectionInputs, answers: readonly string[]): void {
     if (this.#announcement.intervalMs < ANNOUNCE_MS || !hasMemberAnswered(others, answers)) return;
@@ -233,8 +239,8 @@ export class AddressCore {
       this.#stranger = undefined;
     }
     const mac = answers.find((answer) => !isMember(answer));
-    // While a live node owns the address, only the owner reports a conflict with a foreign machine. The owner
-    // probes for conflicts with each announcement.
+    // If a machine outside the cluster uses the address while a live node owns it, only the owner reports the
+    // conflict. The owner probes for conflicts each time it announces the address.
     if (mac === undefined || (this.#term === undefined && holderAmong(others) !== undefined)) return;
     this.#stranger = { mac, untilMs: nowMs + 2 * ANNOUNCE_MS };
   }
@@ -269,8 +275,9 @@ export class AddressCore {
     if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
     effects.push(...probesOf(watch));
     watch.askedMs = nowMs;
-    // Unanswered probes prove nothing if the owner has never responded, or if this node's own cable is
-    // unplugged. The roll call rules out the latter.
+    // Unanswered probes do not prove that the owner is gone if the owner has never responded, or if this
+    // node's own cable is unplugged. To rule out the latter, the `roll-call` effect checks that a majority of
+    // the machines is reachable.
     const hasFallenSilent = ++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined;
     if (role.kind === "successor" && hasFallenSilent && watch.reachedAt === undefined) {
       effects.push({ kind: "roll-call" });
@@ -294,7 +301,8 @@ export class AddressCore {
       effects.push({ kind: "assign", lifetimeS });
       if (hasSmallFrames) effects.push({ kind: "ask" });
     }
-    // Announces again when the set of rival owners changes, because a rival may have drawn clients to itself.
+    // Announces the address again when the set of other nodes that claim to own it changes, because such a
+    // node may have drawn clients to itself.
     const rivals = others.filter(({ isLive, term }) => isLive && term !== undefined).map(({ id }) => id)
       .join();
     if (rivals !== this.#rivals) this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
@@ -316,8 +324,9 @@ function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: Electio
 }
 
 /**
- * Returns this node's role, normally by `elect`. A node whose link drops large packets has outdated election
- * state, so it relies on the LAN alone and takes the address if no other machine has it.
+ * Returns this node's role in the election, normally as decided by `elect`. A node whose link drops large
+ * packets cannot receive the other nodes' election state. Such a node relies on the LAN alone, and takes the
+ * address if no other machine responds at it.
  */
 function roleOf(own: ElectionState, ballot: ElectionInputs): Role {
   if (!ballot.hasSmallFrames || own.fitness === FITNESS.unfit) return elect(own, ballot);
@@ -340,7 +349,10 @@ function hasMemberAnswered(others: ElectionInputs["others"], answers: readonly s
   return answers.some((answer) => others.some(({ mac }) => mac === answer));
 }
 
-/** Reports whether a less eligible node owns the address only because this node has worse connectivity. */
+/**
+ * Reports whether this node would own the floating address if its connectivity were better: the current owner
+ * is less eligible than this node, but has better connectivity.
+ */
 function isPassedOver(reach: Reach, { fitness, others }: ElectionInputs): boolean {
   const holder = holderAmong(others);
   return holder !== undefined && holder.fitness < fitness &&

@@ -3,8 +3,9 @@ import { overlap, tcpPort } from "../../../spec/ports.ts";
 
 const WEB_PORTS = [tcpPort(80), tcpPort(443)];
 /**
- * Weight of each criterion in a node's ingress affinity. Each criterion outweighs all later criteria
- * together, because there are fewer than 2 ** 17 ports.
+ * Weight of each criterion in a node's ingress affinity, the score for how much clients gain by connecting to
+ * that node. Each criterion outweighs all later ones together, even though `port` counts once per published
+ * port: there are fewer than 2 ** 17 ports.
  */
 const WEIGHTS = { webPort: 2 ** 19, homeNodeWithOwnPort: 2 ** 18, port: 2, home: 1 };
 
@@ -23,14 +24,15 @@ export interface ServiceView {
 
 /**
  * Returns this node's ingress affinity: a score for how much clients gain by connecting to this node, or 0 if
- * they gain nothing. A service sees a client's real address only if it runs on the node that the client
- * connects to. Also, only a home node has the projects that have stayed in Docker. `subject` identifies the
- * election.
+ * they gain nothing. `subject` identifies the election.
  *
- * Ports 80 and 443 count most. If the other ports are divided between a home node and other nodes, the home
- * node wins, so that the floating address does not hop around while services fail back one by one. A
- * crash-looping service keeps the address on the current node, but does not attract the address to another
- * node.
+ * Clients gain in two ways. A service sees a client's real address only if it runs on the node that the
+ * client connects to. And Compose projects that still run in Docker are reachable only on a home node, the
+ * node that an application normally runs on.
+ *
+ * Ports 80 and 443 count most. Next comes being a home node that alone serves some port, so that the floating
+ * address does not hop around while services fail back one by one. A service that is restarting counts only
+ * for the current owner, so a crash loop neither attracts nor repels the address.
  */
 export function affinityOf(
   { ports, isHome, startsHere }: ServiceView,
@@ -55,8 +57,9 @@ export function awaitsService(port: ServedPort, isLive: (nodeId: string) => bool
 }
 
 /**
- * Reports whether it matters to a port which node owns the ingress. It does not if the port uses the PROXY
- * protocol, which carries the client's address across nodes, or if the port is bound to a different address.
+ * Reports whether a port's service sees real client addresses only if it runs on the node that owns the
+ * ingress. This is not so if the port uses the PROXY protocol, which carries the client's address across
+ * nodes, or if the port is bound to an address other than the ingress address.
  */
 function dependsOnHolder({ hasProxyProtocol, hostAddress }: ServedPort, subject: string): boolean {
   return !hasProxyProtocol && (hostAddress ?? subject) === subject;

@@ -17,18 +17,22 @@ export class CommandCore {
   #problem: string | undefined;
   #failures = 0;
   /**
-   * The addresses that this node passed in the last `update` call since it was elected. Absent before the
-   * first call.
+   * The addresses that this node last passed to the `update` call of the `--entry-command` program. Absent if
+   * it has made no such call since it was elected.
    */
   #sent: string | undefined;
   #isPending = false;
   #dueMs = -Infinity;
   /**
-   * Time at which the `update` call is repeated, because by then no call by the previous ingress owner can
-   * still be running. Infinity once the call has been repeated.
+   * When to repeat the `update` call of the `--entry-command` program after a takeover. The repeat overwrites
+   * the effect of any late call by the previous ingress owner, which must have ended by then. Infinity if no
+   * repeat is due.
    */
   #repeatMs = Infinity;
-  /** Time of the last `update` call if that call failed; otherwise negative infinity. */
+  /**
+   * Time of the last `update` call of the `--entry-command` program if that call failed; otherwise negative
+   * infinity.
+   */
   #failedUpdateMs = -Infinity;
   readonly #preemption = new Preemption();
 
@@ -46,23 +50,24 @@ export class CommandCore {
       ballot.fitness,
       this.#problem === undefined ? FITNESS.ready : FITNESS.lastResort,
     );
-    // A node whose link drops large packets counts as having no quorum. It would not learn that another node
-    // has taken over, and would undo that node's updates.
+    // A node whose link drops large packets counts as having no quorum. It cannot receive election state, so
+    // it would not learn that another node has taken over, and would undo that node's `update` calls.
     const hasQuorum = ballot.hasQuorum && !ballot.hasSmallFrames;
-    // Drops the affinity after a failed update. The `check` call can succeed on a node where `update` fails,
-    // and such a node must not keep preempting a node whose updates work.
+    // After a failed `update` call, this node publishes no affinity, the score with which it could take over
+    // from a working owner. The program's `check` call can succeed on a node where `update` fails, so the
+    // node would otherwise keep taking over from a node on which `update` works.
     const affinity = nowMs - this.#failedUpdateMs < CHECK_MS ? undefined : ballot.affinity;
     const own = { fitness, affinity, term: this.#term };
     const role = elect(own, { ...ballot, hasQuorum });
     const outranked = this.#preemption.tick(own, ballot);
     if (role.kind === "elected" || outranked !== undefined) {
       [this.#term, this.#sent, this.#isPending] = [nextTerm(ballot.others), undefined, true];
-      // Schedules a repeat of the update, because the previous ingress owner can still start a call until it
-      // learns of this takeover.
+      // Schedules a repeat of the `update` call. The previous ingress owner can still start a call until it
+      // learns of this takeover, and that call could overwrite this node's.
       this.#repeatMs = nowMs + COMMAND_TIMEOUT_MS + COMMAND_RETRY_MS;
     } else if (role.kind !== "holder" && this.#term !== undefined) {
-      // Waits a full interval before the next check. Otherwise nodes whose checks succeed and whose updates
-      // fail would hand over to each other in a tight loop.
+      // After losing the ingress, waits a full interval before the next `check` call. Otherwise nodes on
+      // which `check` succeeds and `update` fails would hand over to each other in a tight loop.
       [this.#term, this.#isPending, this.#dueMs] = [undefined, false, nowMs + UPDATE_MS];
     }
     this.#standing = {

@@ -37,8 +37,8 @@ export interface ElectionState extends Reach {
   /** MAC address of the node's interface for the floating address. */
   mac?: string;
   /**
-   * Id of another node whose machine is keeping the floating address during an agent restart. This node waits
-   * instead of taking over.
+   * Id of another node whose agent is restarting, and whose machine keeps the floating address meanwhile.
+   * This node waits for that agent instead of taking over.
    */
   keptBy?: string;
   /** Why the node cannot act as the ingress. */

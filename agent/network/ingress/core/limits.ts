@@ -48,7 +48,10 @@ export const STEADY_LINK_MS = 15_000;
  * the interval starts at {@linkcode TICK_MS} and doubles.
  */
 export const ANNOUNCE_MS = 16_000;
-/** How often the successor probes a floating address that is responding, in milliseconds. */
+/**
+ * How often the node that is next in line for a floating address probes the address while it is responding,
+ * in milliseconds.
+ */
 export const PROBE_MS = 500;
 /**
  * Number of extra packets in a probe that follows an unanswered probe, so that a lossy link is not mistaken
@@ -58,8 +61,9 @@ export const PROBE_COPIES = 4;
 /** Number of unanswered probes after which a floating address counts as unused. */
 export const UNUSED_PROBES = 3;
 /**
- * Number of further unanswered probes that a successor sends after confirming its own connectivity, before it
- * takes the address from an owner that gossip still considers live.
+ * Number of further unanswered probes after which the node that is next in line takes a floating address from
+ * an owner that gossip still considers live. They are counted from when that node has confirmed that it can
+ * reach a majority.
  */
 export const CONFIRMING_PROBES = 2;
 /**
@@ -85,19 +89,26 @@ export const REACH_MISSES = 3;
  */
 export const MAX_UNREACHED = 8;
 /**
- * Number of ticks for which a node must have better connectivity than the owner before taking the floating
- * address. This is long enough for the node to notice that it has the same problem, and for the owner to
- * notice that a shared problem is over.
+ * Number of ticks for which a node must have better connectivity than the owner of a floating address before
+ * it takes the address. The delay avoids needless moves when a problem affects both nodes, but one of them
+ * notices its start or end later.
  */
 export const ADVANTAGE_TICKS = 48;
-/** Number of ticks for which a node must have a higher affinity than the ingress owner before taking over. */
+/**
+ * Number of ticks for which a node must have a higher affinity (benefit to clients, see `affinityOf`) than
+ * the ingress owner before taking over.
+ */
 export const PREEMPTION_TICKS = 30_000 / TICK_MS;
 /**
- * Number of ticks for which preemption waits after a service has restarted or moved, so that the new affinity
- * of the service's node is known.
+ * Number of ticks after a service has restarted or moved during which no node takes the ingress from a
+ * working owner. In this time the service's node publishes its new affinity (benefit to clients, see
+ * `affinityOf`).
  */
 export const AFTER_SWITCH_TICKS = 5_000 / TICK_MS;
-/** How often a node recomputes its ingress affinities, in milliseconds. */
+/**
+ * How often a node recomputes its ingress affinities, the scores for how much clients gain by connecting to
+ * it, in milliseconds.
+ */
 export const AFFINITY_MS = 2_000;
 
 /** Timeout of the operator's `--entry-command` program, in milliseconds. */

@@ -14,10 +14,12 @@ export interface PathView {
 }
 
 /**
- * Finds the nodes with workloads that this node cannot reach, as a state machine without I/O. The tunnel
- * probes each path only rarely, so the owner of a floating address sends one extra probe per round. The other
- * nodes do the same while the owner reports an unreachable node. The number of probes does not grow with the
- * cluster.
+ * Finds the nodes with workloads that this node cannot reach through the tunnel, as a state machine without
+ * I/O. The result ranks the candidates for a floating address.
+ *
+ * The tunnel's own probes are too rare for this, so the owner of a floating address probes one more node per
+ * round, in turn. The other nodes do the same while the owner reports an unreachable node. The number of
+ * probes does not grow with the cluster.
  */
 export class NodeReach {
   /** For each node id, the number of consecutive rounds in which the node did not respond. */
@@ -38,8 +40,8 @@ export class NodeReach {
     if (nowMs < this.#dueMs) return [];
     this.#dueMs = nowMs + REACH_MS;
     const members = view.members();
-    // Nodes that were already unresponsive in the last round sort first, so that newly unresponsive nodes
-    // cannot displace them and reset their miss counts.
+    // The list is truncated, so the nodes that have been unresponsive longest sort first. Otherwise newly
+    // unresponsive nodes could push them out, which would reset their counts of missed rounds.
     const silent = members.filter((each) => view.isSilent(each.id) && each.workloads > 0).map(({ id }) => id)
       .sort((a, b) => (this.#misses.get(b) ?? 0) - (this.#misses.get(a) ?? 0)).slice(0, MAX_UNREACHED);
     this.#misses = new Map(silent.map((id) => [id, (this.#misses.get(id) ?? 0) + 1]));

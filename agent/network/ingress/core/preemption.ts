@@ -10,19 +10,19 @@ import {
 import { AFTER_SWITCH_TICKS, PREEMPTION_TICKS } from "./limits.ts";
 
 /**
- * Decides when a node with a higher affinity takes the ingress from a working owner. Each node computes and
- * publishes only its own affinity, so nodes agree on the ranking even if they have different views of the
- * services.
+ * Decides when a node takes the ingress from a working owner because it has a higher affinity, the score for
+ * how much clients gain by connecting to it. Each node computes and publishes only its own affinity, so nodes
+ * agree on the ranking even if they have different views of the services.
  *
- * Affinity does not influence which node replaces a failed owner. That successor must already have been
- * probing the owner, so the successor must not change whenever a service restarts.
+ * Affinity does not influence which node replaces a failed owner. That node must already have been probing
+ * the owner, so the choice must not change whenever a service restarts.
  */
 export class Preemption {
   /** Id of the node that owned the ingress at the last tick. */
   #holderId: string | undefined;
   /**
-   * Ticks until this node preempts the owner. Ticks are counted instead of time, because a stalled agent
-   * observes nothing while time passes.
+   * Ticks until this node takes the ingress from the working owner. Ticks are counted instead of time, so
+   * that a period in which the agent was stalled and observed nothing does not count.
    */
   #ticksLeft = PREEMPTION_TICKS;
 
@@ -52,8 +52,8 @@ export class Preemption {
 }
 
 /**
- * Reports whether a node has a higher affinity than the ingress owner, and at least the same eligibility and
- * connectivity.
+ * Reports whether a node has a higher affinity (benefit to clients, see `affinityOf`) than the ingress owner,
+ * and at least the same eligibility and connectivity.
  */
 function outranks(node: ElectionState, holder: ElectionState): boolean {
   return (node.affinity ?? 0) > (holder.affinity ?? 0) && node.fitness > FITNESS.unfit &&

@@ -10,9 +10,10 @@ export interface Membership {
 }
 
 /**
- * Reports whether a node may own the ingress. This normally needs a majority, except in a cluster of two
- * nodes. A node that has started alone must also count the members that it remembers as having left, because
- * they may have rejoined and formed a majority without this node.
+ * Reports whether a node may own the ingress. This needs a majority, unless at most two members remain.
+ *
+ * A node that has not seen a majority since it started also counts the members that it remembers as having
+ * left. They may have rejoined and formed a majority without this node.
  */
 export function hasQuorum({ hasMajority, hadMajority, known, countEnrolled }: Membership): boolean {
   return hasMajority || (known <= 2 && (hadMajority || countEnrolled() <= 2));
