@@ -63,7 +63,8 @@ export class RootAccess {
    * Returns the allowlist entry that a mount still needs, or undefined if it needs none.
    *
    * Also returns undefined if a confirmation prompt is not enough to allow the path, because it goes through
-   * a link that a workload controls, or contains the cluster's keys.
+   * a link that a workload controls, or contains the cluster's keys. The exception is a read-only mount of
+   * `/`, which most monitoring agents need. The prompt warns about it, and `checkMountRole` keeps tokens out.
    *
    * With `allowsSetuid`, a writable path without links also needs an entry that exempts it from the filter
    * that blocks setuid files.
@@ -80,7 +81,7 @@ export class RootAccess {
         if (error instanceof RuntimeError) return [];
         throw error;
       });
-    if (entry === undefined) return undefined;
+    if (entry === undefined || (mount.source === "/" && mount.readOnly)) return entry;
     const path = subjectOf(entry);
     const keysDir = await Deno.realPath(this.dataDir);
     return isWithin(keysDir, path) || isWithin(path, keysDir) ? undefined : entry;

@@ -99,6 +99,15 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     await cli("scale home/proxy=3");
   });
 
+  await step("the question covers a read-only mount of /, but not a writable one", async () => {
+    const exporter = (mount: string) => project("metrics", { exporter: { volumes: [mount] } });
+    assert.match(await cli(`up ${exporter("/:/host")} --yes`, { code: 1 }), /node allow \//);
+    assert.match(
+      await cli(`up ${exporter("/:/host:ro")} --dry-run`),
+      /^! .* the cluster's keys and secrets/m,
+    );
+  });
+
   await step("with --copies 2, a service with a device does not hold the others back", async () => {
     const media = project("media", {
       player: { devices: ["/dev/full"], volumes: ["./data/player:/data"] },

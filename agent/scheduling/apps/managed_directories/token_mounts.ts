@@ -88,14 +88,22 @@ export function checkSpawn(
 }
 
 /**
- * Throws `denied` if a client without the admin role controls a service whose writable host mounts count as a
- * host privilege.
+ * Throws `denied` if a client without the admin role controls a service whose host mounts count as a host
+ * privilege. These are writable mounts, and a mount of `/` that root's deployment has granted.
  */
 export function checkMountRole(
   { mounts }: Pick<VmSpawnRequest, "mounts">,
   { store, folders, client }: Asking & { folders: AppFolders },
 ): void {
-  if (isAdmin(client) || folders.trustsTokens) return;
+  if (isAdmin(client)) return;
+  if (
+    limitsTokens(folders) &&
+    mounts.some(({ type, source, readOnly }) => type === "bind" && source === "/" && readOnly)
+  ) {
+    const reason = "it can read the cluster's keys; use a token with the role admin";
+    throw refusal("use a service that mounts /", "denied", reason);
+  }
+  if (folders.trustsTokens) return;
   const all = [folders, ...store.allDirectories().values()];
   const found = mounts.find((mount) => {
     if (mount.readOnly || !isOfNode(mount, folders)) return false;

@@ -59,6 +59,11 @@ export function grantsParagraph(
   if (grants.length > 0) {
     lines.push(`The grants are for "${application.name}" only. "hypercore node disallow" withdraws them.`);
   }
+  if (allowances.some(({ source }) => source === "/")) {
+    lines.push(
+      "! A service that mounts / can read every file of this node, including the cluster's keys and secrets.",
+    );
+  }
   const needs = deployedServices(mounting).map(({ name, template }) => {
     const paths = allowances.filter(({ source }) => unpinnedPaths(template!).includes(source));
     const isNew = paths.length > 0 || grants.some((each) => nodeGrants(template!).includes(each.name));

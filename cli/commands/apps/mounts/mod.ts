@@ -39,6 +39,7 @@ import type { SentImage } from "./sent_image.ts";
 import { GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { type Grant, grantAccess, planGrants } from "../consent/grants.ts";
+import { openRestrictedDevices } from "./restricted_devices.ts";
 
 /** What a deployment or job does for its mounts. */
 export interface MountPlan {
@@ -159,6 +160,7 @@ async function useRows(
   useCopies(project, copies);
   if (!mounting.isInPlace) project.reaches = accessesOfCopies(rows, project);
   useSharedVolumes(mounting);
+  openRestrictedDevices(mounting);
   const grants = planGrants(mounting);
   project.reaches = [...await accessesWith(rows, mounting), ...grants.map(grantAccess)];
   project.mountedPaths = resolvedPathsOf(rows);
