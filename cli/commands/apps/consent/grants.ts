@@ -13,7 +13,6 @@ import { formatLines, printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { rootAccess } from "../deployment/root.ts";
-import type { Allowance } from "../mounts/bind_mounts.ts";
 
 /** A grant that the application does not have yet. */
 export interface Grant {
@@ -48,10 +47,13 @@ export function grantAccess({ name, services }: Grant): ExternalAccess {
 
 /**
  * Returns the part of the prompt that says where new grants apply, with the command that other nodes need.
- * Returns undefined if nothing is granted.
+ * `allowances` are the new entries for host paths. Returns undefined if nothing is granted.
  */
 export function grantsParagraph(
-  { grants, allowances }: { grants: readonly Grant[]; allowances: readonly Allowance[] },
+  { grants, allowances }: {
+    grants: readonly Grant[];
+    allowances: readonly { entry: string; source: string }[];
+  },
   mounting: Mounting,
 ): Paragraph | undefined {
   const { project: { application }, known } = mounting;

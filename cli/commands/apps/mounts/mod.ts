@@ -39,7 +39,7 @@ import type { SentImage } from "./sent_image.ts";
 import { GetFoldersResponseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { formatLines } from "../../../output/mod.ts";
 import { type Grant, grantAccess, planGrants } from "../consent/grants.ts";
-import { openRestrictedDevices } from "./restricted_devices.ts";
+import { openRestrictedDevices } from "../consent/restricted_devices.ts";
 
 /** What a deployment or job does for its mounts. */
 export interface MountPlan {

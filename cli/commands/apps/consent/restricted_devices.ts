@@ -1,6 +1,6 @@
 import { statSync } from "node:fs";
 import { hasPlacement } from "../../../../agent/spec/directories.ts";
-import { hasHostUsers } from "../../../../agent/spec/host_privileges.ts";
+import { hasHostUsers } from "../../../../agent/spec/host/host_privileges.ts";
 import { printable } from "../../../output/mod.ts";
 import type { Mounting } from "../deployment/deployment.ts";
 import { isRootOnNode } from "../deployment/root.ts";
