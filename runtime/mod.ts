@@ -259,7 +259,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       ownDisks,
       dataDir,
       userNamespaces,
-      shares: new Shares(stateDir),
+      shares: new Shares(stateDir, layerFiles),
       dockerSockets,
       ramFiles: new RamFiles(stateDir, mountCalls),
       timeSlices: new TimeSlices(),

@@ -14,3 +14,8 @@ export function mountedShares({ mounts }: Mounting): string[] {
 export function exclusiveShares({ mounts }: Mounting): string[] {
   return mountedShares({ mounts: mounts.filter(({ readOnly, pinned }) => !readOnly && pinned !== false) });
 }
+
+/** Whether two workloads have one of their {@linkcode exclusiveShares} in common. */
+export function writeSameShare(a: Mounting, b: Mounting): boolean {
+  return exclusiveShares(a).some((share) => exclusiveShares(b).includes(share));
+}

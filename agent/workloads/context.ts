@@ -146,6 +146,8 @@ export interface TransferPeers {
    * left the cluster. Throws if the node does not respond.
    */
   accept(nodeId: string, volumes: readonly string[]): Promise<string[]>;
+  /** Returns false once a node has been removed from the cluster, as by `node lost`. */
+  isMember(nodeId: string): boolean;
 }
 
 /**

@@ -70,7 +70,7 @@ export interface EngineContext {
     UserNamespaces,
     "obstacle" | "mountDir" | "namespaceFile" | "mapIds" | "mount" | "release" | "owners"
   >;
-  shares: Pick<Shares, "pathOf" | "mount" | "release" | "owners">;
+  shares: Pick<Shares, "pathOf" | "mount" | "seed" | "release" | "owners">;
   dockerSockets: Pick<DockerSockets, "serve" | "path" | "open" | "release" | "owners">;
   ramFiles: Pick<RamFiles, "mount" | "release" | "owners">;
   timeSlices: Pick<TimeSlices, "shorten">;

@@ -10,6 +10,7 @@ import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
+import { snapshotLayers } from "../oci/rootfs.ts";
 import { filesInMemory, hasDockerSocket, type PreparedMounts } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { killOrphanedProcesses } from "./orphaned_processes.ts";
@@ -270,6 +271,10 @@ export class Creation {
   async #mountShares(signal: AbortSignal): Promise<void> {
     const { firstHostId } = this.#network;
     this.#shares = await this.#context.shares.mount(this.#spec, { firstHostId, signal });
+    await this.#context.shares.seed(this.#spec, {
+      layers: snapshotLayers(await this.#preparing!) ?? [],
+      signal,
+    });
   }
 
   async #buildSpec(): Promise<void> {

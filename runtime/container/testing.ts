@@ -158,7 +158,7 @@ export class EngineBench implements AsyncDisposable {
       userNamespaces,
       ownDisks: new OwnDisks(scratch, { reserve: 0.05, log: this.#log }),
       dataDir: scratch,
-      shares: new Shares(scratch),
+      shares: new Shares(scratch, this.#layerFiles),
       dockerSockets: new DockerSockets(scratch, mountCalls),
       ramFiles: new RamFiles(scratch, mountCalls),
       timeSlices: new TimeSlices(),

@@ -17,7 +17,12 @@ const ADDRESS = /^(\w+):\/\/(?:\[([\da-f:.]+)\]|([\w.-]+))(\/[^\s\p{Cc}]*)$/iu;
 
 /** Returns the text form of an address. It contains no white space, so that it can be an allowlist entry. */
 export function formatShareAddress({ type, host, path }: ShareAddress): string {
-  return `${type}://${bracketed(host)}${path.replace(/[\s%,]/g, encodeURIComponent)}`;
+  return `${type}://${bracketed(host)}${escaped(path)}`;
+}
+
+/** Returns the address of a directory in a share. `subpath` is a normalized relative path, and may be empty. */
+export function addressBelow(address: string, subpath: string): string {
+  return subpath === "" ? address : `${address.replace(/\/$/, "")}/${escaped(subpath)}`;
 }
 
 /** Parses the result of {@linkcode formatShareAddress}. Throws an Error for any other text. */
@@ -32,6 +37,10 @@ export function parseShareAddress(text: string): ShareAddress {
 /** Returns a share's name in the form that mount(2) expects: `HOST:/PATH` for NFS, `//HOST/PATH` for CIFS. */
 export function deviceOf({ type, host, path }: ShareAddress): string {
   return type.startsWith("nfs") ? `${bracketed(host)}:${path}` : `//${host}${path}`;
+}
+
+function escaped(path: string): string {
+  return path.replace(/[\s%,]/g, encodeURIComponent);
 }
 
 function bracketed(host: string): string {

@@ -1,16 +1,22 @@
 import { lookup } from "node:dns/promises";
+import { dirname } from "node:path";
 import type { RamFile, ShareMount } from "../container_options.ts";
 import type { ContainerSpec } from "../engine.ts";
 import { mountCommand, UNMOUNT_LAZILY } from "../files/perl_calls.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { directories, ignoreMissing } from "../lib/files.ts";
+import { directories, ignoreMissing, removeAll } from "../lib/files.ts";
 import { fnv1a } from "../lib/text.ts";
+import { findLayeredDirectory } from "../oci/layered_fs.ts";
+import { sandboxed } from "./sandbox.ts";
+import { type SeedOptions, seedVolume } from "./seed.ts";
 import { deviceOf, parseShareAddress } from "./share_address.ts";
 
 /** Time after which an attempt to mount or unmount a share is given up, in milliseconds. */
 const TIMEOUT_MS = 30_000;
+/** Time after which copying an image's files to an empty share is given up, in milliseconds. */
+const SEED_TIMEOUT_MS = 600_000;
 
 /** Flags of mount(2) for the options that are not specific to a file system. Zero drops the option. */
 const FLAGS = new Map([
@@ -41,9 +47,15 @@ const ADVICE: Readonly<Record<number, string>> = {
  */
 export class Shares {
   readonly #dir: string;
+  /** Directory in which the image's files are staged for {@linkcode seed}. No share is mounted below it. */
+  readonly #seedsDir: string;
 
-  constructor(stateDir: string) {
+  readonly #layerFiles: SeedOptions["layerFiles"];
+
+  constructor(stateDir: string, layerFiles: SeedOptions["layerFiles"]) {
+    this.#layerFiles = layerFiles;
     this.#dir = `${stateDir}/shares`;
+    this.#seedsDir = `${stateDir}/share-seeds`;
   }
 
   /**
@@ -78,8 +90,44 @@ export class Shares {
     return stack.move();
   }
 
+  /**
+   * Copies the image's files at the mount target to each of a container's writable shares that is empty, as
+   * Docker does. The shares must be mounted. Throws `failed` if the server rejects the files or their owners.
+   */
+  async seed(
+    { id, mounts = [] }: Pick<ContainerSpec, "id" | "mounts">,
+    { layers, signal }: Pick<SeedOptions, "layers" | "signal">,
+  ): Promise<void> {
+    const layerFiles = this.#layerFiles;
+    for (const share of mounts.filter((mount) => mount.type === "share")) {
+      if (share.isReadOnly || share.isNoCopy) continue;
+      if (await findLayeredDirectory(layers, share.target, layerFiles) === undefined) continue;
+      const path = this.pathOf(id, share);
+      const args = [path, "-maxdepth", "0", "-empty"];
+      if ((await runCommand({ program: "find", args, timeoutMs: TIMEOUT_MS, signal })).stdout === "") {
+        continue;
+      }
+      const draft = `${this.#seedsDir}/${id}/${fnv1a(share.target)}`;
+      await Deno.mkdir(dirname(draft), { recursive: true, mode: 0o700 });
+      await seedVolume(draft, { layers, layerFiles, signal, source: share.target });
+      // Copy in the sandbox, because another client of the share could replace a directory with a symbolic link.
+      const copy = sandboxed({ program: "cp", args: ["-aT", draft, path] }, {
+        readable: [draft],
+        writable: [path],
+      });
+      const { code, stderr } = await runCommand({ ...copy, timeoutMs: SEED_TIMEOUT_MS, signal });
+      if (code === 0) continue;
+      throw new RuntimeError(
+        "failed",
+        `Cannot copy the image's files to the empty share "${share.source}": ${stderr.split("\n")[0]}; ` +
+          'to leave it empty, add the option "nocopy" to the mount',
+      );
+    }
+  }
+
   /** Unmounts a container's shares on the host, also after a crash of the agent. Idempotent. */
   async release(id: string): Promise<void> {
+    await removeAll(`${this.#seedsDir}/${id}`);
     const dir = `${this.#dir}/${id}`;
     const paths = (await directories(dir)).map((name) => `${dir}/${name}`);
     const [program, ...args] = [...UNMOUNT_LAZILY, ...paths];

@@ -114,6 +114,7 @@ export class AppNode implements AppsView {
   isCordoned = () => false;
   primariesOf = () => [];
   absentPrimary = () => undefined;
+  absentNodes = () => [];
   declaredBy = () => [];
   isLive = (nodeId: string) => this.#agent.core.unreachable([nodeId]).length === 0;
 

@@ -285,7 +285,7 @@ export interface LiveAppsViewOptions {
     ClusterCore,
     "nodes" | "reads" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
   >;
-  enrolled: Pick<EnrolledNodes, "isDenied">;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "everyone">;
   volumeRecords: Pick<VolumeRecords, "holders" | "registers" | "declaredBy">;
   recordSync: Pick<RecordSync, "isBehind">;
 }
@@ -344,6 +344,13 @@ export class LiveAppsView implements AppsView {
       hasFailed: (life === "live" && nodeId === ailing) || life === "failed" || life === "stale" ||
         enrolled.isDenied(nodeId),
     };
+  }
+
+  absentNodes(): ReturnType<AppsView["absentNodes"]> {
+    const { core, enrolled } = this.#options;
+    const members = [...enrolled.everyone, ...core.nodes().filter(({ kind }) => kind === "hypercore")];
+    return members.filter(({ id }) => !this.isLive(id) && !enrolled.isDenied(id))
+      .map(({ id, name }) => ({ name, workloads: core.reads.reportedWorkloads(id) }));
   }
 
   rank(application: string): number {

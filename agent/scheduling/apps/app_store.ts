@@ -599,10 +599,18 @@ export class AppStore
    */
   async forget(name: string): Promise<void> {
     for (const prefix of [`${REVISION}${name}/`, `${CONTENT}${name}/`]) {
-      for (const { key } of this.#records.list(prefix)) await this.#records.remove(key);
+      for (const { key } of this.#records.list(prefix)) {
+        if (!this.#isClaimed(key)) await this.#records.remove(key);
+      }
     }
     await this.#records.remove(`${ROLLOUT}${name}`);
     await this.#records.remove(`${APP}${name}`);
+  }
+
+  /** Whether a record has the mount options of an external share, which later deployments need until a purge. */
+  #isClaimed(key: string): boolean {
+    const shares = this.folders(ownerOf(key)).claims?.externalShares ?? [];
+    return shares.some(({ optionsRecord }) => optionsRecord === key);
   }
 
   /**
@@ -767,7 +775,8 @@ export class AppStore
     if ([desired, serving].some((key) => key !== "" && !revisions.some((each) => each.key === key))) {
       return undefined;
     }
-    const contents = this.#records.list(`${CONTENT}${name}/`)
+    const claimed = this.folders(name).claims?.externalShares.map(({ optionsRecord }) => optionsRecord) ?? [];
+    const contents = this.#records.list(`${CONTENT}${name}/`).filter(({ key }) => !claimed.includes(key))
       .map((record) => [record.key, { bytes: record.value!.length, atMs: record.atMs }] as const);
     return {
       revisions,
@@ -812,7 +821,9 @@ export class AppStore
    */
   async removeOrphans(beforeMs: number): Promise<void> {
     for (const { key, atMs } of [...this.#records.list(REVISION), ...this.#records.list(CONTENT)]) {
-      if (atMs < beforeMs && !this.#names.has(ownerOf(key))) await this.#records.remove(key);
+      if (atMs < beforeMs && !this.#names.has(ownerOf(key)) && !this.#isClaimed(key)) {
+        await this.#records.remove(key);
+      }
     }
   }
 

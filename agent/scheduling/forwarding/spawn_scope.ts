@@ -101,6 +101,7 @@ export const SPAWN_FIELDS: FieldRules = [
       "free",
       "type target readOnly sizeBytes snapshots pinned subpath awaitsSubpath noCopy createSource propagation tmpfsOptions home",
     ),
+    externalShare: "refused",
   }),
   rules(api.PublishedPortSchema, {
     hostPort: ({ hostPort }, scope) => scope.requirePort(hostPort, { isShared: false }),

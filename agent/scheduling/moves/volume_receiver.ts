@@ -281,8 +281,12 @@ export class TransferCalls implements TransferPeers {
   }
 
   async accept(nodeId: string, volumes: readonly string[]): Promise<string[]> {
-    const { core, network } = this.#options;
-    if (!core.nodes().some(({ id }) => id === nodeId)) return [];
-    return (await network.client(TransferService, nodeId).accept({ names: [...volumes] })).names;
+    if (!this.isMember(nodeId)) return [];
+    return (await this.#options.network.client(TransferService, nodeId).accept({ names: [...volumes] }))
+      .names;
+  }
+
+  isMember(nodeId: string): boolean {
+    return this.#options.core.nodes().some(({ id }) => id === nodeId);
   }
 }

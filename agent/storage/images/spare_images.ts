@@ -246,7 +246,8 @@ function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): bool
   // and `node lost` restarts any workload that has volumes.
   const respawns = isRespawning || requestedVolumes(request).length > 0;
   const failover = failoverOf(workload, { status: "running", respawns });
-  return failover.failsOver || (failover.reason === "no-mirror" && request.backup !== undefined);
+  return failover.failsOver || failover.reason === "writes-share" ||
+    (failover.reason === "no-mirror" && request.backup !== undefined);
 }
 
 function architectureOf({ member }: NodeSummary): string | undefined {

@@ -3,6 +3,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
+import { exclusiveShares } from "../../spec/shares.ts";
 import type { WorkloadContext } from "../context.ts";
 import { encodeState, pinImage } from "../labels.ts";
 import { stopWorkload } from "../stopper.ts";
@@ -197,7 +198,10 @@ async function isGiven(context: WorkloadContext, workload: Workload): Promise<bo
     // The former node does not respond. Proceed without it if the workload has no volumes, or if a majority
     // has already decided who owns them. Waiting for a node that may be dead would only keep the workload
     // down, so the move becomes a failover.
-    if (names.length === 0 || await handover.areDecided(names, takenFrom)) return true;
+    // A writer of a share waits for `node lost` instead, because the former node may restart its instance.
+    const mayOverlap = exclusiveShares(workload.record.request).length > 0 &&
+      context.transfers().isMember(takenFrom);
+    if (names.length === 0 ? !mayOverlap : await handover.areDecided(names, takenFrom)) return true;
     throw error;
   });
   // Accept the volumes if the former node says that it has handed the workload over. That node also answers

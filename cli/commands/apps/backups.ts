@@ -31,7 +31,13 @@ export async function backup(given: string | undefined, options: Options, io: Io
       : formatLines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
   );
   await io.err(
-    formatLines(folders.map((path) => `note: ${path} is a bind mount from a node, and is not backed up`)),
+    formatLines(
+      folders.map((path) =>
+        `note: ${path} is ${
+          path.startsWith("/") ? "a bind mount from a node" : "a network share"
+        }, and is not backed up`
+      ),
+    ),
   );
   await io.err(formatLines(warnings.map((text) => `warning: ${text}`)));
   await printDone(`Backed up "${application}".`, io, options);

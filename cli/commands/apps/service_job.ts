@@ -24,6 +24,7 @@ import { checkChoices } from "./mounts/kept.ts";
 import { loadMigrationIfDockerIsInstalled } from "./docker.ts";
 import { isRootOnNode } from "./deployment/root.ts";
 import { confirmUnmountedDisks, recordDisks } from "./mounts/replaced.ts";
+import { mountExternalShares } from "./project/external_shares.ts";
 import { hostMountsOf, planHome, recordWritablePaths } from "./mounts/home.ts";
 import { confirmOlderJob } from "./mounts/home_questions.ts";
 import { knownDirectories } from "./mounts/known_directories.ts";
@@ -73,6 +74,10 @@ export async function startServiceJob(
   listed.dependsOn = listed.dependsOn.map((each) => ({ ...each, optional: true }));
   const known = await knownDirectories(read, { api, action });
   const command = { project: read, known, services: [name], options, action, api, io };
+  await mountExternalShares({
+    ...command,
+    dockerShares: (await loadMigrationIfDockerIsInstalled(io))?.dockerShares,
+  });
   const kind = chooseKind(command);
   const project = withJob(read, { name, flags, isInPlace: kind.isInPlace });
   const { application } = project;

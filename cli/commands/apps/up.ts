@@ -24,8 +24,10 @@ export async function up(
   loaded ??= await loadProject(given, options, io);
   await using journal = new CommandJournal({ ...loaded, options, io, loadRecovery });
   try {
-    const deployment = await deploymentOf(loaded, { options, journal, io: journal.output.io });
-    const docker = await (await loadMigrationIfDockerIsInstalled(io))?.inspectDocker(deployment);
+    const migration = await loadMigrationIfDockerIsInstalled(io);
+    const dockerShares = migration?.dockerShares;
+    const deployment = await deploymentOf(loaded, { options, journal, dockerShares, io: journal.output.io });
+    const docker = await migration?.inspectDocker(deployment);
 
     // 2. Plan, and 3. ask. Neither step changes the application.
     const planned = await plan(deployment, docker);

@@ -14,6 +14,7 @@
  */
 
 export { inspectDocker } from "./coexistence/mod.ts";
+export { dockerShares } from "./docker/shares.ts";
 export { refuseDockerWriters } from "./coexistence/writers.ts";
 export { migrateFromDocker } from "./from_docker/migrate.ts";
 export { recovery } from "./recovery.ts";

@@ -107,7 +107,9 @@ function checkTemplate({ section, template }: ServiceDraft): void {
   // files. If an invalid one remains a bind mount, the agent rejects it later.
   const mounts = template.mounts.filter(({ type, readOnly }) =>
     !(type === "bind" && readOnly && takesOnlyCopies(template))
-  );
+  )
+    // An external volume in `shared_folders` is checked once it is known whether the volume is a share.
+    .map((mount) => mount.type === "volume" ? { ...mount, pinned: undefined } : mount);
   try {
     parseSpawn({ ...template, mounts }, { reservedPorts: new Set(), nodeName: "", isService: true });
   } catch (error) {

@@ -1,5 +1,6 @@
 import { posix } from "node:path";
 import { commonDirectory, isPinned, overlaps, writtenDirectories } from "../../../agent/spec/directories.ts";
+import { exclusiveShares } from "../../../agent/spec/shares.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
@@ -10,13 +11,16 @@ import { entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
  * Reads `x-hypercore.shared_folders`: host directories and network shares that several replicas may write
  * to at once, on any node.
  */
-export function readSharedDirectories(value: Value, { template, section }: ServiceDraft): void {
+export function readSharedDirectories(value: Value, { template, section, service }: ServiceDraft): void {
   const entries = itemsOf(entryOf(section, "volumes")).map(volumeEntry);
   for (const item of itemsOf(value)) {
     const path = posix.resolve("/", textOf(item));
     const targets = entries.filter(({ source }) => source === textOf(item)).map(({ target }) => target);
     const mounts = template.mounts.filter(({ type, source, target }) =>
-      type === "share" ? targets.includes(target) : type === "bind" && source === path
+      // An external volume may turn out to be a share; see cli/commands/apps/project/external_shares.ts.
+      type === "share" || service.externalVolumes.includes(source)
+        ? targets.includes(target)
+        : type === "bind" && source === path
     );
     if (mounts.length === 0) {
       throw invalid(
@@ -56,7 +60,7 @@ export function completeDirectories({ section, project, template }: ServiceDraft
   if (maximum !== undefined && !template.onePerNode) project.notes.action(maximum, "it has no effect");
   const order = entryOf(entryOf(deploy, "update_config"), "order");
   if (order === undefined || textOf(order) !== "start-first") return;
-  const [directory] = writtenDirectories(template);
+  const [directory] = [...writtenDirectories(template), ...exclusiveShares(template)];
   if (template.mounts.some(({ type }) => type === "volume")) {
     project.notes.detail(order, "it has no effect: a service with volumes stops first");
   } else if (directory !== undefined) {

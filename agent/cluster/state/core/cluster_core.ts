@@ -427,7 +427,7 @@ export class ClusterCore {
   }
 
   /** Additional queries, used by the incident history. */
-  get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds"> {
+  get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds" | "reportedWorkloads"> {
     return this.#reads;
   }
 

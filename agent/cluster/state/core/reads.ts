@@ -84,6 +84,11 @@ export class Reads {
     this.#self = { id: self.id, name: self.name };
   }
 
+  /** Returns the workloads in another node's last known state, even those with a tombstone; undefined without a state. */
+  reportedWorkloads(nodeId: string): WorkloadState[] | undefined {
+    return this.#context.table.get(nodeId)?.state?.workloads.values().map(({ state }) => state).toArray();
+  }
+
   /** Returns all nodes, with the local node first. */
   nodes(selfMember: ClusterMember | undefined): NodeSummary[] {
     const { instances, table, own } = this.#context;

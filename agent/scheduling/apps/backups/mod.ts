@@ -4,6 +4,7 @@
  */
 
 import type { RecordSync } from "../../../cluster/records/record_sync.ts";
+import { mountedShares } from "../../../spec/shares.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
 import type { BackupRecords } from "../../../storage/backups/backup_records.ts";
 import type { Backups } from "../../../storage/backups/backups.ts";
@@ -131,10 +132,13 @@ export class AppBackups {
     if (!store.isKnown(name) && inventory.volumes(name).length === 0) throw notFound(name);
   }
 
+  /** Returns the host directories and the addresses of the shares that backups leave out. */
   #directories(name: string): string[] {
     return [
       ...new Set(
-        this.#options.store.releases(name).flatMap(({ service }) => writtenDirectories(service!.template!)),
+        this.#options.store.releases(name).flatMap((
+          { service },
+        ) => [...writtenDirectories(service!.template!), ...mountedShares(service!.template!)]),
       ),
     ];
   }

@@ -42,7 +42,13 @@ export function withKeyedNames(
         ...file,
         record: records.get(file.record) ?? file.record,
       }));
-      return { ...service, template: { ...template, files } };
+      const mounts = template.mounts.map((mount) => {
+        const optionsRecord = records.get(mount.externalShare?.optionsRecord ?? "");
+        return optionsRecord
+          ? { ...mount, externalShare: { ...mount.externalShare!, optionsRecord } }
+          : mount;
+      });
+      return { ...service, template: { ...template, files, mounts } };
     }),
   };
 }

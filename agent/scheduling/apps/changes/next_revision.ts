@@ -22,6 +22,7 @@ import { checkEntry } from "../managed_directories/token_mounts.ts";
 import type { AppChangesOptions, ChangeOptions, Next } from "./types.ts";
 import { baseOf, type Current } from "./current.ts";
 import { contentKeyAfter, withKeyedNames } from "./content_names.ts";
+import { checkExternalShares } from "../inventory/claims.ts";
 import { checkGrants } from "../app_grants.ts";
 
 /** A revision with the file contents that must be stored for it. */
@@ -101,6 +102,7 @@ export function nextRevision(
     }
     if (isStarted || changesTemplate(release, earlier)) {
       checkHostRole(template, client);
+      checkExternalShares(release.service!, { store, application: name, action: next.author.action });
       checkEntry(template, { store, application: name, client });
       // Check the application's grants (permissions given by root) only for a client's change. When the
       // cluster replaces replicas on its own, they already had the grants, and the replacement must not fail

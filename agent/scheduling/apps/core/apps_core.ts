@@ -49,6 +49,7 @@ export interface AppsView {
   liveNodes: Situation["liveNodes"];
   primariesOf: Situation["primariesOf"];
   absentPrimary: Situation["absentPrimary"];
+  absentNodes: Situation["absentNodes"];
   declaredBy: Situation["declaredBy"];
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
   rank(application: string): number;
@@ -234,6 +235,7 @@ export class AppsCore {
       liveNodes: () => view.liveNodes(),
       primariesOf: (volumes) => view.primariesOf(volumes),
       absentPrimary: (volumes) => view.absentPrimary(volumes),
+      absentNodes: () => view.absentNodes(),
       declaredBy: (slotId) => view.declaredBy(slotId),
       memory,
     };

@@ -55,6 +55,7 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       isCordoned: () => false,
       primariesOf: () => [],
       absentPrimary: () => undefined,
+      absentNodes: () => [],
       declaredBy: () => [],
     });
 }

@@ -1,6 +1,6 @@
 import { createHmac } from "node:crypto";
 import { slotId } from "../../../../runtime/volumes/generated_names.ts";
-import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {
   AppRevision,
   AppRollout,
@@ -36,6 +36,11 @@ export interface Situation {
   primariesOf(volumes: readonly string[]): string[];
   /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
   absentPrimary(volumes: readonly string[]): AbsentPrimary | undefined;
+  /**
+   * Returns the unreachable members, each with the workloads that it last reported. These include workloads that
+   * were stopped since, which the member may not know. `workloads` is absent if no report is known.
+   */
+  absentNodes(): { name: string; workloads?: readonly WorkloadState[] }[];
   /** Returns the names of the volumes that were declared by the images of a replica slot. */
   declaredBy(slotId: string): string[];
   memory: AppMemory;

@@ -3,6 +3,7 @@ import {
   ReplicaSchema,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
+  type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type HaltedReplica,
@@ -19,10 +20,13 @@ import {
   pinnedDirectories,
   writtenDirectories,
 } from "../../../spec/directories.ts";
+import { adviseNodeLost } from "../../../spec/advice.ts";
 import { asBindMounts } from "../../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
+import { exclusiveShares, writeSameShare } from "../../../spec/shares.ts";
+import { hasEnded } from "../../../cluster/state/core/instances.ts";
 import { decideFailover, failoverOf } from "../../../spec/failover.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { isHealthOptional } from "./readiness.ts";
@@ -44,7 +48,7 @@ import {
  */
 export class StartPlan {
   /**
-   * A replica that cannot start because the node with its data is cordoned, and the reason as text. Undefined
+   * A replica that cannot start because the node with its data is cordoned or unreachable, and the reason as text. Undefined
    * if no replica is blocked.
    */
   refusal: { replica: DesiredReplica; reason: string } | undefined;
@@ -171,6 +175,15 @@ export class StartPlan {
     const { id, release } = replica;
     const step = `start ${id}`;
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
+    const absent = this.#absentWriter(replica);
+    if (absent !== undefined) {
+      // Poll, because the removal of a node does not trigger an evaluation of the application.
+      memory.wakeAt(nowMs + SWEEP_MS);
+      const reason = `it may still be writing to its share on the unreachable node "${absent}"; ` +
+        `start that node or, if it is off for good, ${adviseNodeLost(absent)}`;
+      this.refusal = { replica, reason };
+      return;
+    }
     const lane = this.rolling.blockingReplicas(id);
     const conflicting = this.#blockingReplicas(replica, lane !== undefined);
     const others = [...new Set([...conflicting, ...lane ?? []])];
@@ -200,6 +213,24 @@ export class StartPlan {
       lostNodeId,
       isReturning,
     });
+  }
+
+  /**
+   * Returns the name of an unreachable node on which an earlier instance of a replica may still write to one of
+   * the replica's shares. A node whose workloads are unknown counts too.
+   */
+  #absentWriter(replica: DesiredReplica): string | undefined {
+    const { application, absentNodes } = this.#situation;
+    const template = replica.release.service!.template!;
+    if (replica.node !== undefined || exclusiveShares(template).length === 0) return undefined;
+    const isEarlier = (workload: WorkloadState) => {
+      const { id, sourceRequest: request } = workload;
+      if (request?.replica?.application !== application || hasEnded(workload)) return false;
+      return request.replica.slotId === slotIdOf(application, replica)
+        ? exclusiveShares(request).length > 0
+        : !this.#desired.has(id) && writeSameShare(template, request);
+    };
+    return absentNodes().find(({ workloads }) => workloads?.some(isEarlier) ?? true)?.name;
   }
 
   /**
@@ -498,10 +529,11 @@ export function blockingReplicas(
     // share the anonymous volumes that their image declares, and a changed host path can still resolve to the
     // same directory.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
-      [sourceRequest, theirs!].map(asBindMounts).some(hasData);
+      ([sourceRequest, theirs!].map(asBindMounts).some(hasData) || exclusiveShares(theirs!).length > 0);
     const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);
     return isReplaced || isPredecessor || hasSameMounts ||
-      (theirs !== undefined && shareFiles(service!.template!, theirs));
+      (theirs !== undefined &&
+        (shareFiles(service!.template!, theirs) || writeSameShare(service!.template!, theirs)));
   });
 }
 

@@ -188,6 +188,13 @@ export class AppBench implements AppsView {
   declaredBy = (_slotId: string): string[] => [];
   primariesOf = () => this.dataOn === undefined ? [] : [this.dataOn];
 
+  absentNodes() {
+    return [...this.down].map((name) => ({
+      name,
+      workloads: this.replicas().filter(({ nodeId }) => nodeId === name).map(({ workload }) => workload),
+    }));
+  }
+
   absentPrimary(volumes: readonly string[]) {
     const nodeId = volumes.length > 0 ? this.dataOn : undefined;
     if (nodeId !== undefined && this.down.has(nodeId)) {

@@ -2,6 +2,7 @@
 
 import type { AppRevision, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { writtenDirectories } from "../../../spec/directories.ts";
+import { exclusiveShares } from "../../../spec/shares.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 
@@ -75,5 +76,6 @@ export function paceNotes(
 function canRoll(service: Service): boolean {
   const template = service.template!;
   return !service.isGlobal && requestedVolumes(template).length + writtenDirectories(template).length === 0 &&
+    exclusiveShares(template).length === 0 &&
     template.networkMode !== "host" && (joinedService(template) ?? joinedWorkload(template)) === undefined;
 }

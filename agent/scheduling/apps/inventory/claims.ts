@@ -19,6 +19,7 @@ import { MAX_DIRECTORIES } from "../../../spec/directory_volumes.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import type { VolumeRecords } from "../../../storage/volumes/volume_records.ts";
 import type { AppStore } from "../app_store.ts";
+import { refusal } from "../check_application.ts";
 import { variantsOf } from "../app_volumes.ts";
 
 export interface ClaimSources {
@@ -50,7 +51,13 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
   );
   const volumes = [...stored.volumes, ...mounted, ...[...recorded, ...declared].map(({ name }) => name)];
   const secrets = services.length > 0 ? secretsOf(services) : stored.secrets;
+  const shares = services.flatMap(({ template }) =>
+    template!.mounts.flatMap((each) => each.externalShare ?? [])
+  );
   return create(AppClaimsSchema, {
+    externalShares: [
+      ...new Map([...shares, ...stored.externalShares].map((each) => [each.volume, each])).values(),
+    ],
     volumes: foreignNames(application, volumes),
     externalVolumes: [...external].sort(),
     declaredVolumeIds: declared.map(({ id }) => id).sort(),
@@ -73,9 +80,29 @@ export function claimsToStore(application: string, sources: ClaimSources): AppCl
   const volumes = claims.volumes.filter((name) => existing.has(name));
   const externalVolumes = claims.externalVolumes.filter((name) => existing.has(name));
   const convertedPaths = claims.convertedPaths.slice(-MAX_DIRECTORIES);
-  const count = volumes.length + externalVolumes.length + claims.secrets.length + convertedPaths.length;
+  const count = volumes.length + externalVolumes.length + claims.secrets.length + convertedPaths.length +
+    claims.externalShares.length;
   if (count === 0 && !sources.store.hasRecordsForRedeploy(application)) return undefined;
   return { ...claims, volumes, externalVolumes, convertedPaths };
+}
+
+/**
+ * Throws `precondition` if a service would get an empty volume instead of an external share, as it would from a
+ * request that was made without asking the cluster.
+ */
+export function checkExternalShares(
+  { externalVolumes }: Service,
+  { store, application, action }: { store: Pick<AppStore, "folders">; application: string; action: string },
+): void {
+  const shares = externalVolumes.length > 0 ? store.folders(application).claims?.externalShares : [];
+  const share = shares?.find(({ volume }) => externalVolumes.includes(volume));
+  if (share === undefined) return;
+  const remedy = 'deploy with "hypercore up", or define the volume with driver_opts';
+  throw refusal(
+    action,
+    "precondition",
+    `the external volume ${share.volume} is the share ${share.source}; ${remedy}`,
+  );
 }
 
 /** Returns the current and former managed directories in an application's directory record, oldest first. */

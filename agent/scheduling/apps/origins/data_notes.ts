@@ -5,6 +5,7 @@ import {
   pinnedDirectories,
   writtenDirectories,
 } from "../../../spec/directories.ts";
+import { exclusiveShares, mountedShares } from "../../../spec/shares.ts";
 import type { DirectoryUse } from "../../placement/directory_choice.ts";
 import { replicaCount } from "../core/releases.ts";
 import { tiedGroups } from "../core/service_groups.ts";
@@ -41,7 +42,7 @@ export function dataNotes(
     directories.filter((each) => each.isRisk === isRisk).map(({ text }) => text);
   return {
     details: textsOf(false),
-    notes: changed.length > 0 ? tiedGroups(services) : [],
+    notes: [...changed.length > 0 ? tiedGroups(services) : [], ...changed.flatMap(shareNotes)],
     warnings: [
       ...textsOf(true),
       ...changed.flatMap((service) => [
@@ -86,6 +87,19 @@ function directoryNote(
     text: `${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`,
     isRisk,
   }];
+}
+
+/** Returns the notes on how a service's network shares affect its backups, updates and failover. */
+function shareNotes({ name, template }: Service): string[] {
+  const [all, exclusive] = [mountedShares(template!), exclusiveShares(template!)];
+  if (all.length === 0) return [];
+  const backups = `${name} mounts ${all.join(", ")}; backups and mirrors leave out the files there`;
+  if (exclusive.length === 0) return [backups];
+  return [
+    backups,
+    `${name} writes to a share, so it stops before an update or a move, and fails over only once you declare its node lost; ` +
+    "if two replicas may write there at once, list the volume in x-hypercore.shared_folders",
+  ];
 }
 
 function sharingWarning(service: Service): string[] {

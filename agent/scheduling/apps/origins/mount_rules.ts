@@ -264,6 +264,7 @@ function changeText(change: SourceChange, { folders, sources }: Proposal): strin
     const { type, source, subpath } = mount;
     const path = hostPathOf(mount, folders);
     if (path !== undefined) return `the node's path ${path}`;
+    if (type === "share") return `the share ${source}`;
     if (type !== "volume") return type === "tmpfs" ? "a tmpfs" : "a read-only copy";
     const origin = [...folders.origins, ...sources.copies].find(({ volume }) => volume === source);
     const from = origin?.kind === "docker" ? "Docker" : origin?.path;

@@ -1,4 +1,5 @@
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { exclusiveShares } from "../../../spec/shares.ts";
 
 /**
  * Returns whether a move must stop a service's replica before starting the new one, even if it has no
@@ -9,5 +10,6 @@ import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
  */
 export function movesStopFirst({ replicas, stopFirst, template }: Service, staysAtHome: boolean): boolean {
   const hasPorts = Object.keys(template!.ports).length + template!.publish.length > 0;
+  if (exclusiveShares(template!).length > 0) return true;
   return replicas <= 1 && (stopFirst || (staysAtHome && !hasPorts));
 }

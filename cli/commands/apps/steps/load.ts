@@ -10,6 +10,7 @@ import type { Deployment, ProjectSource } from "../deployment/deployment.ts";
 import { NotePrinter } from "../deployment/notes.ts";
 import type { CommandJournal } from "../journal/mod.ts";
 import { chooseKind } from "../mounts/choice.ts";
+import { type DockerShares, mountExternalShares } from "../project/external_shares.ts";
 import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
 import { knownDirectories, readSettled } from "../mounts/known_directories.ts";
@@ -48,9 +49,10 @@ export async function loadProject(
  */
 export async function deploymentOf(
   loaded: LoadedProject,
-  { options, journal, io, api = connectApi(options, io) }: ProjectSource & {
+  { options, journal, io, dockerShares, api = connectApi(options, io) }: ProjectSource & {
     journal: CommandJournal;
     api?: Api;
+    dockerShares?: DockerShares;
   },
 ): Promise<Deployment> {
   const { project } = loaded;
@@ -60,6 +62,7 @@ export async function deploymentOf(
   const action = `Cannot deploy "${name}"`;
   if (!isDryRun) await journal.awaitEarlier(name);
   const known = await knownDirectories(project, { api, action });
+  await mountExternalShares({ project, known, action, api, io, dockerShares });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
   const kind = chooseKind(command);

@@ -7,6 +7,8 @@
 import { join, posix, relative } from "node:path";
 import { isWithin } from "../../../../agent/spec/mounts.ts";
 import { belongsToNode } from "../../../../agent/spec/host/system_paths.ts";
+import { addressBelow } from "../../../../runtime/volumes/share_address.ts";
+import { shareSource } from "../../../compose/service/shares.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { statOf } from "../../../compose/local_files.ts";
@@ -96,6 +98,9 @@ function keepsPath(held: HeldMount & { source: string }, { given, move }: Compar
 function keepsVolume(held: HeldMount & { source: DockerVolume }, { given, move }: Comparison): boolean {
   const { source, service, container, target } = held;
   if (given === undefined) return isAnonymous(source) && isDeclared(held, move);
+  if (given.type === "share") {
+    return given.source === addressBelow(shareSource(source.Options ?? {}), subpathOf(container, target));
+  }
   const isInherited = Boolean(container.HostConfig.VolumesFrom?.length);
   return sourcesOf(given, { ...move, service }).includes(source) &&
     (isInherited || posix.resolve("/", given.subpath) === posix.resolve("/", subpathOf(container, target)));

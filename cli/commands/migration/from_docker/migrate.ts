@@ -17,6 +17,7 @@ import { ask } from "../../apps/steps/plan.ts";
 import { checkAll, prepareImagesAndData } from "../../apps/steps/prepare.ts";
 import { addDockerBlocks } from "../docker/docker_block.ts";
 import { bindSourcesInDocker } from "../docker/bind_sources.ts";
+import { dockerShares } from "../docker/shares.ts";
 import { recovery, undoMigration } from "../recovery.ts";
 import { noteDockerBlocks, noteTakeOver, stopDocker, takeImages } from "./docker_move.ts";
 import { planGroupMigration } from "./group_migration.ts";
@@ -44,7 +45,7 @@ export async function migrateFromDocker(
   const api = connectApi(options, journal.output.io);
   const deploymentFor = (project: typeof loaded.project, { options, io }: ProjectSource) => {
     checkMove({ ...loaded, project, options, api });
-    return deploymentOf({ ...loaded, project }, { options, journal, api, io });
+    return deploymentOf({ ...loaded, project }, { options, journal, api, io, dockerShares });
   };
   const read = async (source: ProjectSource) => {
     const readOptions = { ...source.options, services: loaded.services, bindSourcesInDocker };
