@@ -31,7 +31,10 @@ export interface ReconcilerOptions {
   homes: Pick<HomeNodeRecords, "of">;
   manager: Pick<WorkloadManager, "list">;
   apps: {
-    /** Returns whether a deployment that mounts this volume has succeeded. */
+    /**
+     * Returns whether the application's stored deployment mounts this volume. A migration from Docker counts
+     * only once its rollout has succeeded, because it can be undone until then.
+     */
     servesWith(application: string, directory: { volume: string }): boolean;
   };
   log: Log;
