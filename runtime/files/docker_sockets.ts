@@ -1,4 +1,5 @@
 import http from "node:http";
+import type { Socket } from "node:net";
 import { once } from "node:events";
 import { keepAccepting } from "../deno/keep_accepting.ts";
 import { reasonOf } from "../lib/errors.ts";
@@ -12,6 +13,10 @@ import { readMountTable } from "../volumes/mount_table.ts";
  * because a log viewer opens two connections for each container that it shows.
  */
 export const MAX_SOCKET_CONNECTIONS = 512;
+/** Maximum size of the responses that one container has not read yet, in bytes. Further requests are dropped. */
+const MAX_UNREAD_BYTES = 32 << 20;
+/** Maximum number of unanswered requests on one connection. With more, the connection is closed. */
+const MAX_PIPELINED = 4;
 /** Maximum size of a request's URL and headers, in bytes. */
 const MAX_HEADER_BYTES = 16 << 10;
 /** Time within which a client must send a whole request, in milliseconds. */
@@ -53,14 +58,14 @@ export class DockerSockets implements AsyncDisposable {
   }
 
   /**
-   * Creates a new socket before a container's task is created. `firstHostId` is the host uid of the
+   * Creates a new socket before a container's task is created. `firstHostId` is the host gid of the
    * container's root, who is the only user of the host that can reach the socket.
    */
   async open(id: string, firstHostId = 0): Promise<void> {
     await this.release(id);
     await Deno.mkdir(this.#dir, { recursive: true, mode: 0o711 });
     await Deno.mkdir(`${this.#dir}/${id}`, { mode: 0o710 });
-    await Deno.chown(`${this.#dir}/${id}`, 0, firstHostId);
+    await Deno.chown(`${this.#dir}/${id}`, null, firstHostId);
     const path = this.path(id);
     await this.#listen(id, path);
     this.#calls.bind(path, path);
@@ -122,11 +127,22 @@ export class DockerSockets implements AsyncDisposable {
 
   async #listen(id: string, path: string): Promise<void> {
     const listener = this.#handler.promise.then((handler) => handler(id));
+    /** Number of unanswered requests on each connection. */
+    const open = new Map<Socket, number>();
     const server = http.createServer({
       maxHeaderSize: MAX_HEADER_BYTES,
       headersTimeout: REQUEST_TIMEOUT_MS,
       requestTimeout: REQUEST_TIMEOUT_MS,
-    }, async (request, response) => (await listener)(request, response));
+    }, async (request, response) => {
+      const { socket } = request;
+      const count = (change: number) => open.has(socket) && open.set(socket, open.get(socket)! + change);
+      count(1);
+      response.once("close", () => count(-1));
+      const unreadBytes = open.keys().reduce((sum, { writableLength }) => sum + writableLength, 0);
+      if (open.get(socket)! > MAX_PIPELINED || unreadBytes > MAX_UNREAD_BYTES) socket.destroy();
+      else (await listener)(request, response);
+    });
+    server.on("connection", (socket: Socket) => open.set(socket.once("close", () => open.delete(socket)), 0));
     server.maxConnections = MAX_SOCKET_CONNECTIONS;
     // Never time out idle connections. Docker's clients keep them open, and some do not retry a request if
     // the connection was closed.

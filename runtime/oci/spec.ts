@@ -215,6 +215,8 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
       cgroupsPath: `/${context.containerdNamespace}/${request.id}`,
       namespaces: namespacesOf(request, context),
       ...(seccomp !== undefined && { seccomp }),
+      // crun makes all mounts private by default, so a restarted agent could not replace Docker's socket.
+      ...request.mounts?.some(({ type }) => type === "docker-socket") && { rootfsPropagation: "rslave" },
       sysctl: { ...(hasOwnNetwork && DEFAULT_SYSCTLS), ...request.sysctls },
       maskedPaths: request.security?.hasUnconfinedPaths ? [] : [...MASKED_PATHS],
       readonlyPaths: request.security?.hasUnconfinedPaths ? [] : [...READONLY_PATHS],
@@ -551,6 +553,7 @@ export interface SpecLinux {
   sysctl: Record<string, string>;
   maskedPaths: string[];
   readonlyPaths: string[];
+  rootfsPropagation?: string;
   devices?: SpecDevice[];
 }
 

@@ -1,5 +1,6 @@
-import { type Context, Hono } from "hono";
-import { AbortScope } from "../../../runtime/lib/async.ts";
+import { Mutex } from "async-mutex";
+import { type Context, Hono, type MiddlewareHandler } from "hono";
+import { AbortScope, sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { LogEvent } from "../logs/types.ts";
 import { type Container, dockerId } from "./containers.ts";
@@ -13,6 +14,10 @@ const API_VERSION = "1.44";
 const DOCKER_VERSION = "25.0.0";
 /** How often an open stream checks whether it should end, in milliseconds. */
 const STREAM_CHECK_MS = 1_000;
+/** Length of the pause after a client's request, as a multiple of the time that the request took. */
+const PAUSE_FACTOR = 4;
+/** Shorter pauses are added up, because a timer takes longer than that. In milliseconds. */
+const MIN_PAUSE_MS = 20;
 const STATUSES: Record<string, 400 | 403 | 404> = { invalid: 400, denied: 403, "not-found": 404 };
 
 /** The part of a log that a client requests. Times are in milliseconds since the epoch. */
@@ -47,6 +52,7 @@ export function dockerApi(options: DockerApiOptions): Hono {
   const find = (c: Context) => findContainer(all(), c.req.param("id")!);
   const networks = () => [...new Set(all().flatMap(({ networks }) => Object.values(networks)))];
 
+  app.use(limitTimeShare());
   app.use(async (c, next) => {
     c.header("Api-Version", API_VERSION);
     c.header("Ostype", "linux");
@@ -94,6 +100,26 @@ export function dockerApi(options: DockerApiOptions): Hono {
     return c.json({ message: reasonOf(error) }, error instanceof RuntimeError && STATUSES[error.code] || 500);
   });
   return app;
+}
+
+/**
+ * Returns a middleware that handles one request at a time, and pauses in proportion to the time that each
+ * took. A client in a tight loop then cannot keep the agent busy. The bodies of streams do not count.
+ */
+function limitTimeShare(): MiddlewareHandler {
+  const mutex = new Mutex();
+  let owedMs = 0;
+  return (c, next) =>
+    mutex.runExclusive(async () => {
+      if (c.req.raw.signal.aborted) return c.body(null, 408);
+      if (owedMs >= MIN_PAUSE_MS) {
+        await sleep(owedMs);
+        owedMs = 0;
+      }
+      const beganMs = performance.now();
+      await next();
+      owedMs += PAUSE_FACTOR * (performance.now() - beganMs);
+    });
 }
 
 function logs(c: Context, options: DockerApiOptions & { container: Container }): Response {

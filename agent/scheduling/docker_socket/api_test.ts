@@ -119,7 +119,7 @@ Deno.test("filters need all labels, and invalid or oversized filters are rejecte
   };
   assert.equal(await count({ label: { "color=red": true, users: true }, name: ["^/shop-", "x"] }), 1);
   assert.equal(await count({ label: ["color=red", "constructor"] }), 0);
-  const names = [["("], ["a{999}"], ["a".repeat(300)], Array(3000).fill("a")];
+  const names = [["("], ["a{999}"], ["a".repeat(300)], Array(33).fill("a"), ["a".repeat(9000)]];
   for (const filters of [{ constructor: ["a"] }, ...names.map((name) => ({ name }))]) {
     assert.equal(await count(filters), 400);
   }

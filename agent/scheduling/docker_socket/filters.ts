@@ -5,6 +5,8 @@ import type { ContainerEvent } from "./events.ts";
 
 /** Maximum length of the parameter `filters`, in characters. */
 const MAX_FILTERS_LENGTH = 8192;
+/** Maximum number of values of one filter. */
+const MAX_VALUES = 32;
 /** Maximum length of a pattern of the filter `name`, in characters. */
 const MAX_PATTERN_LENGTH = 256;
 
@@ -49,7 +51,9 @@ export function parseFilters<T>(text: string | undefined, supported: Filters<T>)
     if (!Object.hasOwn(supported, key)) {
       throw invalid(`"${key}" is not supported; use ${Object.keys(supported).join(", ")}`);
     }
-    const values = (Array.isArray(given) ? given : Object.keys(given ?? {})).map(String).map(supported[key]);
+    const texts = Array.isArray(given) ? given : Object.keys(given ?? {});
+    if (texts.length > MAX_VALUES) throw invalid(`"${key}" has more than ${MAX_VALUES} values`);
+    const values = texts.map(String).map(supported[key]);
     return key === "label" || values.length === 0
       ? (item: T) => values.every((test) => test(item))
       : (item: T) => values.some((test) => test(item));

@@ -18,6 +18,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { CLIENT } from "../../rpc/principal.ts";
 import { DOCKER_SOCKET } from "../../spec/grants.ts";
+import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { readLogs } from "../logs/mod.ts";
@@ -67,7 +68,10 @@ function clientOptions(
   return {
     node: { ...options.node, memoryBytes: engine.memory.totalBytes() },
     watch: new ContainerWatch(() => containers.list({ id, networks: request()?.networks ?? [] })),
-    isGranted: () => apps.isGranted(request()?.replica?.application ?? "", DOCKER_SOCKET),
+    isGranted() {
+      const own = request();
+      return own !== undefined && apps.isGranted(owningApplication(own) ?? "", DOCKER_SOCKET);
+    },
     onWrite: () => manager.find(id)?.noteSocketWrite(),
     readLogs({ logName }, { follow, tail, sinceMs, untilMs, signal }) {
       const times = {

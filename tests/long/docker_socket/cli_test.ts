@@ -5,17 +5,22 @@ import { debianLayer } from "../../support/debian_layer.ts";
 import { downloadDocker } from "../../support/docker.ts";
 import { busyboxImage } from "../../support/images.ts";
 
-/** A client as an unprivileged user, in an image in which /var/run is a link. */
-const TOOLS = `
+/**
+ * Returns two clients that run as an unprivileged user. A volume keeps them on their node, however long a
+ * restart of the agent takes.
+ */
+const tools = ({ hasVolume }: { hasVolume: boolean }) => `
 services:
-  client:
+  client: &client
     image: client:1
     user: "1000"
     read_only: true
     tmpfs: [/tmp]
     restart: always
-    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]
+    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"${hasVolume ? ", data:/data" : ""}]
     networks: [front]
+  ${hasVolume ? "other: {<<: *client, runtime: crun, userns_mode: host}" : ""}
+volumes: {data: {}}
 networks:
   front: {name: front}
 `;
@@ -68,7 +73,7 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     const client = (await listOn(agent)).find(({ image }) => image.includes("client"))!;
     return cluster.agents.find(({ name }) => name === client.node)!;
   };
-  await up("tools", TOOLS);
+  await up("tools", tools({ hasVolume: true }));
   await up("shop", shop("red"));
 
   await step(test, "ps lists replica numbers, with filters and Compose's labels", async () => {
@@ -95,7 +100,7 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
       await shows(`docker logs -t --tail 1 ${name}`, /^20\S+Z tick red\n$/);
     }
     const stats = await sh("docker stats --no-stream --format '{{.Name}} {{.CPUPerc}} {{.MemUsage}}'");
-    assert.equal(stats.match(/^\S+ [\d.]+% [1-9][\d.]*[KM]iB \/ [1-9]/gm)?.length, 4, stats);
+    assert.equal(stats.match(/^\S+ [\d.]+% [1-9][\d.]*[KM]iB \/ [1-9]/gm)?.length, 5, stats);
   });
 
   await step(test, "ids, logs -f and events last through an update", async () => {
@@ -123,6 +128,19 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     );
   });
 
+  await step(test, "floods of connections and requests leave nothing behind", async () => {
+    const curl = "curl -s --unix-socket /var/run/docker.sock";
+    assert.equal(await sh(`${curl} -w '%{http_code}' -H "x: $(seq 9000 | xargs)" http://d/_ping`), "431");
+    const descriptors = async () => [...Deno.readDirSync(`/proc/${(await clientAgent()).pid}/fd`)].length;
+    const before = await descriptors();
+    const flood = (path: string) =>
+      `${curl} -m 5 -Z --parallel-immediate --parallel-max 250 'http://d/${path}&n=[1-250]'`;
+    const paths = ["events?", "containers/shop-web-1/logs?stdout=1&follow=1", "containers/database/stats?"];
+    await sh(`(${paths.map(flood).join(" & ")} & wait) >/dev/null 2>&1`);
+    await cluster.until("the connections are closed", async () => await descriptors() < before + 30);
+    await shows("docker logs --tail 1 shop-web-1", /tick blue/);
+  });
+
   await step(test, "the socket outlasts restarts of the agent and of the container", async () => {
     const own = await clientAgent();
     for (const signal of ["SIGTERM", "SIGKILL", "SIGTERM"] as const) {
@@ -130,6 +148,7 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
       await own.run();
       await shows("docker ps; ls /tmp", /shop-web-1[^]*\nevents\n/);
     }
+    assert.match(await agent.ok("exec", "tools/other", "--", "docker", "ps"), /shop-web-1/);
     assert.equal(await sh("grep -c docker.sock /proc/self/mountinfo"), "2");
     await agent.ok("restart", "tools/client");
     await own.end("SIGTERM");
@@ -139,6 +158,8 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
 
   await step(test, "the socket works after a failover", async () => {
     await cluster.isWhole();
+    await agent.ok("remove", "tools");
+    await up("tools", tools({ hasVolume: false }));
     const dead = await clientAgent();
     agent = cluster.agents.find((each) => each !== dead)!;
     await dead.killMachine();
@@ -149,7 +170,7 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     await agent.ok("node", "disallow", "app:tools:docker-socket");
     await shows("docker ps 2>&1", /grant was withdrawn/);
     const { stateDir } = await clientAgent();
-    await agent.cli(["remove", "tools", "--yes"]);
+    await agent.ok("remove", "tools");
     await cluster.until(
       "the socket is gone",
       () => [...Deno.readDirSync(`${stateDir}/sockets`)].length === 0,
