@@ -80,6 +80,7 @@ const INIT_PATH = "/dev/init";
 
 /** The options of a container that take effect in its OCI runtime spec. `ContainerSpec` adds the others. */
 export interface OciOptions {
+  mounts?: readonly { type: string }[];
   id: string;
   hostname: string;
   /** Environment variables as `KEY=value`. They override variables of the image with the same name. */

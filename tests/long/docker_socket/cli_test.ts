@@ -19,7 +19,7 @@ services:
     restart: always
     volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"${hasVolume ? ", data:/data" : ""}]
     networks: [front]
-  ${hasVolume ? "other: {<<: *client, runtime: crun, userns_mode: host}" : ""}
+  ${hasVolume ? "other: {<<: *client, runtime: crun, cpus: 1, userns_mode: host}" : ""}
 volumes: {data: {}}
 networks:
   front: {name: front}
@@ -158,7 +158,7 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
 
   await step(test, "the socket works after a failover", async () => {
     await cluster.isWhole();
-    await agent.ok("remove", "tools");
+    await agent.ok("remove", "tools", "--yes");
     await up("tools", tools({ hasVolume: false }));
     const dead = await clientAgent();
     agent = cluster.agents.find((each) => each !== dead)!;
@@ -170,7 +170,7 @@ Deno.test("Docker's CLI reads the whole cluster through the socket", async (test
     await agent.ok("node", "disallow", "app:tools:docker-socket");
     await shows("docker ps 2>&1", /grant was withdrawn/);
     const { stateDir } = await clientAgent();
-    await agent.ok("remove", "tools");
+    await agent.ok("remove", "tools", "--yes");
     await cluster.until(
       "the socket is gone",
       () => [...Deno.readDirSync(`${stateDir}/sockets`)].length === 0,
