@@ -102,7 +102,8 @@ class Supervisor implements ReplaceableProxy {
   readonly #checks = new PortChecks();
   readonly #groups = new Map<string, RouteGroup>();
   /**
-   * The host ports that have routes. `#usedPorts` also includes the ports whose workloads are unavailable.
+   * The host ports that currently have a route to a workload. In contrast, `#usedPorts` also counts the ports
+   * of unavailable workloads.
    */
   readonly #routedPorts = new Tally<number>();
   readonly #usedPorts = new Tally<number>();

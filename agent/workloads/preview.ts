@@ -24,7 +24,8 @@ export async function preview(
   const stopping = [...context.workloads.values()].filter(({ phase }) => phase === "stopping").map(({ id }) =>
     id
   );
-  // Check all ports in one call first, because each port check runs an external program.
+  // Check the ports of all requests in a single call first. Checking each request separately is slow, because
+  // every check runs an external program.
   const arePortsFree = skipsPorts || await portRefusal(context, requests) === "";
   const without = [...replacedIds, ...stopping];
   const admitted: WorkloadSpec[] = [];

@@ -103,8 +103,8 @@ export class MsgpackReader {
   }
 
   /**
-   * Like {@linkcode view}, but returns `known` if the byte string is equal to it and shorter than 32 bytes. This saves memory for
-   * values that occur often.
+   * Reads a byte string like {@linkcode view}. If the string equals `known` and is shorter than 32 bytes,
+   * returns `known` itself, which saves an allocation for frequent values.
    */
   viewOr(known: Uint8Array, limit: number): Uint8Array | undefined {
     const start = this.at;

@@ -2,8 +2,8 @@
 export type BroadcastEnd = "sent" | "replaced" | "dropped";
 
 /**
- * Broadcasts that have left the queue are removed from their {@linkcode Stack} lazily. A stack is compacted
- * when they outnumber half of its size plus this number.
+ * Slack for compacting a {@linkcode Stack}, from which ended broadcasts are removed lazily. A stack is
+ * compacted when its number of ended broadcasts exceeds half of its size plus this number.
  */
 const SPARE_REMOVED = 16;
 

@@ -254,9 +254,9 @@ export class PlainCopy implements Disposable {
   }
 
   /**
-   * Bind-mounts the staging directory at a private path, and returns that path for the copying programs to
-   * write to. No workload can redirect the private path, not even one that mounts the top of the
-   * destination's file system.
+   * Bind-mounts the staging directory at a path that only root can change, and returns that path as the
+   * destination for the file copy. A workload cannot redirect this path, even if it has the destination's
+   * whole file system mounted.
    */
   async #mountDraft(): Promise<string> {
     const { idMaps } = this.destination;

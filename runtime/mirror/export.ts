@@ -186,8 +186,8 @@ export class MirrorExport implements Mirror {
     if (socket === undefined) {
       throw refusal("exhausted", `the ports ${MIRROR_PORTS.first} to ${MIRROR_PORTS.last} are in use`);
     }
-    // Give the daemon a user id of its own, derived from its port. No other NBD export has the same port, and
-    // the id is above those of containers, in a range that systemd leaves unused.
+    // Run the QEMU daemon under a unique user id, derived from the port of its NBD server. The id lies above
+    // the user ids of containers, in a range that systemd leaves unused.
     const user = LAST_HOST_ID + socket.port;
     const [socketFd, imageFd] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
     await using image = await open(this.#image.path);

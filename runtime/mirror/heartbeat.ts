@@ -41,8 +41,9 @@ export class Heartbeat {
   }
 
   /**
-   * Starts the heartbeat process on a FUSE file, unless it is already running. Does not wait for a write.
-   * Throws `failed`.
+   * Starts the heartbeat process, which periodically writes to the volume's FUSE file `file` to detect
+   * stalls. Does nothing if the process is already running. Does not wait for the first write. Throws
+   * `failed`.
    */
   async start(file: string): Promise<void> {
     if (await this.#daemon.process() !== undefined) return;

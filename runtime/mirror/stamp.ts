@@ -12,7 +12,10 @@ const FORMAT = /^hypercore-stamp (complete|incomplete) ([\w-]{1,36}) (\d{1,9}) (
 
 /** A point in the history of a volume. A copy with this stamp has all writes that were completed before the stamp was made. */
 export interface Stamp {
-  /** Random id of the mount that wrote the stamp, `[\w-]{1,36}`. */
+  /**
+   * Random id of the volume mount that wrote this version stamp into the volume's copy. Matches
+   * `[\w-]{1,36}`.
+   */
   mountId: string;
   /**
    * The volume's epoch at the start of the mount that wrote this version stamp. The epoch numbers the

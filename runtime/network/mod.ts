@@ -584,8 +584,8 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Restores the host's ends of all links, the gateway's address and the routing rules. Returns the names of
-   * the damaged objects.
+   * Repairs the host's ends of the containers' veth pairs, the gateway's address and the routing rules.
+   * Returns the names of the objects that needed repair.
    */
   async #restoreLinks(): Promise<string[]> {
     await this.#ports.restore();

@@ -54,8 +54,8 @@ export interface IdExtent {
 export interface OpenNamespace extends Disposable {
   readonly fd: number;
   /**
-   * Path of the descriptor in /proc, valid as long as the descriptor is open. Use it only as the source of a
-   * bind mount, and give other programs the mounted file.
+   * Path of the namespace's file descriptor in /proc, valid while the descriptor is open. Use this path only
+   * as the source of a bind mount, and pass the mount's target to other programs.
    */
   readonly path: string;
 }

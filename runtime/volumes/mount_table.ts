@@ -108,7 +108,10 @@ export function honorsSetuidOrDevices(mount: HostMount | undefined): boolean {
 export interface ManagedMount {
   path: string;
   application: string;
-  /** The lower mount, on which every access fails. It is exposed while the files are unavailable. */
+  /**
+   * The lower of the two mounts stacked on a managed directory. It makes every access fail, and is visible
+   * only while the directory's files are unavailable.
+   */
   failing: HostMount;
   /** The upper mount with the actual files. Absent while the files are unavailable on this node. */
   live?: HostMount;

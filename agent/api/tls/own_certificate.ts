@@ -122,7 +122,7 @@ export class ApiKey {
     this.#records = records;
   }
 
-  /** Returns the key as PKCS#8 in DER. The first call in a cluster creates it. */
+  /** Returns the API's private TLS key, as PKCS#8 in DER. Generates the key if the cluster has none yet. */
   async get(): Promise<Uint8Array> {
     const known = this.#records.get(KEY);
     if (known !== undefined) return this.#records.open(known);
@@ -139,7 +139,7 @@ export class ApiKey {
     await this.#put({});
   }
 
-  /** Returns the pin of the key, see {@linkcode pinOf}. */
+  /** Returns the hash with which clients pin the API's TLS key; see {@linkcode pinOf}. */
   async pin(): Promise<string> {
     const key = Buffer.from(await this.get());
     return pinOf(createPrivateKey({ key, format: "der", type: "pkcs8" }));

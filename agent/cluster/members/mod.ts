@@ -355,8 +355,8 @@ export class Members implements AsyncDisposable {
     this.#mayBeClone = false;
     const { answers, cloneReports } = await this.#catchUp(nodeIds, START_ANSWER_MS);
     if (cloneReports <= answers.length) return;
-    // Crash instead of shutting down. An orderly shutdown would tell the members that the real node is
-    // leaving.
+    // This machine is a clone of another node. Crash instead of shutting down, because an orderly shutdown
+    // would tell the members that the real node is leaving.
     await this.#endClone().finally(this.#options.crash);
   }
 

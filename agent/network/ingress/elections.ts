@@ -91,8 +91,8 @@ export class AddressElection implements Election {
   }
 
   /**
-   * Reports that the floating address was added or removed. Waits briefly for the published ports, so that
-   * they are ready when the announcement attracts clients.
+   * Reports that this node has gained or lost the floating IP address. Waits briefly for the published ports
+   * to be updated, so that they work by the time the address is announced to clients.
    */
   async #note(isAssigned: boolean): Promise<void> {
     if (isAssigned === this.#isAssigned) return;

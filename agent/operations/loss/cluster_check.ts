@@ -417,8 +417,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Predicts what would happen to the workloads if each of the given nodes failed. Also returns a finding if
-   * some of the nodes' admission policies could not be evaluated.
+   * Predicts what would happen to the workloads if each of the given nodes failed. If the admission policies
+   * of some nodes could not be evaluated, `omissions` says so.
    */
   async #forecast(
     snapshot: Snapshot,

@@ -155,8 +155,8 @@ export class NodeLoss {
     await addCopyReports(snapshot, { ...this.#options, signal });
     snapshot.downApplications = this.#options.inventory.down();
     const plan = planLoss(snapshot, names);
-    // Plan again if one of the lost nodes still counted as live when planning began. The other nodes were
-    // then not asked about unfinished moves from that node, so the plan may be incomplete.
+    // Plan again if a node that is to be declared lost still counted as live when planning began. For a live
+    // node, planning does not ask the other nodes about unfinished moves, so the plan may be incomplete.
     const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");
     if (wasLive) return await this.plan(names, signal);
     await this.#requireDead(plan, witnesses, signal);

@@ -116,9 +116,9 @@ export class Coordinator implements AsyncDisposable {
   }
 
   /**
-   * Makes a backup, after any backup in progress has finished. If some volumes miss their deadline, waits for
-   * the periodic backup that includes them. Throws `failed` if the backup lacks anything else, although the
-   * incomplete backup is stored.
+   * Makes an offsite backup of the cluster, after any backup in progress has finished. If some volumes are
+   * too slow to be included, waits for a later periodic backup that includes them. If anything else is
+   * missing, stores the incomplete backup and throws `failed`.
    */
   async backUp(signal?: AbortSignal): Promise<SavedCluster> {
     using scope = new AbortScope([signal, this.#closing.signal]);
@@ -399,9 +399,9 @@ export async function backUpCluster(
   const before = await repository.list();
   const previous = backupsIn(before).at(-1);
   const mark = await claimTarget(repository, { ownership: settings, snapshots: before });
-  // If this node has no majority, refuse to write a backup when the repository's newest backup is unknown to
-  // it. This node is then cut off while the others keep making backups. Its backup would become the newest
-  // one, although its cluster records are outdated.
+  // Refuse to write a backup if this node cannot reach a majority, and other nodes have written the
+  // repository's newest backup. This node is then cut off from the cluster, and its outdated cluster records
+  // must not become the newest backup.
   if (
     !core.hasMajority && previous?.label.startsWith(`${mark.generation}.`) && previous.label !== knownLabel
   ) {

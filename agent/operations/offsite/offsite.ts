@@ -61,7 +61,10 @@ export interface BackupChoice {
   signal: AbortSignal;
 }
 
-/** The input for finding a backup among the already listed snapshots of a target. */
+/**
+ * Parameters for finding a backup among the restic snapshots of an offsite repository, which the caller has
+ * already listed.
+ */
 interface BackupSearch extends Pick<BackupChoice, "atMs"> {
   repository: TargetRepository;
   snapshots: Snapshot[];

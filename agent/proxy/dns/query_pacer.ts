@@ -40,7 +40,10 @@ export class QueryPacer {
     return dueMs <= nowMs ? 0 : Math.ceil(dueMs / STEP_MS) * STEP_MS - nowMs;
   }
 
-  /** Charges the cost of work that is already done, which delays the container's later queries. */
+  /**
+   * Counts work that is already done against a container's DNS rate limit, which delays the container's later
+   * queries.
+   */
   charge(container: string, { cost, nowMs }: { cost: number; nowMs: number }): void {
     if (nowMs - this.#sweptMs >= 1_000) {
       this.#sweptMs = nowMs;

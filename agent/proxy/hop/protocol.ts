@@ -10,9 +10,9 @@ import type { Header } from "../rules/path_rule.ts";
  */
 export const HOP_ALPN = "hypercore-proxy/4";
 /**
- * DNS subject alternative name in every node's certificate. Peers verify this name, because the TLS client
- * trusts public certificate authorities in addition to the pinned certificate, and no public authority can
- * issue a certificate for this internal name.
+ * DNS name in every node's proxy certificate, which other nodes verify when they connect. The TLS client
+ * trusts public certificate authorities besides the pinned certificate. Verifying an internal name rules them
+ * out, because they cannot issue certificates for it.
  */
 export const HOP_SERVER_NAME = "node.hypercore.internal";
 

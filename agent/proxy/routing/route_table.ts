@@ -154,8 +154,12 @@ export class RouteTable {
   }
 
   /**
-   * Returns the error for a request without a route: 503 while the workload is down, 404 for an unknown name,
-   * 421 for a host name outside this cluster or with rules. `nowMs` is the time since the epoch.
+   * Returns the HTTP error for a request without a route:
+   * - 503 while the workload is down
+   * - 404 for an unknown name
+   * - 421 for a host name that is outside this cluster, or that has path rules and needs its own connection
+   *
+   * `nowMs` is the time since the epoch.
    */
   refusal(hostPort: number, authority: Authority, nowMs: number): HttpError {
     const { hostname, label } = authority;

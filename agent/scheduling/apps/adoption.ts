@@ -76,7 +76,7 @@ export class Adoption {
     const lock = await locks.take(name, { action: `update "${name}"`, ...options });
     try {
       const record = store.record(name);
-      // Another client may have converted the workload at the same time.
+      // Convert the standalone workload to an application, unless another client has just done so.
       if (record === undefined) await this.#adopt(id, request, { by: options.by, client });
       else if (record.adoptedId !== id) throw refuse(`there is an application with the name "${name}"`);
     } finally {

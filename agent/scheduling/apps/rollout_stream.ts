@@ -36,8 +36,8 @@ export const POLL_MS = 1_000;
  */
 const RECOVERY_MS = 5_000;
 /**
- * How long a change that alters nothing waits for a service whose replica is starting or about to start, for
- * example after a failed update, in milliseconds. Applies instead of {@linkcode RECOVERY_MS}.
+ * How long a deployment that changes nothing waits for a replica that is starting or about to start, in
+ * milliseconds. This can happen after a failed update. It replaces {@linkcode RECOVERY_MS} in that case.
  */
 const START_MS = 60_000;
 

@@ -138,8 +138,8 @@ interface Vote {
 }
 
 /**
- * Response to a vote request. `objection` is empty if the elector agrees. `taken` is true if the elector has already voted for
- * another node or a later run.
+ * A node's response when it is asked to vote on which node starts a scheduled run. `objection` is empty if
+ * the voter agrees. `taken` is true if the voter has already voted for another node, or on a later run.
  */
 export type VoteAnswer = Pick<RunVoteResponse, "objection" | "taken">;
 

@@ -109,9 +109,9 @@ export class Containers {
   }
 
   /**
-   * Describes the replicas of the serving revision, and of the services that a rollout is adding. All
-   * replicas of a service get the labels of one revision, because Traefik drops a router that two containers
-   * define differently.
+   * Describes an application's replicas for the emulated Docker API. Includes the revision that serves
+   * requests, and any services that a rollout is adding. All replicas of a service get the labels of the same
+   * revision, because Traefik drops a router that two containers define differently.
    */
   #replicas(application: string): Description[] {
     const known = this.#described.get(application);

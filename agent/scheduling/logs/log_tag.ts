@@ -19,8 +19,8 @@ const HASH_LENGTH = 3;
 
 export interface LogTagOptions {
   /**
-   * Returns whether a workload was stopped permanently. Such a workload is left out of the node's tag that
-   * advertises its logs, because `LogSearch` finds its log by asking all nodes.
+   * Returns whether a workload was stopped permanently. Nodes do not advertise the logs of such workloads, so
+   * `LogSearch` has to ask all nodes for them.
    */
   isStopped(id: string): boolean;
   /** Returns whether this workload was converted to an application of the same name. */

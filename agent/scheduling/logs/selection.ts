@@ -108,7 +108,10 @@ export class Selection {
     return [...this.#applications.keys(), ...this.#workloads.keys(), ...ofReplicas];
   }
 
-  /** Whether a selected workload may have run earlier on a node that {@linkcode sources} does not list. */
+  /**
+   * Whether a workload whose logs were requested may have run on other nodes than the ones that {@linkcode
+   * sources} returns.
+   */
   get hasPast(): boolean {
     const hasMoved = (id: string) => this.#instancesOf(id).some(({ workload }) => workload.generation > 1);
     return this.#groups.length > 0 || this.#workloads.keys().some(hasMoved);

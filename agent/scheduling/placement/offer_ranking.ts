@@ -40,7 +40,7 @@ export interface OfferRankingOptions {
   request: VmSpawnRequest;
   candidates: readonly PlacementCandidate[];
   policy?: PlacementPolicy;
-  /** Id of the node on which the old replica was stopped to make way for this one. */
+  /** If the replica being placed replaces one that was stopped first: the id of the old replica's node. */
   previousNodeId?: string;
   /**
    * For a replica: returns the current number of the service's other replicas on each node, by node id. See

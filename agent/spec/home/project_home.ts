@@ -18,7 +18,10 @@ import { belongsToNode } from "../host/system_paths.ts";
  */
 export interface HomeRequest {
   application: string;
-  /** Where the request comes from: `Application.home`, plus the id of the node that received the request. */
+  /**
+   * The project directory that the request comes from (`Application.home`), and the id of the node that
+   * received the request.
+   */
   from: Pick<ProjectHome, "nodeId" | "folder" | "fileId"> | undefined;
   services: readonly Service[];
   /** Names of the existing services that the request would leave unchanged. */

@@ -121,7 +121,7 @@ export class Restorer {
         await repositoryNodes.change(place.nodeId, { repository: key.repository, isSuspect: true }, {
           signal,
         })
-          .catch(() => {}); // Ignore a failure of this call. The node has failed, which `error` already reports.
+          .catch(() => {}); // Ignore a failure to mark the repository as suspect. The original restic error is thrown below.
       }
       throw error;
     };

@@ -201,7 +201,7 @@ export class Conversions {
     const { name, directory, primary } = mount;
     const { register } = await directories.require(name);
     const dir = directory.data;
-    // Remove the leftovers of an interrupted conversion.
+    // Remove any disk image left by an interrupted conversion of this volume to a mirrored volume.
     await files.remove(primary.copyId);
     const lack = await files.refusal(0);
     const dataBytes = lack === undefined && await exists(dir)

@@ -548,7 +548,8 @@ export class Repairs {
         if (!isListed()) return;
       } while (!await mount.join(copy, scope.signal));
     } catch (error) {
-      // A long resync may be interrupted often. Count it as failing only if it makes no progress.
+      // A long resync may be interrupted often. If less data is left to copy than after earlier attempts, the
+      // resync is making progress, so reset its failure count.
       if (lackingBytes < (this.#leastLeft.get(copy.id) ?? Infinity) - HEADWAY_BYTES) {
         this.#leastLeft.set(copy.id, lackingBytes);
         this.#failures.delete(copy.id);

@@ -321,8 +321,9 @@ export class VolumeMount {
   async remove(id: string): Promise<void> {
     const update = removeCopy(this.primary, id);
     const inSync = () => mirrorsInSync(this.value).map(({ id }) => id);
-    // If the volume is not mounted or the copy is not in sync, change only the register. Do not take the
-    // lock, because a mount in progress calls this while holding it.
+    // If the volume is not mounted or the copy is not in sync, no writes go to the copy, so just remove it
+    // from the volume's register (its replicated state). Do not take the lock here: a mount in progress calls
+    // this method while holding the lock.
     if (!this.isOpen || !inSync().includes(id)) return void await this.change(update);
     await this.#turn.runExclusive(async () => {
       await this.change(update);

@@ -82,8 +82,8 @@ export class Leases implements AsyncDisposable {
    */
   #inherited: ReadonlyMap<string, number> = new Map();
   /**
-   * The lease deadlines that this agent last gave to the fence (the watchdog that enforces them). Absent
-   * until it has set any.
+   * The deadlines at which the watchdog kills workloads whose volume leases were not renewed, as this agent
+   * last set them. Undefined until the agent first sets them.
    */
   #deadlines: Deadlines | undefined;
   #running: Promise<unknown> | undefined;

@@ -312,7 +312,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
         throw refusal("remove", request.name, `it is the managed directory ${directory.path}; ${wayOut}`);
       }
       if (live?.isSelf) return await local.remove(request, context);
-      // Use no timeout, because the removal waits for other work on the volume.
+      // Forward the request to the volume's node without a timeout, because the removal there waits for other
+      // operations on the volume.
       if (live !== undefined) {
         return await network.client(VolumeService, live.id).remove(request, forwarded(context));
       }

@@ -56,7 +56,10 @@ export interface NodeRules {
   preferLowLatency: boolean;
   preferLowPrice: boolean;
   preferHighReputation: boolean;
-  /** Effect of an unknown node property that the rules check, such as the latency: the node is refused or admitted. */
+  /**
+   * Whether a node is refused or admitted if a placement rule checks a property whose value is unknown, such
+   * as the node's latency.
+   */
   unknownValues: "refuse" | "admit";
   /** Patterns for the names or ids of eligible nodes. A node must match at least one pattern in each inner list. */
   nodes: readonly (readonly string[])[];

@@ -338,8 +338,8 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   /**
-   * Waits for the semaphore that limits concurrent task creations for sleeping workloads. Throws `canceled` if a request for the
-   * workload arrives first.
+   * Waits for the semaphore that limits how many containerd tasks are created in advance for sleeping
+   * workloads at a time. Throws `canceled` if a client's request wakes the workload first.
    */
   async #place(id: string, signal: AbortSignal): Promise<Disposable> {
     const queued = new AbortController();

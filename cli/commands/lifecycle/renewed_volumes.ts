@@ -14,8 +14,8 @@ import type { Selection, Targets } from "./targets.ts";
 type Command = Pick<Targets, "api" | "io">;
 
 /**
- * Returns the names of the anonymous volumes to renew when these services are removed. Call this before the
- * removal.
+ * Returns the anonymous volumes that must be replaced by empty ones when these services are removed. Call
+ * this before the removal.
  */
 export async function volumesToRenew(
   { application, services }: Selection,

@@ -31,8 +31,8 @@ export const recovery: MigrationRecovery = {
 };
 
 /**
- * Reports whether the last rollout of a migration is in progress, and clients can already reach it. It is
- * undone only if it fails.
+ * Reports whether a migration from Docker is in its last rollout, and clients can already reach the migrated
+ * services. Such a migration is rolled back only if that rollout fails.
  */
 async function mayStillSucceed({ takeOvers, covers }: Changes, api: Api): Promise<boolean> {
   if (takeOvers.length < covers.length || !takeOvers.some(({ isExposed }) => isExposed)) return false;

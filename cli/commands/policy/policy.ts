@@ -95,7 +95,8 @@ export async function policyExplain(
   }
   const policy = await readPolicy(file, io);
   const api = connectApi(options, io);
-  // Omits the values of environment variables, because they do not affect the evaluation.
+  // Send only the names of environment variables. Their values do not affect how placement policies are
+  // evaluated.
   const env = (options.env ?? []).map((entry) => `${entry.split("=", 1)[0]}=`);
   const request = { ...spawnRequest([], options, {}), env, ...policy };
   const answer = await api.client(PolicyService).explain(

@@ -145,7 +145,10 @@ class Planner {
     }
   }
 
-  /** Adds messages about the data on other nodes that only root on those nodes can delete. */
+  /**
+   * Adds notes to the purge plan about data that stays on other nodes, because deleting it requires root on
+   * those nodes.
+   */
   addOtherNodes(): void {
     const { managedDirectories, convertedPaths, docker } = this.#inventory;
     const { kept, postponed } = this.plan;

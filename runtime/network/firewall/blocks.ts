@@ -100,7 +100,10 @@ function chainKey({ tool, family, table, chain }: Block): string {
   return `${tool} ${family} ${table} ${chain}`;
 }
 
-/** Returns the packets of a connection that a chain may drop. */
+/**
+ * Returns those packets of a connection that the firewall chain `base` may drop, each with how certain the
+ * drop is.
+ */
 function dropsOf(
   connection: Connection,
   base: BaseChain,

@@ -26,8 +26,8 @@ const HEADER_BYTES = 16, FIXED_BYTES = 4;
  */
 const COPIED_BYTES = 64;
 /**
- * Length of the kernel's queue of held packets. It is long, so that our limit per workload is reached first,
- * and one workload cannot fill the queue.
+ * Length of the kernel queue that holds packets for sleeping workloads. It is far above our own limit per
+ * workload, so that a single workload cannot fill the queue.
  */
 const QUEUE_LENGTH = 65_536;
 /** Number of packets that are read in one turn of the event loop. */

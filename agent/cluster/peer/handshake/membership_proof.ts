@@ -55,7 +55,10 @@ export class ClientProof {
     this.#hello = encodeMessage({ type: "hello", ...introduction(options) });
   }
 
-  /** Returns the first step, which sends the hello. */
+  /**
+   * Begins the client's side of the handshake. Returns the instruction to send the hello message and read the
+   * reply.
+   */
   start(): Step {
     return { kind: "read", send: this.#hello };
   }

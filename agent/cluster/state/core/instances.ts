@@ -116,7 +116,7 @@ export class InstanceIndex {
     this.#lookups = lookups;
   }
 
-  /** Number of workloads with at least one instance. */
+  /** Number of workloads that at least one node lists as having an instance there. */
   get size(): number {
     return this.#instances.size;
   }

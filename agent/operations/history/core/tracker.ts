@@ -186,8 +186,8 @@ function withFault(
   );
   return {
     ...incident,
-    // Upgrade the kind to a shutdown, because a machine's shutdown becomes known only after its agent has
-    // begun to stop.
+    // Reclassify the incident if it turns out to be a machine shutdown. A shutdown becomes known only after
+    // the node's agent has begun to stop.
     kind: kind === "node-shutdown" ? kind : incident.kind,
     node,
     hasHttp: incident.hasHttp || (!fault.isProxied && sourceRequest !== undefined && usesHttp(sourceRequest)),

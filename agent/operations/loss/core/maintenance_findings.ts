@@ -98,9 +98,8 @@ export function quarantineFindings(unconfirmed: readonly UnconfirmedItem[]): Fin
 }
 
 /**
- * Returns the name under which a quarantined item is listed. For a schedule, adds the name from `detail`,
- * because the subject contains only an id. Other details are omitted, because only administrators may see
- * them.
+ * Returns the display name of a quarantined cluster record. A schedule's `subject` contains only an id, so
+ * its name is added from `detail`. The rest of `detail` is omitted, because only administrators may see it.
  */
 function itemName({ subject, detail }: UnconfirmedItem): string {
   const name = subject.startsWith("schedule/") ? /^([\w.-]{1,64}): /.exec(detail)?.[1] : undefined;

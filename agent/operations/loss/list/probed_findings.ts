@@ -20,8 +20,8 @@ export class ProbedFindings {
   /** Identities of the findings from the previous round of probes. */
   #earlier = new Set<string>();
   /**
-   * Names of the nodes that have stayed live since the latest probes. `#answered` is the subset that
-   * responded to the probes.
+   * Names of the nodes that were probed in the latest health check and have stayed live since. `#answered` is
+   * the subset that responded.
    */
   #probed = new Set<string>();
   #answered = new Set<string>();

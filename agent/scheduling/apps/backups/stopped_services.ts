@@ -123,8 +123,8 @@ export class StoppedServices {
   }
 
   /**
-   * Returns whether the application has a serving revision, whose replicas the controller keeps running.
-   * False after a failed first rollout.
+   * Returns whether a revision of the application was rolled out successfully, in which case the controller
+   * keeps its replicas running. False if the first rollout has failed.
    */
   #serves(): boolean {
     return Boolean(this.#options.store.rollout(this.#application)?.value.serving);

@@ -15,7 +15,7 @@ import type { AppChangesOptions } from "./types.ts";
 
 /** The state of an application before a change. */
 export interface Current {
-  /** The desired revision. */
+  /** The revision that the application is currently meant to run. */
   revision: AppRevision;
   key: string;
   rollout: AppRollout | undefined;

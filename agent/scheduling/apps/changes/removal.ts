@@ -43,8 +43,8 @@ export class Remover {
           `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
         throw refusal(action, "unavailable", reason);
       }
-      // Remember the serving images only if no rollout is in progress. During a rollout, a database may
-      // already have been upgraded by the newer image.
+      // Remember which images the application runs, unless a rollout is in progress. During a rollout, the
+      // old images may be unusable, because a newer image may already have upgraded a database's files.
       const rollout = store.rollout(name)?.value;
       if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
         const serving = store.revision(name, rollout.serving)?.services ?? [];

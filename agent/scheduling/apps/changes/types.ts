@@ -147,8 +147,8 @@ export interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptio
    */
   isStarted?: (service: string) => boolean;
   /**
-   * Returns whether the user explicitly asked for a service. A service that a restore left stopped may start
-   * only in that case. Defaults to `isStarted`.
+   * Returns whether the user explicitly named a service. If a service was left stopped after a restore from a
+   * backup, it may start only when the user names it. Defaults to `isStarted`.
    */
   isNamed?: (service: string) => boolean;
   /** See `AppRevision.optional_services`. */

@@ -46,8 +46,8 @@ export function paceOf(
 }
 
 /**
- * Returns a note for each service that a revision updates differently from what the service's update settings
- * specify.
+ * Returns a note for each service whose update settings, such as `parallelism` and `delay`, cannot be
+ * followed in this revision's rollout.
  */
 export function paceNotes(
   { services, forcedOrders }: AppRevision,

@@ -164,8 +164,8 @@ export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedu
 }
 
 /**
- * Adds a mirror that has just finished its resync to the in-sync set. Returns whether that succeeded, or the
- * reason if writes must wait.
+ * Adds a mirror that has just finished its resync to the set of in-sync mirrors. Returns whether the mirror
+ * was added. If the volume's writes must be paused instead, returns the reason.
  */
 export function* join(primary: Primary, mirror: MirrorCopy): Procedure<boolean | string> {
   const others = mirrorsInSync(yield* change(amend(primary, {}))).filter(({ id }) => id !== mirror.id);

@@ -299,8 +299,8 @@ export function giveBack(nodes: { from: string; to: string }): Update {
 }
 
 /**
- * Returns whether the node `caller` may read and write a mirror, according to the latest register value that
- * the mirror's node knows.
+ * Returns whether the node `caller` may read and write the mirror `copyId`. Only the volume's primary may,
+ * according to `value`, the volume's replicated state as the mirror's node knows it.
  */
 export function admits(value: Register, { caller, copyId }: { caller: string; copyId: string }): boolean {
   return value.holder === caller && value.copyId !== copyId &&

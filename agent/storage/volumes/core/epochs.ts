@@ -146,8 +146,9 @@ export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">)
 }
 
 /**
- * Takes a volume from the primary of the epoch `after`, without that node's consent. The new primary must
- * wait until the old lease has expired.
+ * Returns the update of a volume's replicated state that makes another node the primary, without the current
+ * primary's consent. It applies only while the volume is still in the epoch `after`. The new primary must
+ * wait until the old primary's lease has expired.
  */
 export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
   return (current) => {

@@ -10,7 +10,7 @@
  */
 import type { Register, Transaction, Update } from "./register.ts";
 
-/** A compare-and-set on the register of the volume `id`. */
+/** A compare-and-set operation on the replicated state (the register) of the volume `id`. */
 export interface Change {
   id: string;
   update: Update;

@@ -186,8 +186,8 @@ export function withoutLiveFiles(project: Project, { folder, record, isCovered }
       isWithin(resolve(folder, path), each)
     )
   );
-  // If the whole project directory is a managed directory, it provides all relative paths. Only variables and
-  // absolute paths can still be missing.
+  // If the whole project directory is a managed directory, its volume supplies all files with relative paths.
+  // In that case, report only variables and absolute paths as missing.
   const missing = project.missing.filter((text) => !isCovered || /^the variable |(^| )\//.test(text));
   return { ...project, files, missing, dataFolders: [] };
 }

@@ -39,11 +39,12 @@ type ProjectLocation = Pick<ReturningProject, "options" | "io"> & {
 };
 
 /**
- * Returns the directory of the Docker volume that receives each cluster volume's data. Omits the volumes that
- * go to one of the host directories in `folders`. Returns none if the machine has no Docker.
+ * Returns, for each cluster volume, the directory of the Docker volume into which its data is copied. Omits
+ * the volumes that go to one of the host directories in `folders`. Returns an empty list if the machine has
+ * no Docker.
  *
- * Has Compose create the missing containers, because an anonymous volume can exist only with a container.
- * Compose also replaces the containers that have outdated images, which a reboot would otherwise start.
+ * Also runs Compose to create missing containers, because Docker creates anonymous volumes only with their
+ * container. Compose also replaces containers that have outdated images, so that a reboot cannot start them.
  */
 export async function volumeDestinations(
   leaving: ReturningProject & { journal: Journal; folders: readonly Destination[] },

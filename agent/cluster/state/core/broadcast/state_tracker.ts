@@ -180,7 +180,7 @@ export class StateTracker {
     if (!ok && this.#fetches.failures(nodeId) === FETCH_FAILURES_BEFORE_RELAY) this.#askAnother();
   }
 
-  /** Handles a state relayed by the node `from`. */
+  /** Handles a node's published state that was not received directly, but relayed by the peer `from`. */
   learned(update: StateUpdate, from: string): void {
     const outcome = this.#take(update, "relay");
     this.#compareRecords(update.state?.node?.id ?? "", update.records);

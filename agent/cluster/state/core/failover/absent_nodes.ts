@@ -96,7 +96,7 @@ export class AbsentNodes {
     return state && { nodeId, state };
   }
 
-  /** Re-evaluates all nodes. */
+  /** Re-evaluates for every node whether it counts as absent. */
   sweep(): void {
     const { requests, touched } = this.#context;
     for (const id of this.#presumed.keys()) {

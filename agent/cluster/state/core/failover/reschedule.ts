@@ -26,7 +26,7 @@ export interface LostWorkload {
   from: string;
   /** Monotonic time at which the failure was detected, in milliseconds. */
   deadMs: number;
-  /** Highest generation of all known instances. */
+  /** The workload's generation number: the highest one among its known instances. */
   generation: bigint;
   /**
    * Grace period for the failed node to come back before the workload is rescheduled, in milliseconds.

@@ -72,7 +72,7 @@ export interface Machine {
   workload: string;
 }
 
-/** A service that uses a port. */
+/** A connection from a Compose service to a port on the host machine. */
 interface Connection {
   service: string;
   port: HostPort;
