@@ -57,8 +57,8 @@ export interface Destination {
    */
   ownsPort?: boolean;
   /**
-   * Whether the workload has no host names of its own, so that it is reachable only through the service's
-   * {@linkcode Service.rules}.
+   * Whether the workload has no host names of its own. Requests then reach it only through the routing rules
+   * of its service ({@linkcode Service.rules}).
    */
   isHidden?: boolean;
   /**

@@ -19,7 +19,10 @@ import type { Streams } from "./streams.ts";
 
 /** Maximum number of pings in flight. At the limit, requests for indirect pings are dropped. */
 export const MAX_PENDING = 4_096;
-/** Maximum number of concurrent checks of possible name conflicts. Further claims are ignored. */
+/**
+ * Maximum number of concurrent checks of whether two nodes use the same name. Further suspected conflicts are
+ * ignored.
+ */
 export const MAX_CHECKS = 64;
 /** Maximum number of ping rounds to check a possible name conflict. Further rounds compensate for packet loss. */
 const CHECK_ROUNDS = 4;

@@ -119,7 +119,10 @@ export class SnapshotLog {
     return this.#count(lines);
   }
 
-  /** Records that this node has left. Returns the line to append to the snapshot. */
+  /**
+   * Records that this node has left the cluster. Returns the line to append to the snapshot file, which
+   * stores the membership across restarts.
+   */
   leave(): string {
     this.#hasLeft = true;
     return this.#count("leave\n");

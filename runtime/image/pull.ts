@@ -70,7 +70,8 @@ export function pullImage(
       try {
         return await pull.run();
       } catch (error) {
-        // The first failure aborts the other downloads, which must end before the lease is deleted.
+        // Abort the other downloads after the first failure. They must end before the containerd lease that
+        // protects their data is deleted.
         failure.abort(error);
         await pull.settled();
         if (options.signal?.aborted) {

@@ -1,7 +1,7 @@
 /**
- * Keeps shells from working in an old directory. A shell stays in its working directory when that directory
- * is renamed, and would continue with stale files. If the directory is deleted instead, the shell's commands
- * fail until `cd .` enters the path again.
+ * Keeps shells from working on stale files after a directory has been replaced with a volume. If the old
+ * directory were only renamed, a shell would stay in it unnoticed. So the shell's working directory is
+ * deleted, which makes its commands fail until `cd .` enters the path again.
  */
 
 import { basename, dirname, join } from "node:path";

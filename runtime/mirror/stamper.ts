@@ -27,7 +27,10 @@ interface Baseline {
   bitmap: string | undefined;
   stamp: Stamp;
   sizeBytes: number;
-  /** Additional blocks in which the peer's copy differs, because its resync has not reached them yet. */
+  /**
+   * Further blocks in which the other node's copy of the volume differs from the local copy, because an
+   * unfinished resync has not reached them yet.
+   */
   pending?: [first: number, count: number][];
 }
 

@@ -205,7 +205,10 @@ export class Refusals {
   /** The current aggregation periods, by client name and then by the fields of the audit entry. */
   readonly #clients = new Map<string, Map<string, Period>>();
 
-  /** Counts a refusal. Returns the entry to record now, if any. */
+  /**
+   * Counts a refused API call. Returns the entry to write to the audit log now, or undefined if the call is
+   * only added to the count of similar refusals.
+   */
   add(nowMs: number, refused: NewEntry): NewEntry | undefined {
     const periods = this.#clients.get(refused.who) ?? new Map<string, Period>();
     this.#clients.set(refused.who, periods);

@@ -320,9 +320,8 @@ export class Subnets {
     const virtualNetwork = config.virtualNetwork ??
       virtualNetworkOf(claims.get(claims.oldest!) ?? own.stored);
     const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);
-    // Do not move this node to the cluster's address ranges before the record with the cluster's subnet pool
-    // has arrived. It may come later than the record that sets the virtual network, and each move restarts
-    // the workloads.
+    // Switch this node to the cluster's virtual network only once the cluster's subnet pool is known too. The
+    // two settings may arrive separately, and switching for each would restart the workloads twice.
     const hasOtherAddresses = pool !== undefined && virtualNetwork !== own.virtualNetwork;
     if (rival === undefined && !(isGuess && (isOutside || hasOtherAddresses))) {
       return await this.#keepFurther(nameOf);

@@ -34,7 +34,10 @@ export class SubnetRecords {
   readonly #assigning = new Mutex();
   readonly #random = systemRandom();
 
-  /** Loads the claims from `records`, and keeps them up to date for as long as the store is open. */
+  /**
+   * Loads from `records` which subnet each node has claimed, and follows the changes for as long as the
+   * record store is open.
+   */
   constructor(records: RecordStore) {
     this.#records = records;
     for (const { key } of records.list(SUBNET_PREFIX)) this.#load(key.slice(SUBNET_PREFIX.length));

@@ -58,7 +58,7 @@ export interface CertificatesOptions {
  */
 export class Certificates implements Feature {
   readonly clientApis = [clientApi(CertificateService, {
-    // All nodes return the same list, without private keys.
+    // All nodes return the same list of certificates. It contains no private keys.
     methods: {
       list: () => ({ domains: this.statuses() }),
       renew: ({ name }) => this.#renew(name.toLowerCase()).then(() => ({})),

@@ -250,8 +250,8 @@ export class NodeTunnel implements Feature {
     const addresses = new Set(Deno.networkInterfaces().map(({ address }) => address));
     const former = this.#peers;
     this.#choosePeers(addresses);
-    // Resets the connections to subnets that no longer belong to a peer. This comes first, because the reset
-    // packets need the routes that are about to be deleted.
+    // Reset the connections to subnets that no longer belong to a peer node. Do this before the routes to
+    // those subnets are deleted, because the reset packets need them.
     for (const [id, peer] of former) {
       const kept = this.#peers.has(id) ? subnetsOf(this.#peers.get(id)!) : [];
       for (const subnet of subnetsOf(peer)) if (!kept.includes(subnet)) await this.#reset(subnet);

@@ -43,8 +43,8 @@ export interface RecorderOptions {
   /** Whether this node's proxy kept running while the agent was down. */
   wasProxyAdopted: boolean;
   /**
-   * Returns whether this node can reach a majority of the cluster, over a link that is healthy enough to
-   * transfer their states.
+   * Returns whether this node can reach a majority of the cluster's nodes, over a link that is healthy enough
+   * to fetch the states of those nodes.
    */
   seesCluster: () => boolean;
   /** Returns whether this node has received the other nodes' records and states since it started. */

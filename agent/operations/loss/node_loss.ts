@@ -361,8 +361,8 @@ export class NodeLoss {
   }
 
   /**
-   * Makes the volumes of a group available on a live node. Adds to `locks` the locks that must be held until
-   * the group's workloads have started.
+   * Makes the volumes of a group of workloads that share them available on a live node. Adds to `locks` the
+   * locks that must be held until those workloads have started.
    */
   async #recoverVolumes(
     group: GroupPlan,

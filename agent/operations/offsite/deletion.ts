@@ -1,7 +1,7 @@
 /**
- * Deletes an application from the offsite backups. Each backup contains the whole cluster, and has a
- * description that lists its volumes and records. That description is rewritten without the application, so
- * the backup stays usable for everything else.
+ * Deletes an application from the offsite backups. Each backup covers the whole cluster, and has a
+ * description that lists the volumes and records in it. The deletion rewrites that description without the
+ * application, so the backup can still restore all other applications.
  *
  * @module
  */

@@ -237,9 +237,9 @@ export class Purge {
       // over an application that root has deployed, with a purge that deletes nothing, followed by a deploy.
       home: isRoot(this.#options.client) ? undefined : stored.home,
       ...describing(remaining, { stored, isNodeCleared: this.#request.isNodeCleared, existingIds }),
-      // Keep the record of the migration from Docker for as long as the application has a home node, and only
-      // mark it as purged. Without it, the home node's record would be mistaken for a migration made by
-      // version 0.4.0.
+      // While the application still has a home node (the node with its project directory), keep the record of
+      // its migration from Docker, and only mark it as purged. A home node without such a record would be
+      // mistaken for a migration made by version 0.4.0.
       dockerMigration: hasDocker
         ? migration
         : hasHome && migration

@@ -38,7 +38,7 @@ export type AddressEntries = readonly (readonly [address: string, slot: Slot])[]
 export interface BookOptions {
   /** Entries of the previous address book. These addresses are kept, because clients may have cached them. */
   earlier?: AddressEntries;
-  /** Network of the addresses, a /16 in CIDR notation. */
+  /** Network from which the virtual addresses are taken, a /16 in CIDR notation. */
   network?: string;
 }
 

@@ -127,8 +127,9 @@ export class Zone {
   }
 
   /**
-   * Returns the workloads that a DNS name refers to. If several applications use the name, only one gets it:
-   * the application of the oldest workload among those best suited for connections.
+   * Returns the workloads that a DNS name refers to. If several applications use the name, only one
+   * application's workloads are returned. That application is the one with the oldest of the workloads that
+   * are most ready to accept connections.
    */
   #holders(name: string, isInCircle: (member: NetworkMember) => boolean): NetworkMember[] {
     const holders = this.#byName.get(name)?.filter(isInCircle) ?? [];

@@ -16,8 +16,8 @@ export class Claims<Claim, Result> {
   ) {}
 
   /**
-   * Returns the result for a lower-case name as of the last {@linkcode settle}, or undefined if nobody
-   * claimed the name.
+   * Returns the outcome of the competing claims to a lower-case name, as decided by the last call of
+   * {@linkcode settle}. Returns undefined if nobody has claimed the name.
    */
   get(name: string): Result | undefined {
     return this.#results.get(name);

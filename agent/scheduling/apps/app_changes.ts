@@ -82,9 +82,9 @@ export class AppChanges {
       return {
         services,
         sources: create(MountSourcesSchema, { choices }),
-        // If the application has a directory on its home node, only an admin's rollback restores the earlier
-        // Compose files. A less privileged token may have stored those files, and `hypercore checkout` would
-        // write them to the host of a new home node.
+        // A rollback also restores the earlier revision's Compose files. If the application has a project
+        // directory on a node (its home node), only an admin may restore them: a less privileged token may
+        // have stored the files, and `hypercore checkout` would write them to a host's file system.
         project: isAdmin(options.client) || !this.#options.store.folders(name).home
           ? earlier.project
           : undefined,

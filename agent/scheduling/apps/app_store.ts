@@ -372,8 +372,8 @@ export class AppStore
   }
 
   /**
-   * Returns the desired and the serving revision, in that order. Leaves out the desired revision if its
-   * rollout has failed and another revision is serving.
+   * Returns an application's desired revision and the revision that is serving requests, in that order.
+   * Leaves out the desired revision if its rollout has failed and another revision is serving.
    */
   #current(name: string): AppRevision[] {
     const [desired, rollout] = [this.record(name)?.revision, this.rollout(name)?.value];

@@ -99,10 +99,10 @@ export class AppVolumes {
     for (const release of store.releases(application)) {
       const { service, replicaIds, nodes } = release;
       const named = [...volumesOf(variantsOf(release))];
-      // Find the replica slots whose per-replica volumes (those that the image declares) count as used. If
-      // the service has named volumes, include its former slots too, because their volumes stay on the same
-      // node. For other services, the volumes of former slots could be on any node, so only the current slots
-      // count.
+      // Find the service's slots (replica positions) whose image-declared volumes count as used. If the
+      // service also has named volumes, all its replicas have run on one node, so include the slots that it
+      // no longer has. Otherwise the volumes of those former slots could be on any node, so include only the
+      // current slots.
       const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
       const current = Array.from(
         { length: replicaIds.length || 1 },

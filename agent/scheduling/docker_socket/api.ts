@@ -29,7 +29,7 @@ export interface LogQuery {
   signal: AbortSignal;
 }
 
-/** What the API needs in order to answer one client. */
+/** What the emulated Docker API needs in order to answer one client. */
 export interface DockerApiOptions {
   watch: ContainerWatch;
   /**

@@ -28,8 +28,8 @@ export interface LogTagOptions {
 }
 
 /**
- * Returns the state tag that advertises a node's logs. It contains hashes of application names, and of the
- * ids of standalone workloads that have left the node.
+ * Returns the tag with which a node tells the others whose logs it stores. The tag contains hashes of
+ * application names, and hashes of the ids of standalone workloads that no longer run on the node.
  */
 export function logTag(logs: Iterable<ContainerLog>, options: LogTagOptions): Record<string, string> {
   const keys = new Set<string>();

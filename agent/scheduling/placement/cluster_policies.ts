@@ -45,8 +45,8 @@ export interface JudgedRequest {
    */
   request: VmSpawnRequest;
   /**
-   * Result of the evaluation for each node. Absent if no policy is in force, or if the evaluation failed and `on_failure` is
-   * `permissive`.
+   * Result of evaluating the placement policies for each node. Absent if no policy is in force, or if the
+   * evaluation failed and `on_failure` is `permissive`.
    */
   policy?: PlacementPolicy;
   /** Logs the permissive policies that the selected node violates. */

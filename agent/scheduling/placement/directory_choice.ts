@@ -32,8 +32,8 @@ export interface DirectoryChoice<N> {
   /** The allowed nodes to try first, because other workloads use related directories there. */
   preferred: readonly N[];
   /**
-   * Why only one node is allowed, and how to use a different one. Absent if the directories do not determine
-   * the node.
+   * Explains why the workload's bind-mounted host directories restrict it to one node, and how to use a
+   * different node. Absent if there is no such restriction.
    */
   reason?: string;
 }

@@ -40,8 +40,8 @@ export interface RecordedUse {
    */
   confirm(): Promise<void>;
   /**
-   * Call this if the workload has certainly not started. Deletes the record of this node, unless the workload
-   * had used the node before.
+   * Call this if the workload has certainly not started. Deletes the record that the workload's host
+   * directories are on this node, unless the workload had used the node before.
    */
   undo(): Promise<void>;
 }

@@ -211,8 +211,8 @@ export class LocalNode {
     const { nodeName, manager } = this.#options;
     this.#checkOpen();
     await manager.dryRun(this.#addressed(request)).catch((error) => {
-      // Record the refusal as a failed start. This node may already have taken over the replica's volumes for
-      // another workload that shares them, and repeated failures make it hand them over to another node.
+      // Count this node's refusal to run the replica as a failed start. This node may already have taken over
+      // the replica's volumes, and only repeated failed starts make it hand them over to another node.
       if (request.replica && request.workloadId !== "") {
         manager.startFailures.add(request.workloadId, { request, error });
       }

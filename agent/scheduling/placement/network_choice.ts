@@ -14,9 +14,13 @@ interface Sources {
 }
 
 /**
- * Returns the candidates on which a workload can share a network namespace. This is the node of the workload
- * that it joins, or the node with the bind-mounted host directories of the services that join it. Returns all
- * candidates if no such node exists yet. Throws `precondition` if that node is not a candidate.
+ * Narrows the candidate nodes for a workload that shares a network namespace with other workloads.
+ * - If it joins another workload's namespace, it must run on that workload's node.
+ * - If other services join its namespace, it must run on the node that has their bind-mounted host
+ *   directories.
+ *
+ * Returns all candidates if no node is required yet. Throws `precondition` if the required node is not a
+ * candidate.
  */
 export function chooseByNetwork<N extends { id: string }>(
   request: VmSpawnRequest,

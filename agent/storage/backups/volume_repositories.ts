@@ -438,8 +438,9 @@ export function choosePlaces(
   const [first] = [...free, ...candidates];
   const isUsable = (id: string) => id === first || isMirror(id, first);
   const kept = free.filter(isUsable).slice(0, stores);
-  // Count the unreachable backup nodes that are waited for instead of replaced. Cap the count so that they do
-  // not fill the place of a reachable node with a full disk, which must be replaced now.
+  // An unreachable node that stores the volume's backups may be waited for instead of replaced. Count such
+  // nodes, but only up to the number still needed after the reachable ones. Otherwise they would keep a
+  // reachable node with a full disk from being replaced.
   const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
   const missing = Math.max(0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];

@@ -204,7 +204,7 @@ function runningOn(core: Pick<ClusterCore, "list">, image: string): string[] {
   ).map(({ nodeId }) => nodeId);
 }
 
-/** Splits nodes into groups, each twice as large as the one before. */
+/** Splits nodes into batches to ask one after another. Each batch is twice as large as the one before. */
 function growingWaves(ids: readonly string[], size = FIRST_ASKED): string[][] {
   return ids.length === 0 ? [] : [ids.slice(0, size), ...growingWaves(ids.slice(size), 2 * size)];
 }

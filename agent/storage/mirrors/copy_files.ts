@@ -190,8 +190,8 @@ export class CopyFiles {
   openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
     const { blocks } = this.#options;
     const id = DRAFT + randomId().slice(DRAFT.length);
-    // Skip zeros, because restic fills the holes of sparse files, and not every storage backend frees that
-    // space again.
+    // Do not write blocks of zeros to the disk image. restic restores the holes of sparse files as zeros, and
+    // not every storage backend frees that space again.
     const copy = blocks.copy(id, imageIn(dir), { skipsZeros: true });
     return { copy, [Symbol.asyncDispose]: () => blocks.abort(id) };
   }

@@ -74,7 +74,10 @@ export class Registers {
   readonly records: VolumeRecords;
   readonly votes: VoteStore;
   readonly recovery: VoteRecovery;
-  /** This node as a voter. */
+  /**
+   * This node's identity as a voter, one of the nodes that must agree on changes of a volume's replicated
+   * state.
+   */
   readonly voter: Voter;
   readonly #options: RegistersOptions;
   /** Each voter's latest response to a lease renewal, by the id of the voter's node. */

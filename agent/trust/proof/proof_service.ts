@@ -110,8 +110,8 @@ export interface ClusterProofsOptions {
   network: Pick<PeerNetwork, "client">;
   nodeName: string;
   /**
-   * Returns the pinned identity of a node. A newer key in the node's proof export is accepted only if a chain of key rotations
-   * connects it to the pinned key.
+   * Returns the identity key that this node has pinned for another node. If the other node's proofs come with
+   * a newer key, that key is accepted only if a chain of key rotations leads to it from the pinned key.
    */
   claimOf: (nodeId: string) => IdentityClaim | undefined;
   /** Returns the proof that a workload's node has announced in the published state. */

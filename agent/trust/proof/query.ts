@@ -50,7 +50,10 @@ export class ProofQueries {
     return encodeClusterMessage(ClusterEvent.PROOF_VERIFY, ProofVerificationSchema, await this.verify(query));
   }
 
-  /** Answers a PROOF_VERIFY query. Never throws. */
+  /**
+   * Answers a PROOF_VERIFY query, which asks this node to verify a workload's proofs of resource use. Never
+   * throws.
+   */
   async verify(query: ProofVerification): Promise<ProofVerification> {
     const { workloadId, proofHash } = query;
     const wantedHash = proofHash === "" ? undefined : proofHash;

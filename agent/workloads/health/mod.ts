@@ -166,7 +166,7 @@ class HealthWatch implements AsyncDisposable {
   #cancelTimer?: () => void;
   /** Controller that aborts the check in progress. An aborted check completes only after its processes have ended. */
   #check?: AbortController;
-  /** Held during a check, and by {@linkcode hold}. */
+  /** Held while a health check runs, and by {@linkcode hold}. */
   readonly #checking = new Mutex();
   /** The promise of the most recent check. */
   #running?: Promise<void>;

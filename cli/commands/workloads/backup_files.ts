@@ -50,7 +50,7 @@ export interface BackupChoice {
 /** The file or directory of a backup that the user has named. */
 interface Source {
   request: { source: string; path: string; atMs: bigint; offsite?: true };
-  /** The name that a copy gets in a target directory. */
+  /** The name under which the file or directory is saved when it is copied into a target directory. */
   name: string;
   /** The absolute host path, if the user named a path in a managed directory. */
   hostPath?: string;

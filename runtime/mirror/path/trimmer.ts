@@ -12,8 +12,8 @@ const TRIGGER_BYTES = 16 << 20;
  */
 const MIN_EXTENT_BYTES = 1 << 20;
 /**
- * Step size with which the image is scanned for data, in bytes. Smaller holes are trimmed along with the data
- * around them.
+ * Step size with which the disk image is scanned for data, in bytes. Holes smaller than this are not skipped,
+ * but trimmed along with the data around them.
  */
 const STEP_BYTES = 8 << 20;
 

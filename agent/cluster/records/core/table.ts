@@ -5,7 +5,10 @@ import { PrefixIndex } from "./prefix_index.ts";
 import { type Quota, quotaOf, type Usage, usageOfAll } from "./quotas.ts";
 import { digestOf, type SignedRecord, sizeOf } from "./record.ts";
 
-/** A revision in the history. It lost a conflict with a concurrent revision, or was removed without a tombstone. */
+/**
+ * A version of a record that is kept only in the history, because it lost a conflict with a concurrent
+ * version or was removed without a tombstone.
+ */
 export interface LostRecord {
   record: SignedRecord;
   reason: string;

@@ -267,7 +267,7 @@ export class ClusterCore {
     return this.#input(nowMs, () => own.outbid(incarnation, nowMs));
   }
 
-  /** Handles the result of the effect `probe-machine`. */
+  /** Called when a TCP probe of another node's machine (the effect `probe-machine`) has got no response. */
   machineIsSilent(nowMs: number, probe: MachineProbe): ClusterEffect[] {
     return this.#input(nowMs, () => this.#detector.machineIsSilent(probe));
   }
@@ -285,7 +285,10 @@ export class ClusterCore {
     });
   }
 
-  /** Handles the completion of the effect `fetch-all`; `error` is set if it failed. */
+  /**
+   * Called when the request for the states of all nodes (the effect `fetch-all`) to the node `nodeId` has
+   * ended. `error` is set if it failed.
+   */
   learnedAll(nowMs: number, nodeId: string, error?: Error): ClusterEffect[] {
     return this.#input(nowMs, () => this.#sync.learnedAll(nodeId, error));
   }

@@ -220,7 +220,7 @@ export type Derive = <T>(
 /** Default {@linkcode Derive}: calls `make` each time, without a cache. */
 export const deriveAgain: Derive = (_source, _base, make) => make();
 
-/** A state of another node, with the signature to verify. */
+/** The state that another node has published about itself, with a signature that has yet to be verified. */
 export interface StateClaim {
   nodeId: string;
   /** The signed bytes. */

@@ -98,8 +98,8 @@ export interface InstanceLookups {
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void;
   /**
-   * Returns whether a node has published that it is in a majority or a minority. This rank applies to all of
-   * its instances that have no rank of their own.
+   * Returns whether a node has announced that it is on the majority or the minority side of a network
+   * partition. This rank is the default for the workload instances on that node.
    */
   rank(nodeId: string): Rank;
 }

@@ -62,8 +62,9 @@ export class CommandCore {
     const outranked = this.#preemption.tick(own, ballot);
     if (role.kind === "elected" || outranked !== undefined) {
       [this.#term, this.#sent, this.#isPending] = [nextTerm(ballot.others), undefined, true];
-      // Schedules a repeat of the `update` call. The previous ingress owner can still start a call until it
-      // learns of this takeover, and that call could overwrite this node's.
+      // Call the operator's ingress command with `update` once more later. The node that had the ingress
+      // before can still call the command until it learns of this takeover, which could undo this node's
+      // update.
       this.#repeatMs = nowMs + COMMAND_TIMEOUT_MS + COMMAND_RETRY_MS;
     } else if (role.kind !== "holder" && this.#term !== undefined) {
       // After losing the ingress, waits a full interval before the next `check` call. Otherwise nodes on

@@ -149,8 +149,8 @@ function isBetter(
 }
 
 /**
- * Takes the end of an incident from another node's record of it, if the node that recorded `incident` was
- * down when it ended.
+ * Returns `incident` with the end time and outcome from `other`, which is another node's record of the same
+ * incident. This applies only if the node that recorded `incident` was down when the incident ended.
  */
 function withEndOf(incident: StoredIncident, other: StoredIncident): StoredIncident {
   const { endedAtMs, outcome, outcomeDetail } = other;

@@ -26,7 +26,8 @@ export interface Answers {
 }
 
 /**
- * The summary for the checked part of the cluster, and a summary for each application in that part, by name.
+ * Summaries of whether everything runs, whether data was lost, and how old the last backup is. There is one
+ * summary for everything that was checked, and one for each checked application, by name.
  */
 export interface AllAnswers {
   answers: Answers;

@@ -13,7 +13,7 @@ import type { Finding } from "./finding.ts";
 
 const DOWN = { status: "critical", outcome: "down" } as const;
 const UNHEALTHY = { status: "critical", outcome: "unhealthy" } as const;
-/** Maximum number of services whose problems one finding describes. */
+/** Maximum number of services whose problems are described in one finding of `hypercore check`. */
 const MAX_CAUSES = 3;
 
 /**

@@ -131,7 +131,10 @@ export interface WorkloadInfo {
    * its volumes should have.
    */
   lacksCopies?: boolean;
-  /** The workload's own volumes, and the other volumes of its group on the same node. */
+  /**
+   * The workload's own volumes, plus the volumes of the workloads on the same node that must move together
+   * with it.
+   */
   volumes: readonly VolumeInfo[];
   /**
    * Id of the node with the host directories that tie the workload to that node. Absent if the workload

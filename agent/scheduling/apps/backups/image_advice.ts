@@ -10,8 +10,8 @@ import type { RunImage } from "../core/image_versions.ts";
 const SHORT_DIGEST = 12;
 
 /**
- * Returns whether a service has the image that a restore point records for it. For a new or renamed service,
- * any of the recorded images matches.
+ * Returns whether a service uses the same image as it did at a restore point. If the restore point does not
+ * list the service, because it is new or renamed, the image of any listed service counts.
  */
 export function isRecorded(image: RunImage, recorded: readonly RunImage[]): boolean {
   const own = recorded.filter(({ service }) => service === image.service);

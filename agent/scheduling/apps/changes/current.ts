@@ -76,8 +76,8 @@ export function findService(services: readonly Service[], name: string, action: 
 }
 
 /**
- * Returns the deployed services, the names of the running services, and `isRerun`, which tests whether a
- * replica of a `chosen` service has completed.
+ * Returns an application's deployed services, the names of its running services, and `isRerun`, which tests
+ * whether a replica of one of the `chosen` services has already run to completion.
  */
 export function activityOf(
   name: string,

@@ -187,8 +187,9 @@ export class Deployer {
   }
 
   /**
-   * Returns the backup policy that a deployment without `--backup` inherits: the policy of the revision
-   * `before` or, without one, the policy saved when the application was removed.
+   * Returns the backup policy that a deployment without `--backup` inherits. This is the policy of the
+   * application's previous revision, `before`. If there is no such revision, it is the policy that was saved
+   * when the application was removed.
    */
   #rememberedBackup(name: string, before: AppRevision | undefined): BackupPolicy | undefined {
     return before ? before.backup : new AppDirectories(this.#options).ofNodes(name).keptBackup?.policy;

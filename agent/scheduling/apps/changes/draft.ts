@@ -167,9 +167,9 @@ export class Drafter {
   }
 
   /**
-   * Returns the services of a change, with their mounts pointed at the volumes that currently hold their
-   * data. Throws if the change could lose data: any kind of change is rejected if it would mount an outdated
-   * volume, and deployments and rollbacks get further checks.
+   * Returns the services that an application will have after a change, with each mount pointed at the volume
+   * that currently holds its data. Throws if the change could lose data. Every change is checked for mounts
+   * of outdated volumes. Deployments and rollbacks get further checks.
    */
   async #guard(
     application: string,

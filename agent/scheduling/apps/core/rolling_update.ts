@@ -183,8 +183,8 @@ export class RollingUpdate {
     const forcedOrder = Object.hasOwn(target.forcedOrders, name) ? target.forcedOrders[name] : undefined;
     const pace = service && paceOf(service, { lanes, forcedOrder });
     if (!isReturn) return pace && { ...pace, lanes };
-    // Fall back to one replica at a time, because the revision that started the rolling update may no longer
-    // be the desired one.
+    // This update returns to an earlier revision. If the service has no update settings there, replace one
+    // replica at a time.
     return {
       parallelism: 1,
       stopFirst: service?.stopFirst === true,

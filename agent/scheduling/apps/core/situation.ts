@@ -61,7 +61,10 @@ export interface AbsentPrimary {
   hasMirrors?: boolean;
   /** Whether the node has unmounted the volumes, as it does when its machine shuts down. */
   hasUnmounted?: boolean;
-  /** Whether too few of the volumes' voters are reachable for a takeover. */
+  /**
+   * Whether a takeover of the volumes is impossible, because too few of the nodes that vote on it are
+   * reachable.
+   */
   lacksMajority?: boolean;
 }
 

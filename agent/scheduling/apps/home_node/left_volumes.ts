@@ -30,7 +30,10 @@ export interface LeftVolumesOptions {
   takeOverUnused(names: string[], signal: AbortSignal): Promise<void>;
 }
 
-/** Volumes that must move before the replicas in these slots can start. `from`, `to` and `mirror` are ids of nodes. */
+/**
+ * Volumes that must move to another node before the replicas that use them (`slotIds`) can start. `from`,
+ * `to` and `mirror` are ids of nodes.
+ */
 export interface LeftGroup {
   slotIds: string[];
   volumes: string[];

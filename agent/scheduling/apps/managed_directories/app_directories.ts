@@ -47,7 +47,8 @@ export class AppDirectories {
       .reverse();
     const used = volumesOf(services.map((service) => ({ service })));
     if (used.length + volumes.length + stored.origins.length + stored.mounts.length === 0) return stored;
-    // The volume names of a global service end with a node id, so also match each name without that suffix.
+    // The volume names of a global service (one replica per node) end with a node id, so also match each name
+    // without that suffix.
     const existing = new Set(
       volumeRecords.holders().flatMap(({ name }) => [name, name.replace(/\.[0-9a-f]{8}$/, "")]),
     );

@@ -84,7 +84,7 @@ export class ScrubbedVolume implements Disposable {
     await this.#scrubber.round();
   }
 
-  /** Returns the ids of the snapshots that n2 has marked as lost. */
+  /** Returns the ids of the restic snapshots that the test node n2 has marked as lost. */
   async lost(): Promise<string[]> {
     return (await this.#store("n2").catalog(repository)).lost.map(({ snapshot }) => snapshot);
   }

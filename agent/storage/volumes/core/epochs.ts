@@ -193,8 +193,8 @@ export function abandon(current: Register): Register | undefined {
 /** Records that the primary of an epoch has waited out the lease of its predecessor. */
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
-    // Also accept a later epoch of the same primary. Mounts and repairs of a mirrored volume start new epochs
-    // too, but only a takeover by another node creates a new lease that must be waited out.
+    // Also accept a later epoch of the volume if the primary is still the same node. A mount or repair starts
+    // a new epoch too, but leaves no other node's lease to wait for. Only a takeover does.
     const isContinued = hasImage(current) && current.holder === holder &&
       current.mirroring!.sinceEpoch <= epoch;
     return current.generation === generation && (current.epoch === epoch || isContinued) &&

@@ -1,5 +1,5 @@
 /**
- * The register updates that make restored data the current data of a volume.
+ * Updates of a volume's register (its replicated state) that make restored data the volume's current data.
  *
  * @module
  */
@@ -21,8 +21,9 @@ export interface DiskImage {
 }
 
 /**
- * A primary's consent to switch a volume to its restored data, in the prepare phase of an in-place restore.
- * It is valid only for one epoch, so any mount, move or failover voids it.
+ * The consent of a volume's primary node to switch the volume to restored data, given in the prepare phase of
+ * an in-place restore. Any later mount, move or failover starts a new epoch of the volume, which voids the
+ * consent.
  */
 export interface Offer {
   /** The register's value after the primary has stopped the workloads and unmounted the volume. */

@@ -217,8 +217,9 @@ function checkoutsFile(io: Io): string | undefined {
 }
 
 /**
- * Returns the checkout list of the user who ran sudo. A user may check a project out and then deploy it with
- * sudo, which changes HOME. Trusting this file is safe, because its entries only make a command stricter.
+ * Returns the path of the file that lists the projects checked out by the user who ran sudo. A user may check
+ * a project out and then deploy it with sudo, which changes HOME. Root can trust this file, because its
+ * entries only make a command stricter.
  */
 function checkoutsFileOfSudoUser(io: Io): string | undefined {
   const home = homeOfSudoUser(io);

@@ -104,8 +104,8 @@ const BUILDERS = ["docker", "podman", "buildah"];
 interface Builder {
   program: string;
   /**
-   * Whether the builder is based on buildah. Also true for podman, and for a `docker` command that is really
-   * podman.
+   * Whether the image builder is based on buildah. This is true for buildah, for podman, and for a `docker`
+   * command that is really podman.
    */
   isBuildah: boolean;
 }

@@ -56,9 +56,12 @@ export interface ManagedDirectoryChoice {
 }
 
 /**
- * Chooses the directories to convert to managed directories. For each path of a service with mirrors or
- * backups, picks the outermost directory that is possible, ideally the project directory. A path outside the
- * project is converted itself, and only if it is written or included with `--include-folder`.
+ * Chooses the host directories to convert to managed directories, which are backed by volumes. Considers the
+ * bind mounts of services that have mirrors or backups.
+ * - For a path in the project, picks the outermost enclosing directory that can be converted, ideally the
+ *   project directory.
+ * - For a path outside the project, picks the path itself, and only if it is mounted writable or named with
+ *   `--include-folder`.
  */
 export function directoriesToManage(
   mounted: readonly MountedPath[],

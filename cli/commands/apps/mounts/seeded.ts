@@ -30,8 +30,9 @@ export interface SeededPath {
 }
 
 /**
- * Returns the paths whose volumes must still be seeded. Throws {@linkcode CommandError} if a path's files
- * have changed since its volume was seeded. A path without any files, as in a fresh Git clone, is accepted.
+ * Returns the host paths whose files must still be copied into their volumes (seeded). Throws {@linkcode
+ * CommandError} if a path's files have changed since they were copied. A path without any files, as in a
+ * fresh Git clone, does not count as changed.
  */
 export async function planSeeding(
   paths: readonly SeededPath[],

@@ -30,8 +30,8 @@ const REPLAN_MS = 500;
 /** How often to check whether the cluster has exactly two members, which needs a warning, in milliseconds. */
 const PAIR_SWEEP_MS = 60_000;
 /**
- * Number of nodes that take turns to remove an expired workload of an unreachable node. If none of them does,
- * all remaining nodes try at once.
+ * When a workload expires while its node is unreachable, this many other nodes try to remove it, one after
+ * another. If none of them succeeds, all remaining nodes try at once.
  */
 const EXPIRY_TURNS = 8;
 
@@ -281,9 +281,9 @@ export class Failover implements RescheduleView {
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
     if (best === undefined || this.#overdueMs(id) >= 0) return undefined;
-    // Do not reschedule a replica if an update has already stopped a later instance of it. That happens if
-    // the replica failed over and was then updated, while the failed node's last state still lists the old
-    // instance.
+    // Do not reschedule a replica if a rolling update has already stopped a newer instance of it. This
+    // happens when the replica failed over and was then updated, while the failed node's last known state
+    // still lists the old instance.
     if (this.#context.instances.of(id).every(({ state }) => this.#serving.hasHaltedLater(state))) {
       return undefined;
     }

@@ -24,7 +24,10 @@ export class WatchRing {
     return this.#sorted ??= this.#sort();
   }
 
-  /** Must be called after nodes were added or removed, or have changed their kind. */
+  /**
+   * Discards the cached order of the nodes. Must be called after nodes were added or removed, or have changed
+   * their kind.
+   */
   changed(): void {
     this.#sorted = undefined;
   }

@@ -45,7 +45,10 @@ export class NetworkPlan {
     this.#serving = options.serving;
   }
 
-  /** Marks a workload for re-evaluation after a change of its instances or their nodes. */
+  /**
+   * Marks a workload to be re-evaluated by the next {@linkcode update}. Call this when the workload's
+   * instances or their nodes have changed.
+   */
   touch(id: string): void {
     this.#touched.add(id);
   }
