@@ -53,7 +53,7 @@ export interface Reachability {
 export interface QueueDepth {
   /** Membership messages: alive, suspect, dead. */
   membership: number;
-  /** Join and leave intents. */
+  /** Serf's announcements that a member is joining or leaving ("intents"). */
   intents: number;
   queries: number;
   events: number;

@@ -78,7 +78,10 @@ export type Reclaim = (disk: keyof DiskLevels, bytes: number) => Promise<void>;
  */
 export const RECLAIM_MS = 300_000;
 
-/** Returns how much of a resource must stay free, if the node reserves the fraction `share` of its disks. */
+/**
+ * Returns how many bytes or inodes must stay free on a disk. `share` is the fraction of the disk that the
+ * node keeps free.
+ */
 export function reserveOf(
   resource: keyof DiskAmount,
   { total, share }: { total: number; share: number },

@@ -46,7 +46,7 @@ async function checkProxy(): Promise<void> {
     await proxy.commit(() => Promise.resolve());
     return await askProxy(proxy);
   }
-  // The proxy process finds no agent to connect to, and exits.
+  // Check that the proxy program can start. It finds no agent to connect to, and exits successfully.
   const { code, stderr } = await runCommand({
     program: Deno.execPath(),
     args: proxyArguments((await proxyProgram(stateDir)).dir),

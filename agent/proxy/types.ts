@@ -385,8 +385,8 @@ export interface Proxy extends AsyncDisposable {
  */
 export interface ReplaceableProxy extends Proxy {
   /**
-   * Called on the old proxy. Lets the successor open the name server's port, and returns the open TCP ports,
-   * which the successor can open too.
+   * Called on the old proxy process during a handover. Allows the new process to open the name server's port
+   * as well. Returns the TCP ports that are open, which the new process may also open.
    */
   offerPorts(): number[];
   /**

@@ -81,8 +81,9 @@ export class RouteSync implements AsyncDisposable {
       const { changes, served, publishers = [], workloads = [], isInternal } = this.#options.routes();
       for (const [key, group] of changes) this.#httpPorts.set(key, hostPortsOf(group));
       const httpPorts = new Set(this.#httpPorts.keys());
-      // Find the HTTP ports of routes that this node's agent uses itself. The workload's own node has checked
-      // its ports against its agent, but this node's agent may be configured with different ones.
+      // Find the ports that HTTP routes want, but that this node's agent already uses for itself. A
+      // workload's ports were checked only against the agent on the workload's own node, which may use
+      // different ports.
       const reserved = ports.reservedAmong(httpPorts);
       for (const { hostPort } of reserved) httpPorts.delete(hostPort);
       const options = { isInternal, closedPorts: reserved.map(({ hostPort }) => hostPort) };

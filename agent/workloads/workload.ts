@@ -223,7 +223,10 @@ export class Workload {
     this.enter("running");
   }
 
-  /** Replaces the container without a change of the phase. */
+  /**
+   * Replaces the information about the workload's container. The workload stays in its current lifecycle
+   * phase, such as "running".
+   */
   setContainer(container: ContainerInfo): void {
     const isMoved = container.address !== this.address;
     this.container = container;

@@ -91,7 +91,10 @@ export class Keyring {
     this.#entries = new Keyring(keys).#entries;
   }
 
-  /** Encrypts a message with `key`, or with the primary key if that is absent or unknown. `nonce`: 12 random bytes. */
+  /**
+   * Encrypts a gossip message with `key`. Uses the keyring's primary key instead if `key` is absent or is not
+   * in the keyring. `nonce` must be 12 random bytes.
+   */
   seal(
     plaintext: Uint8Array,
     options: { nonce: Uint8Array; aad?: Uint8Array; key?: Uint8Array },

@@ -147,7 +147,10 @@ export class Awareness {
     this.#score = Math.min(Math.max(this.#score + delta, 0), this.#max);
   }
 
-  /** Multiplies a timeout by the score plus one. */
+  /**
+   * Returns the timeout multiplied by one plus this node's health score, so that a node that is unhealthy
+   * itself waits longer for others.
+   */
   scale(timeoutMs: number): number {
     return timeoutMs * (this.#score + 1);
   }

@@ -15,7 +15,10 @@ export class Node implements Subject {
    */
   stateChangeMs: number;
   suspicion: Suspicion | undefined = undefined;
-  /** Highest incarnation that the node had at a former address. */
+  /**
+   * Highest incarnation number (memberlist's version counter of a node's state) that the node used before its
+   * address changed.
+   */
   formerIncarnation = 0;
   /** Position in the probe list; −1 if memberlist has removed the node. */
   index = -1;

@@ -13,8 +13,9 @@ export const MAX_INTENTS = 8_192;
 
 interface Intent {
   /**
-   * Kind of the stored announcement. `prune` is a forced leave that also removes the member. When the node
-   * later joins, a stored `leave` marks it as leaving, but a stored `prune` does not.
+   * What was announced about a node that is not a known member yet. `prune` is a forced leave that also
+   * removes the member. If the node joins later, a stored `leave` marks it as leaving, but a stored `prune`
+   * does not.
    */
   type: "join" | "leave" | "prune";
   ltime: number;

@@ -99,8 +99,9 @@ async function ingestKnown(
 }
 
 /**
- * Ingests a blob whose digest is not known in advance. If it exists already, adds the existing blob to the
- * lease, and replaces its file if that is damaged.
+ * Writes a blob whose digest is not known in advance to containerd's content store. If the blob already
+ * exists, adds it to the containerd lease that protects it from garbage collection, and replaces the blob's
+ * file if that is damaged.
  */
 async function ingestUnknown(options: IngestOptions): Promise<{ digest: string; existed: boolean }> {
   const hash = createHash("sha256");

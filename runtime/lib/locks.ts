@@ -98,7 +98,7 @@ async function settledOrAborted(before: Promise<void>, key: string, signal?: Abo
  * get the lock in FIFO order.
  */
 export class SharedLock {
-  /** Resolves when the most recently queued exclusive operation has finished. */
+  /** Resolves when the last operation that has requested this lock in exclusive mode has finished. */
   #alone: Promise<unknown> = Promise.resolve();
   /** Promises that resolve when the pending shared operations have finished. */
   readonly #sharing = new Set<Promise<unknown>>();

@@ -39,8 +39,8 @@ export type MountIdentity = Pick<Stamp, "mountId" | "epoch">;
 /** What a node knows about how recent its copy of a volume is. */
 export interface CopyAge {
   /**
-   * The stamp that records the version of the copy's data. Absent for a blank copy, and for a disk image that
-   * has no space for a stamp after its file system.
+   * The version stamp that is stored in this copy of the volume, which tells how recent the data is. Absent
+   * if the copy is blank, or if its disk image has no space for a stamp after the end of the file system.
    */
   stamp?: Stamp;
   /**

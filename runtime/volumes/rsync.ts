@@ -298,7 +298,10 @@ export class ChangedFiles {
    * sender's clock and on this process's monotonic clock.
    */
   #last: PassStart | undefined;
-  /** Inode numbers of the sender's directories at the last rsync run, by path. */
+  /**
+   * Inode numbers that the source directories had during the last rsync run, by path. They are used to detect
+   * renamed directories.
+   */
   #inodes = new Map<string, string>();
   #hasAllDirectories = false;
   #hasSpecialFiles = false;
@@ -366,7 +369,8 @@ export class ChangedFiles {
         const [, inode, ctime, mtime, path] = /^d (\S+) (\S+) (\S+) (.*)$/s.exec(entry) ?? [];
         if (path === undefined) throw new RuntimeError("failed", "the list of changed files is damaged");
         this.#inodes.set(path, inode);
-        // A directory that was renamed and renamed back has its former inode, but a new ctime without a new mtime.
+        // A directory counts as renamed if its path now has another inode. It also counts if its ctime has
+        // changed without its mtime, which happens when it is renamed and then renamed back.
         const isRenamed = former.get(path) !== inode || (Number(ctime) * 1_000 > sinceMs && ctime !== mtime);
         if (!isRenamed && this.#steadyDirectories.has(parentOf(path))) this.#steadyDirectories.add(path);
       }

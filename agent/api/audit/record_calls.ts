@@ -103,7 +103,10 @@ function recordCalls(
 
 const INVALID = codeName(Code.InvalidArgument);
 
-/** Returns the values of the recorded fields, which identify the object of a call. */
+/**
+ * Returns the audit log's description of what an API call acts on: the values of the selected `fields` of the
+ * request, separated by spaces.
+ */
 function objectOf(message: unknown, { fields }: Recorded): string {
   const values = fieldsOf(message);
   return fields.map((name) => {

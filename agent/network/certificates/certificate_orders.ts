@@ -340,8 +340,8 @@ export class CertificateOrders implements Disposable {
   }
 
   /**
-   * Removes the certificates that had expired at `timeMs` and whose domains no workload uses. `timeMs` is a time of the authority,
-   * because this node's clock may be wrong.
+   * Removes the certificates that had expired at `timeMs` and whose domains no workload uses. `timeMs` comes
+   * from the certificate authority's clock, because this node's clock may be wrong.
    */
   async #removeExpired(timeMs: number): Promise<void> {
     const { certificateRecords } = this.#options;

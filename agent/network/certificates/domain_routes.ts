@@ -73,8 +73,9 @@ export class DomainRoutes {
   }
 
   /**
-   * Applies route changes, and returns them with HTTPS routes added. If the certificates or the use of port
-   * 443 have changed, returns all route groups rather than only the changed groups.
+   * Applies changes to the proxy's routes, and returns the changes with HTTPS routes added. Returns all
+   * routes instead if the certificates have changed, or if a workload has started or stopped publishing port
+   * 443.
    */
   add(
     changes: RouteChanges,

@@ -13,7 +13,7 @@ import type { ElectionInputs, ElectionState } from "./core/election.ts";
 import { RENEW_MS, TICK_MS } from "./core/limits.ts";
 import { runIngressCommand } from "./ingress_command.ts";
 
-/** This node's part in one election. */
+/** This node's part in electing the node that owns a floating address or runs the `--entry-command`. */
 export interface Election {
   readonly standing: ElectionState;
   /** Evaluates the election, and performs the resulting effects. Calls must not overlap. Never throws. */

@@ -388,8 +388,9 @@ function takenReason({ address, program }: ListeningSocket): string {
 }
 
 /**
- * Returns the targets on this node, with the current address from `addresses` (keyed by workload id). If
- * there is no local target, returns one instance of each remote workload.
+ * Selects the workloads to which a published port forwards. Prefers workloads on this node, whose current
+ * addresses are taken from `addresses` (keyed by workload id). If there is none, returns one instance of each
+ * workload on other nodes.
  */
 function nearest(
   targets: ServedPort["targets"],

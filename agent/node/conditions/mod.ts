@@ -94,8 +94,8 @@ export class NodeConditions implements Feature {
       inDoubt: parts(({ isInDoubt }) => isInDoubt),
     };
     if (isDeepStrictEqual(results, before)) return;
-    // Reconnect once the link has recovered, because TCP may wait minutes before it retransmits the dropped
-    // packets.
+    // If this node's network link was dropping large packets and has recovered, reopen the connections to
+    // other nodes. On the old connections, TCP may wait minutes before it retransmits.
     if (core.hasBadLink && !results.failed.includes("network")) {
       network.reconnect("this node's network connection was dropping large packets");
     }

@@ -250,9 +250,9 @@ export class HistoryStore implements AsyncDisposable {
    * `fromMs` on, and to the incidents that had not ended by then.
    */
   #shift(stepMs: number, fromMs: number): void {
-    // Decide which incidents keep their times. Besides those that ended earlier, this includes an incident
-    // that began before this agent started, if the clock jumps forward. Its start time is from before the
-    // boot, when the clock was still correct.
+    // Select the incidents whose times must not be shifted. These are the incidents that ended before
+    // `fromMs`. If the clock has jumped forward, they also include incidents that began before this agent
+    // started, because their start times date from before the boot, when the clock was still correct.
     const stays = ({ startedAtMs, endedAtMs, visibility }: StoredIncident) =>
       (endedAtMs || Infinity) < fromMs ||
       stepMs > 0 && visibility === Visibility.NONE && startedAtMs < this.#loadedMs!;

@@ -41,8 +41,8 @@ export function openHistory(
   const { nowMs } = new HistoryClock((stepMs) => {
     store.clockStepped(stepMs);
     recorder.clockStepped(stepMs);
-    // After the clock was set, tell the cluster state machine the new time at once. It calculates when each
-    // node was last heard from relative to the time of its latest input.
+    // The system clock was set, so pass the new time to the cluster state machine at once. Otherwise it would
+    // use its last known time to calculate when each node was last heard from.
     if (core.hasJoined) driver.input((nowMs) => core.tick(nowMs));
   });
   const store = new HistoryStore(`${dataDir}/history`, { nowMs, log });

@@ -176,7 +176,10 @@ export class Recorder implements Disposable {
     for (const subject of this.#withProblems) this.changed(subject);
   }
 
-  /** Observes any pending changes, such as the workloads that stopped during a shutdown. */
+  /**
+   * Stops recording the history, after first recording any pending changes, such as workloads that stopped
+   * during a shutdown.
+   */
   [Symbol.dispose](): void {
     this.#observe();
     this.#observer = undefined;

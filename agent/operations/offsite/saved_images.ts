@@ -47,8 +47,8 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
     return versions.get(digest)!;
   };
-  // Skip image names that a revoked node has set and that are quarantined. After a recovery from the backup,
-  // they would be in force without having been reviewed.
+  // Leave quarantined image names out of the backup. A revoked node has set them, and restoring the backup
+  // would make them valid without an operator's review.
   for (const { name, digest, isQuarantined } of imageRecords.list()) {
     if (!isQuarantined) versionOf(digest, name).names.push(name);
   }

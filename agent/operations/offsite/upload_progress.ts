@@ -11,7 +11,10 @@ const FULL_PACK_BYTES = 16 << 20;
  * estimated from the sizes of the packs that the backup has added.
  */
 export class UploadProgress {
-  /** Number and total size of the pack files that the backup has added, by volume name. */
+  /**
+   * Number and total size of the restic pack files that this backup has added to the local repository, by
+   * volume name.
+   */
   readonly #added = new Map<string, { packs: number; bytes: number }>();
 
   /** Wraps the file access of the local repository, to count the pack files that a volume's backup adds. */

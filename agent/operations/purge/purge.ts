@@ -144,9 +144,10 @@ export class Purge {
   }
 
   /**
-   * Records the ids of the application's volumes whose names do not show that they belong to it, so that a
-   * repeated purge still finds their remains. A volume with old or diverged data is attributed only through
-   * the volume that it came from, which is about to be deleted. Offsite backups outlive both.
+   * Stores the ids of the application's volumes whose names do not identify the application, so that a
+   * repeated purge can still find their leftovers. The leftovers are offsite backups, and volumes that were
+   * set aside with old or diverged data. These are linked to the application only through the volume that the
+   * purge is about to delete.
    */
   async #rememberOwner(
     volumes: readonly InventoryVolume[],

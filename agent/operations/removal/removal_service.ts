@@ -12,8 +12,8 @@ import { adviseNodeLost } from "../../spec/advice.ts";
 type Removals = ServiceImpl<typeof RemovalService>;
 
 /**
- * Returns the removal service for calls from other nodes. It removes the local node, and the calling node
- * then ends its membership.
+ * Returns the API service through which another node asks this node to remove itself. Afterwards, the calling
+ * node ends this node's membership in the cluster.
  */
 export function localRemovals(context: RemovalContext): Removals {
   return {

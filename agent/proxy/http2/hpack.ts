@@ -48,8 +48,8 @@ export class HpackDecoder {
   constructor(private readonly limits: HeaderLimits) {}
 
   /**
-   * Returns the fields of a block; undefined if they exceed a limit. Throws {@linkcode Http2Error} if the
-   * block is malformed.
+   * Decodes an HPACK header block into header fields. Returns undefined if the fields are too many or too
+   * large. Throws {@linkcode Http2Error} if the block is malformed.
    */
   decode(block: Uint8Array): HeaderField[] | undefined {
     this.#block = block;

@@ -138,7 +138,7 @@ export class Zone {
   }
 
   #virtualAddresses(client: Client, { name, holders }: { name: string; holders: NetworkMember[] }): string[] {
-    // If several services share the alias, leaves out the services that would refuse connections.
+    // Several services can have the same DNS alias. Prefer the services that are ready to accept connections.
     const owners = new Set(readiest(holders).map(({ owner }) => owner));
     const staying = prefer(
       holders.filter(({ owner }) => owners.has(owner)),

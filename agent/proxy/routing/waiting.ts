@@ -21,7 +21,10 @@ export class WaitingRequests {
     this.slots = new FairPool(Math.ceil(limits.maxWaitingBytes / SLOT_BYTES));
   }
 
-  /** Releases one waiting request from each queue, to try the new routes. */
+  /**
+   * Handles a change of the proxy's routes. Lets one request from each queue of waiting requests try again,
+   * in case its workload is now reachable.
+   */
   routesChanged(): void {
     for (const queue of this.#queues.values()) queue.release(1);
   }

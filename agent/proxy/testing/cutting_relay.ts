@@ -4,7 +4,10 @@ import { writeAll } from "../../../runtime/lib/streams.ts";
 import { accept, type Accepting, stopAccepting } from "../io/accepting.ts";
 import { closeQuietly } from "../io/conn.ts";
 
-/** Maximum number of separate pieces into which the first bytes of each direction are split. */
+/**
+ * Maximum number of pieces into which this test relay splits the first bytes of a connection, in each
+ * direction.
+ */
 const MAX_CUTS = 6;
 /** Maximum pause before a piece, milliseconds. Twice the time for which the proxy waits for the first bytes of a client. */
 const MAX_PAUSE_MS = 40;

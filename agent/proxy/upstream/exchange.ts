@@ -58,8 +58,8 @@ export interface ExchangeOptions {
    */
   onInterim?(response: ResponseHead, buffer: Uint8Array): Promise<void>;
   /**
-   * The client connection or stream of the request. The exchange sets this object's deadline while the
-   * upstream response is pending.
+   * The client connection or stream on which the request arrived. Its `deadlineMs` is set while the proxy
+   * waits for the upstream's response.
    */
   owner: { deadlineMs: number };
   /** Object that `respond` fills with the parsed response head. */
@@ -541,7 +541,9 @@ export class Exchange {
     this.#leave();
   }
 
-  /** Aborts the exchange, because the deadline passed before the response head arrived. */
+  /**
+   * Aborts the proxied request, because the upstream's response headers did not arrive before the deadline.
+   */
   timeOut(): void {
     this.#timeout = this.#delivery === "streaming" && !this.#sink!.isBlocked
       ? new HttpError(408, "the request body did not arrive in time")

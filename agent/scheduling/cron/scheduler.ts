@@ -154,8 +154,8 @@ export class Scheduler implements Disposable {
   }
 
   /**
-   * Runs `work`, which handles a scheduled run, in the background. Returns the time until the next check, in
-   * milliseconds.
+   * Starts `work`, which handles one due run of a cron schedule, in the background. Returns the time until
+   * the schedule should be checked again, in milliseconds.
    */
   #begin(id: string, work: () => Promise<void>): number {
     const { signal, log } = this.#options;

@@ -70,8 +70,8 @@ interface Return {
   dueMs: number;
   atMs: number;
   /**
-   * What the last attempt at the failback had to wait for, such as a running rollout or backup. Empty if
-   * nothing.
+   * What delayed the last attempt to move the services back to this node, such as a running rollout or
+   * backup. Empty if nothing delayed it.
    */
   awaited: string;
   move?: Promise<void>;

@@ -89,7 +89,8 @@ export class SourceHold implements SourceLease {
     if (!isSettled) await this.#options.beforeEnd();
     this.#lost.abort(refusal(this.#options.id, "the move has ended"));
     this.#scope[Symbol.dispose]();
-    // Ends the lease immediately. If this call fails, the lease ends when it expires.
+    // Release the source node from the unfinished move at once, by renewing the move's lease with a duration
+    // of zero. If this call fails, the lease expires by itself.
     if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
   }
 

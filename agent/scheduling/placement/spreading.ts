@@ -94,8 +94,8 @@ export class Spreading {
     const earlier = [...ids, ...rest].map((other) => this.#placing.get(other)?.chosen);
     const chosen = Promise.withResolvers<void>();
     const kind = hasData(request) ? undefined : `${application}/${replica.service}/${replica.revision}`;
-    // Share offers only with a sibling that is still choosing. The offers of one that has already chosen its
-    // node may be minutes old.
+    // Reuse the nodes' offers to run another replica of this service, but only if that replica is still
+    // choosing its node. Once a replica has chosen, the offers that it collected may be minutes old.
     const leader = this.#placing.values().find((other) =>
       kind !== undefined && other.kind === kind && other.nodeId === undefined
     );

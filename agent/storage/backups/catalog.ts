@@ -162,8 +162,8 @@ export function offsiteRestorePoints(
 }
 
 /**
- * Returns whether `found` contains all required volumes that existed at `atMs`. Volumes are compared by name,
- * because a volume can be deleted and created again.
+ * Returns whether the backed-up volumes `found` include every required volume that existed at `atMs`. Volumes
+ * are compared by name rather than by id, because a volume can be deleted and created again.
  */
 function hasRequired(
   found: readonly { name: string }[],

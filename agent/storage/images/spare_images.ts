@@ -242,8 +242,8 @@ export function spareImageNodes(
 function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): boolean {
   const request = workload.sourceRequest!;
   if (hasEnded(workload) || !isPortable(request)) return false;
-  // Stopped replicas and workloads with volumes count too: `start` replaces a stopped replica of a lost node,
-  // and `node lost` restarts any workload that has volumes.
+  // Treat stopped replicas and workloads with volumes as able to start on another node. If their node is
+  // lost, `start` replaces a stopped replica, and `node lost` restarts any workload that has volumes.
   const respawns = isRespawning || requestedVolumes(request).length > 0;
   const failover = failoverOf(workload, { status: "running", respawns });
   return failover.failsOver || failover.reason === "writes-share" ||

@@ -43,7 +43,7 @@ const TRACK_MS = 2_000;
 const RETRY_MS = 60_000;
 /**
  * Delay before a failed mount is retried while this node's disk is failing, in milliseconds. Retries are
- * throttled because each attempt changes the volume's register.
+ * throttled because each attempt changes the volume's register, its replicated state.
  */
 const BAD_DISK_REMOUNT_MS = 10_000;
 /** How often all data of a volume is compared with its mirrors, in milliseconds. */

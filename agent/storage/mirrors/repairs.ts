@@ -70,7 +70,10 @@ interface Plan {
   isChoice: boolean;
 }
 
-/** The other node of a move, which may have an extra copy. */
+/**
+ * The node to which or from which a volume is being moved. That node may keep a copy of the volume in
+ * addition to the wanted number of copies.
+ */
 interface MovePeer {
   nodeId: string;
   /**

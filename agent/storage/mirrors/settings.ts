@@ -485,8 +485,9 @@ export class SettingsManager {
   }
 
   /**
-   * Returns why the nodes lack the space for a volume's new settings, or undefined if they have it. `group`
-   * accumulates the bytes that all volumes checked so far need on this node and on each new mirror.
+   * Returns why the nodes lack the disk space for a volume's new settings, or undefined if they have enough.
+   * When several volumes are checked in turn, `group` sums up the bytes that they need on this node and on
+   * each new mirror.
    */
   async #blocker(
     name: string,

@@ -447,7 +447,8 @@ export class VolumeMount {
   }
 
   /**
-   * Whether a mirror could take over, in which case this node must ask a witness before dropping all mirrors.
+   * Whether this node must ask a witness before it continues without any mirror of the volume. That is the
+   * case if a mirror could take over as the primary.
    */
   get #needsVerdict(): boolean {
     return witnessesOf(this.value).length > 0 &&
@@ -523,8 +524,9 @@ export class VolumeMount {
   }
 
   /**
-   * Returns the ids of the volume's live nodes whose links lose packets. Returns an empty list if all do,
-   * because the cause may then be this node.
+   * Returns the ids of the other live nodes that store or vote on this volume and whose links to this node
+   * lose packets. Returns an empty list if all of these links lose packets, because the cause may then be
+   * this node.
    */
   async #lossyNodes(): Promise<string[]> {
     const { nodes, signal } = this.#context;

@@ -90,7 +90,8 @@ export class DirectorySharers implements Disposable {
     if (path === undefined) return;
     const reason = `the files at ${path} have moved`;
     const graceMs = Math.min(GRACE_MS, spec.stopGraceMs);
-    // Stop a job for good instead of interrupting it, because it must not run twice.
+    // An interrupted workload is started again later. A job must not run twice, so stop a job permanently
+    // instead.
     const ended = spec.job
       ? manager.stop(id, { graceMs })
       : manager.interrupt(id, { reason, graceMs, wakes: true });

@@ -223,8 +223,8 @@ export class Leases implements AsyncDisposable {
     for (const name of users().flatMap((each) => each.mayFailOver && each.isRunning ? each.volumes : [])) {
       if (this.#leases.has(name) || !this.#copies.isMirrored(name)) continue;
       const volume = await store.get(name);
-      // Skip a volume that is already marked as leased. Such a volume has arrived with a move, and its lease
-      // is picked up when its workload starts.
+      // Start tracking the volume's lease, unless the volume is already marked as leased. In that case it was
+      // moved here from another node, and tracking begins when its workload starts.
       if (volume?.copy && !volume.isLeased && this.#valueOf({ copy: volume.copy })?.leaseMs === 0) {
         this.#track(volume);
       }

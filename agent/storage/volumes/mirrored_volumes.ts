@@ -54,9 +54,9 @@ export interface ImageRestores {
    */
   checkRoom(volumes: readonly { register: Register; dataBytes: number }[]): Promise<void>;
   /**
-   * Copies a restored disk image to new mirrors, and returns the mirrors that are identical to it. When
-   * `kept` is disposed, they are deleted unless the restore has committed and made them the volume's copies.
-   * Throws `precondition` if they are too few for `min_copies`.
+   * Copies a restored disk image to new mirrors, and returns the mirrors whose data is identical to the
+   * image. Disposing `kept` deletes these mirrors, unless the restore has committed and made them copies of
+   * the volume. Throws `precondition` if there are too few mirrors for `min_copies`.
    */
   stageMirrors(
     dir: string,

@@ -504,9 +504,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
       if (!isCurrent) throw noMajority(value);
       if (value.holder !== nodeId) throw refusal(name, "it no longer belongs to this node");
-      // Remove the data before marking the volume as removed in its register. If that change timed out while
-      // the data still existed, workloads could use the volume again, and the removal could still take effect
-      // later.
+      // Remove the data first, and only then mark the volume as removed in its register (its replicated
+      // state). A change of the register can time out and still take effect later. In the opposite order,
+      // workloads could meanwhile use the volume again.
       const volume = await store.get(name);
       const result = volume && await vacate(volume);
       // For a mirrored volume, accept the register's current epoch as long as this node is still the primary.

@@ -243,7 +243,10 @@ export class Registers {
     );
   }
 
-  /** Returns this voter's response to a primary's lease renewal. */
+  /**
+   * Answers a request of the node `primary` to renew the leases on its volumes. Returns one string for each
+   * volume of which this node confirms that `primary` is still the primary.
+   */
   async #stampsFor(primary: string): Promise<string[]> {
     const leased = this.votes.list().map(({ chosen }) => chosen).filter((value) =>
       value.holder === primary && value.leaseMs > 0

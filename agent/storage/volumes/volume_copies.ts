@@ -154,7 +154,8 @@ export class VolumeCopies implements AsyncDisposable {
     const volumes = await store.list();
     this.#member = { cluster, maintenance };
     this.#mirrored = undefined;
-    // Copy the registers of this node's volumes into its store of Paxos votes, which may be new and empty.
+    // This node's store of Paxos votes may be new and empty. Fill in the replicated state (register) of each
+    // volume of which this node is the primary.
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
       if (holder !== nodeId) this.#asked.delete(id);

@@ -238,7 +238,8 @@ export function rotationText(record: RotationRecord): string {
 export function fromBase64(text: unknown, length: number): Uint8Array<ArrayBuffer> | undefined {
   try {
     const bytes = Uint8Array.fromBase64(text as string, { lastChunkHandling: "strict" });
-    // Re-encoding detects white space, which the decoder ignores.
+    // The decoder ignores white space. To reject such input, encode the bytes again and compare the result
+    // with the text.
     return bytes.length === length && bytes.toBase64() === text ? bytes : undefined;
   } catch {
     return undefined;

@@ -44,7 +44,9 @@ export interface PinningOptions {
   /** Reports whether unsigned states of a node are refused. */
   requireSigned: (nodeId: string) => boolean;
   nowMs: () => number;
-  /** Called after each change of the pinned keys, so that they are saved. */
+  /**
+   * Called to save the pinned keys (the signing key that this node trusts for each peer) after each change.
+   */
   onPinned: () => void;
 }
 

@@ -115,7 +115,10 @@ class Verdict implements RefusedNode {
   }
 }
 
-/** Evaluates one policy for a request. Several policies can apply to a request, see {@linkcode layersOf}. */
+/**
+ * Checks a workload's placement request against one policy. Several policies can apply to the same request;
+ * see {@linkcode layersOf}.
+ */
 class Layer {
   readonly ofRequest: readonly Violation[];
   readonly hasSpread: boolean;

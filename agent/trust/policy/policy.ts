@@ -9,7 +9,10 @@ export const MAX_POLICY_DEPTH = 12;
 export const MAX_PROBLEMS = 20;
 /** Maximum number of cached policies from the policy directory. A full cache is cleared. */
 export const MAX_CACHED_POLICIES = 64;
-/** Maximum number of nodes for which one request is evaluated. With more, the evaluation fails. */
+/**
+ * Maximum number of nodes that can be checked against the policies for one placement request. With more
+ * nodes, the check fails.
+ */
 export const MAX_CANDIDATES = 10_000;
 /** Maximum number of reasons in an error message. If there are more, the message ends with the number of omitted reasons. */
 export const MAX_REASONS = 16;

@@ -127,7 +127,10 @@ export class ProofRecorder implements AsyncDisposable {
     this.#arm();
   }
 
-  /** Queues a final proof for each workload in `ids` that no longer exists. */
+  /**
+   * For each workload in `ids` that no longer exists, queues a last entry for the workload's proof log, which
+   * records that it is gone.
+   */
   #noteGone(ids: Iterable<string>): void {
     const { workloads } = this.#options;
     for (const id of ids) {

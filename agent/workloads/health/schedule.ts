@@ -23,7 +23,7 @@ export interface CheckResult {
 /** Action that a {@linkcode HealthSchedule} requests: begin a check, or cancel one that has timed out. */
 export interface CheckAction {
   kind: "begin" | "cancel";
-  /** Sequence number of the check. */
+  /** Sequence number of the health check to begin or cancel. */
   check: number;
 }
 

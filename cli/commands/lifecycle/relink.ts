@@ -216,7 +216,8 @@ function requireUsable({ declared, resolved: { realPath } }: Relink, { action }:
 }
 
 /**
- * Asks for consent to the new mount targets, as `up` would. Skips targets that only root could have chosen.
+ * Asks the user to approve the host paths to which symbolic links in bind mounts now lead, as `up` would.
+ * Does not ask about a path if only root could have changed the links to it.
  */
 async function requireConsent(relinks: readonly Relink[], context: Context): Promise<void> {
   const { application, folders, root } = context;

@@ -174,8 +174,9 @@ function boundDirectory(definition: Value | undefined): string | undefined {
 export const TIME_ZONE_FILES = ["/etc/localtime", "/etc/timezone"];
 
 /**
- * Adds a bind mount, and records whether the path belongs to the project. cli/commands/apps/mounts/ later
- * decides whether it stays a bind mount, or becomes a volume or a copy.
+ * Adds a bind mount to the service, and records whether the host path belongs to the project. The code in
+ * cli/commands/apps/mounts/ later decides whether to keep the bind mount, or to replace it with a volume or
+ * with a copy of the files.
  */
 function mountPath(entry: VolumeEntry, draft: ServiceDraft): void {
   const { item } = entry;

@@ -1,6 +1,7 @@
 /**
- * Write rate above which a volume's loop device gets the long request queue of 16 MiB. At this rate, that
- * queue drains in a third of a second, which is as long as the short queue takes at 100 Mbit/s.
+ * Write rate above which the request queue of a volume's loop device is enlarged to 16 MiB, in bytes per
+ * second. At this rate, 16 MiB are written in a third of a second. The normal, shorter queue takes equally
+ * long to drain at 100 Mbit/s.
  */
 const HIGH_BYTES_PER_SECOND = 48 << 20;
 /**

@@ -21,7 +21,10 @@ export class MemoryBlockStore implements BlockStore {
   lacking: string | undefined;
   /** Whether mirrored writes from and to this machine are blocked. Calls between agents are not affected. */
   isCutOff = false;
-  /** Reports whether the connection to another store's export with this key carries data now. */
+  /**
+   * Reports whether data can currently be sent to the simulated NBD export that has this key in another
+   * store.
+   */
   reaches = (_other: MemoryBlockStore, _key: string) => true;
   /** See {@linkcode Exports.stepMs}. Applies to the copies that are first used afterwards. */
   stepMs: number | undefined;

@@ -105,7 +105,8 @@ export class Ipv6Routing {
 
   async #enabled(): Promise<Enabled | undefined> {
     const text = await readIfExists(this.#file);
-    // Search for the boot id before parsing, because the file may be empty after a power cut.
+    // Use the file only if it was written during the current boot. Check this before parsing it, because a
+    // power cut may have left the file empty.
     return text?.includes(bootId()) ? JSON.parse(text) : undefined;
   }
 

@@ -122,8 +122,8 @@ export class WireGuard implements TunnelDriver {
     this.#require({ "wg": "wireguard-tools", "wireguard-go": "wireguard-go" });
     const name = this.#name = await this.#nameOfDaemon();
     const ask = () => commands.output(["wg", "show", name, "listen-port"]);
-    // Ask wireguard-go first, and start it only if it does not answer. It may already be running, if an agent
-    // was killed after starting it and before renaming its interface.
+    // Start wireguard-go only if it does not respond to a query. It may already be running, if a previous
+    // agent started it and was killed before renaming the interface.
     await ask().catch(async () => {
       await commands.output(["sh", "-c", START, name, ...cgroup ? await cgroupEntries(cgroup) : []]);
       // Wait until wireguard-go answers before its interface is renamed. It reads the interface's name during

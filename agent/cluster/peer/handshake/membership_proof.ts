@@ -123,7 +123,7 @@ export class ServerProof {
     this.#options = options;
   }
 
-  /** Returns the first step, which waits for the hello. */
+  /** Returns the first action of the handshake, which is to read the client's hello message. */
   start(): Step {
     return { kind: "read" };
   }

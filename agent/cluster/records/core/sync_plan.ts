@@ -39,7 +39,10 @@ export class SyncPlan {
     this.#random = random;
   }
 
-  /** Number of members whose records differ from this node's. */
+  /**
+   * Number of members whose replicated cluster records are currently known to differ from the records on this
+   * node.
+   */
   get size(): number {
     return this.#differing.size;
   }

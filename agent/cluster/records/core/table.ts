@@ -43,9 +43,9 @@ export class RecordTable {
   #counter = 0;
   #hasSynced = false;
   /**
-   * Range tombstones (summaries of many old tombstones) by record key. One that was deleted stays in effect
-   * until the one that replaces it arrives, because that large record takes longer to replicate than the
-   * deletion.
+   * Range tombstones (summaries of many old tombstones) by record key. A deleted range tombstone stays in
+   * effect until its replacement arrives, because the replacement is large and replicates more slowly than
+   * the deletion.
    */
   readonly #rangeTombstones = new Map<string, RangeTombstone>();
 

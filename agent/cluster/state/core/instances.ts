@@ -271,7 +271,8 @@ interface LosingInstance {
   runningMs: number | undefined;
   endedMs: number | undefined;
   /**
-   * Time of the next check whether the other node has confirmed that it still has the higher-ranked instance.
+   * When to check again whether the other node has confirmed that it still runs its instance of the workload.
+   * That instance ranks higher than the local duplicate.
    */
   confirmMs?: number;
 }

@@ -45,8 +45,9 @@ export class NameWatch {
   }
 
   /**
-   * Returns the local workloads that must lose their name now. `winner` is the id of the workload that keeps the name. A workload
-   * that still has the name after {@linkcode END_AGAIN_MS} is returned again.
+   * Returns the local workloads that must now give up their names because another workload has the same name.
+   * `winner` is the id of the workload that keeps the name. A workload that still has the name after
+   * {@linkcode END_AGAIN_MS} is returned again.
    */
   due(nowMs: number): { id: string; winner: string }[] {
     if (nowMs < this.nextMs()) return [];

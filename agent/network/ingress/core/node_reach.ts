@@ -45,8 +45,8 @@ export class NodeReach {
     const silent = members.filter((each) => view.isSilent(each.id) && each.workloads > 0).map(({ id }) => id)
       .sort((a, b) => (this.#misses.get(b) ?? 0) - (this.#misses.get(a) ?? 0)).slice(0, MAX_UNREACHED);
     this.#misses = new Map(silent.map((id) => [id, (this.#misses.get(id) ?? 0) + 1]));
-    // Probes the nodes that an address owner cannot reach. The owner is probed too, because this node may be
-    // one of the nodes that the owner cannot reach.
+    // If an ingress node reports that it cannot reach some nodes, probe those nodes. Also probe the ingress
+    // node itself, because this node may be one of those that it cannot reach.
     const doubted = view.holders.flatMap(({ id, unreached }) => unreached ? [id, ...unreached] : []);
     const next = view.isHolder || doubted.length > 0 ? this.#nextInTurn(members) : [];
     return [...new Set([...silent, ...doubted, ...next])];

@@ -49,7 +49,10 @@ interface SubjectMemory {
 export class IncidentTracker {
   readonly #subjects = new Map<string, SubjectMemory>();
 
-  /** Returns the incidents that are new or may have changed. */
+  /**
+   * Updates the incidents of an application or workload from its current state. Returns the incidents that
+   * are new or may have changed.
+   */
   observe(observation: Observation, moment: Moment): StoredIncident[] {
     const { subject, name, applicationIds } = observation;
     const { earlier = [], own = [] } = Object.groupBy(
@@ -346,8 +349,9 @@ function advanceUpdate(
 ): StoredIncident {
   const { rollout, services } = observation;
   const isLatest = rollout?.revision === incident.revision;
-  // Decide whether the failed update is still being rolled back. Ignore replicas that have a fault such as a
-  // crash, because these have incidents of their own.
+  // A failed update is still being rolled back while the rollout runs or a replica is unavailable. Ignore
+  // replicas that are unavailable due to a fault such as a crash, because each fault is recorded as a
+  // separate incident.
   const isRestoring = isLatest && (rollout.phase === "rolling" || rollout.isRollingBack ||
     services.some(({ replicas }) => replicas.some(({ id, isAvailable }) => !isAvailable && !faults.has(id))));
   if (isRestoring || incident.downSinceMs > 0 || awaitsStart(incident, observation)) {

@@ -55,7 +55,7 @@ export class ReceiveWindow {
     return raise;
   }
 
-  /** Releases the window's share of the budget. */
+  /** Returns the bytes by which this flow-control window has grown to the shared memory budget. */
   close(): void {
     this.budget.leftBytes += this.#bytes - INITIAL_WINDOW_BYTES;
     this.#bytes = INITIAL_WINDOW_BYTES;

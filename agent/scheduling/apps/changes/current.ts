@@ -106,7 +106,8 @@ export function inheritedNamesOf(
   name: string,
   { store, core }: Pick<AppChangesOptions, "store" | "core">,
 ): InheritedNames {
-  // The serving revision takes precedence over the desired one, because its replicas wrote the data.
+  // Look at the revision that is currently running before the revision that is to be deployed, because the
+  // running replicas wrote the existing data.
   const releases = [store.record(name)?.revision, store.rollout(name)?.value.serving]
     .flatMap((key) => store.revision(name, key ?? "")?.services ?? []);
   return inheritedNames(name, { stored: store.hostnames(name), releases, instances: core.replicas(name) });

@@ -147,8 +147,8 @@ export class AppMemory {
   }
 
   /**
-   * Stops counting a step towards the concurrency limit of {@linkcode takePaced}. Returns false if the step
-   * was not being counted.
+   * Stops counting a rollout step towards the limit on concurrent steps that {@linkcode takePaced} enforces.
+   * Returns false if the step was not being counted.
    */
   release(step: string): boolean {
     return this.#paced.delete(step);

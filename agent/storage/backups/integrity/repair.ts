@@ -62,7 +62,8 @@ export async function fetchIntact(
   },
 ): Promise<void> {
   const { files, signal } = examined;
-  // Skip a mirror that was created separately, which shows in its different keys.
+  // Do not repair from a mirror of the restic repository that has no encryption key in common with it. Such a
+  // mirror was initialized separately.
   const keys = await namesOf({ files: mirror, signal }, "keys");
   if (keys.isDisjointFrom(await namesOf(examined, "keys"))) return;
   for (const type of ["data", "snapshots"] as const) {

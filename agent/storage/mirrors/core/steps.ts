@@ -168,8 +168,8 @@ export function keepInSync(primary: Primary, ids: readonly string[]): Update {
 }
 
 /**
- * Marks all mirrors except `ids` as out of sync while the volume is mounted. Unlike {@linkcode keepInSync},
- * it is rejected if fewer than `minCopies` would remain.
+ * Returns an update for a mounted volume that marks all mirrors except `ids` as out of sync. Unlike
+ * {@linkcode keepInSync}, the update is rejected if fewer than `minCopies` copies would remain in sync.
  */
 export function keepServing(primary: Primary, ids: readonly string[]): Update {
   return (current) => ifEnough(keepInSync(primary, ids)(current));

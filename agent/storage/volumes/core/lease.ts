@@ -22,8 +22,8 @@ import { majorityOf, type Register, type Vote } from "./register.ts";
 const MARGIN = 1.2;
 
 /**
- * Returns whether a register's voters form a majority without the primary. Otherwise the volume cannot fail
- * over, and needs no lease.
+ * Returns whether the nodes that vote on a volume's state can form a majority without the volume's primary.
+ * If they cannot, the volume cannot fail over, and its primary needs no lease.
  */
 export function canFailOver({ voters }: Pick<Register, "voters">): boolean {
   return voters.length >= 3;

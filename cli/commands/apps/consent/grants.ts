@@ -18,7 +18,7 @@ import { rootAccess } from "../deployment/root.ts";
 export interface Grant {
   /** The allowlist entry without `app:NAME:`, such as `host-network` or `docker-socket`. */
   readonly name: string;
-  /** Names of the services that need the grant. */
+  /** Names of the services that need this permission. */
   readonly services: readonly string[];
 }
 

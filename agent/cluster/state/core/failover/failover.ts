@@ -229,7 +229,10 @@ export class Failover implements RescheduleView {
     this.#rescheduler.done(id, { ...result, nowMs: this.#context.nowMs });
   }
 
-  /** Emits the effects that are due: reschedulings, questions to witnesses, and changes of stored requests. */
+  /**
+   * Emits the failover actions that are due, such as starting a failed node's workloads elsewhere, querying
+   * witnesses, and updating the stored spawn requests.
+   */
   tick(): void {
     const { nowMs } = this.#context;
     if (nowMs >= this.#requestSweepMs) this.#sweepRequests();

@@ -185,8 +185,8 @@ export class FailureDetector {
     if (silentMs > 0) view.reportedMs = Math.max(view.reportedMs ?? -Infinity, nowMs - silentMs);
     const watch = this.#watches.get(nodeId) ?? this.#add(view, "once");
     if (watch.isDoubted) return;
-    // If the local node has missed the heartbeat too, gossip its own report although another node has already
-    // sent one. A single gossip message may not reach all nodes right away.
+    // Another node has reported missing heartbeats. If this node has missed them too, gossip a second report,
+    // because a single gossip message may not reach all nodes right away.
     if (watch.probe !== undefined) this.#report(watch);
     watch.sinceMs = Math.min(watch.sinceMs, Math.max(sinceMs, view.heardMs));
     watch.lookMs = Math.min(watch.lookMs, watch.sinceMs + DOUBT_AGENT_MS);
