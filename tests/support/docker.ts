@@ -161,7 +161,8 @@ export class TestDocker implements AsyncDisposable {
       }),
       "daemon.json": JSON.stringify({
         "data-root": `${dir}/data`,
-        "hosts": [`unix://${this.#socket}`],
+        // The second socket is in the engine's own /run, for containers that mount it.
+        "hosts": [`unix://${this.#socket}`, "unix:///run/docker.sock"],
         "containerd": socket,
         "containerd-namespace": this.namespace,
         "cgroup-parent": `/${this.namespace}`,

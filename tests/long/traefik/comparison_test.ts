@@ -1,17 +1,17 @@
-/** `make test-long NAME=traefik`: one Compose file runs on Docker behind Traefik, and on two nodes. Both get the same requests. */
+/** `make test-long NAME=traefik`: one Compose file runs behind Traefik in Docker, and behind Traefik on two nodes. Both get the same requests. */
 import assert from "node:assert/strict";
 import { basic } from "../../../agent/proxy/testing/users.ts";
 import { LiveCluster } from "../../e2e/support/live_cluster.ts";
 import { TestDocker } from "../../support/docker.ts";
 import type { TestHost } from "../../support/host.ts";
 import { TestLan } from "../../support/lan.ts";
-import { composeFile, echoImage, IMAGE } from "./project.ts";
+import { composeFile, echoImage, IMAGE, TRAEFIK_FLAGS } from "./project.ts";
+import { traefikImage, traefikProgram, VERSIONS } from "./traefik.ts";
 
-/** Indexes of the hosts that follow the two nodes. */
-const TRAEFIK = 2, CLIENT = 3;
+/** Indexes of the hosts: the node that runs Traefik, Docker's host, and the client. */
+const CLUSTER = 0, DOCKER = 2, CLIENT = 3;
 const PROTOCOLS = ["--http1.1", "--http2-prior-knowledge"];
 const PREFLIGHT = ["-XOPTIONS", "-HAccess-Control-Request-Method: PUT"], FRIEND = "-HOrigin: https://b.test";
-/** Deno's HTTP/2 server takes heads of up to 16 KiB. */
 const LONG = `/login?state=${"0".repeat(15_000)}`;
 
 /** Expected status, URL without its scheme, and arguments of curl. */
@@ -48,22 +48,24 @@ const REQUESTS: [number, string, ...string[]][] = [
   [200, "cart.test/", "-HCookie: cart=unknown"],
 ];
 
-/** Fields that differ between any two responses, or that only one of the proxies adds to requests. */
-const INCIDENTAL = /^(date|content-length|x-replica|forwarded|x-forwarded-server|accept-encoding):/;
-/** Fields that describe the pages of the proxies themselves. */
-const OF_OWN_PAGE = /^(content-type|cache-control|www-authenticate|x-content-type-options):/;
+/** Fields that differ between any two responses, or that name a container. */
+const INCIDENTAL = /^(date|content-length|x-replica|x-forwarded-server):/;
 
-Deno.test("labels have the same effect as with Traefik", async (test) => {
+for (const version of VERSIONS) {
+  Deno.test(`Traefik ${version} responds in the cluster as it does in Docker`, (test) =>
+    compare(test, version));
+}
+
+async function compare(test: Deno.TestContext, version: string): Promise<void> {
   await using cluster = await LiveCluster.start(2, { spareHosts: 2 });
   const { lan: { hosts }, agents: [n1, n2] } = cluster, file = `${n2.dir}/compose.yaml`;
-  await using docker = await TestDocker.start(hosts[TRAEFIK]);
+  await using docker = await TestDocker.start(hosts[DOCKER]);
   await Deno.writeTextFile(file, composeFile());
   await Promise.all([docker.load(echoImage(), IMAGE), n2.load(echoImage(), IMAGE)]);
+  await n1.load(await traefikImage(version), "traefik");
   await docker.ok("compose", "--file", file, "up", "--detach");
-  await using _traefik = await startTraefik(docker);
-  const { code, out, err } = await n1.cli(["deploy", "--verbose", "-f", file]);
-  assert.equal(code, 0, err);
-  assert.doesNotMatch(out + err, /label has no effect|labels have no effect|not served/);
+  await using _traefik = await startTraefik(docker, version);
+  await n1.ok("deploy", "--yes", "-f", file, "--profile", "proxy");
   const ask = (proxy: number, ...request: string[]) => curl(hosts[CLIENT], TestLan.address(proxy), request);
   const untilServed = async (proxy: number) => {
     for (const url of ["bare.test/", "front.test/", "front.test/api", "cart.test/"]) {
@@ -73,24 +75,22 @@ Deno.test("labels have the same effect as with Traefik", async (test) => {
       );
     }
   };
-  for (const proxy of [0, 1, TRAEFIK]) await untilServed(proxy);
+  for (const proxy of [CLUSTER, DOCKER]) await untilServed(proxy);
 
   for (const [status, ...request] of REQUESTS) {
     await test.step(request.join(" ").slice(0, 100), async () => {
       for (const protocol of PROTOCOLS) {
-        const expected = effectOf(await ask(TRAEFIK, ...request, protocol));
+        const expected = effectOf(await ask(DOCKER, ...request, protocol));
         assert.equal(expected.status, status);
-        for (const node of [0, 1]) {
-          const actual = effectOf(await ask(node, ...request, protocol));
-          assert.deepEqual({ node, protocol, ...actual }, { node, protocol, ...expected });
-        }
+        const actual = effectOf(await ask(CLUSTER, ...request, protocol));
+        assert.deepEqual({ protocol, ...actual }, { protocol, ...expected });
       }
     });
   }
 
   await test.step("a cookie keeps a client at either replica", async () => {
     const field = (text: string, name: string) => new RegExp(`^${name}: ([^;\r]*)`, "im").exec(text)?.[1];
-    for (const proxy of [0, 1, TRAEFIK]) {
+    for (const proxy of [CLUSTER, DOCKER]) {
       const cookies = new Map<string | undefined, string | undefined>();
       await cluster.until("both replicas have answered", async () => {
         const text = await ask(proxy, "cart.test/");
@@ -105,25 +105,21 @@ Deno.test("labels have the same effect as with Traefik", async (test) => {
     }
   });
 
-  await test.step("the image's port outlasts a restart of the agent and of the services", async () => {
-    await n2.end("SIGTERM");
-    await n2.run();
-    await cluster.isWhole();
+  await test.step("the image's port outlasts a restart of the agents and of the services", async () => {
+    for (const agent of [n2, n1]) {
+      await agent.end("SIGTERM");
+      await agent.run();
+      await cluster.isWhole();
+    }
     await n2.ok("restart", "labels");
-    await untilServed(0);
+    await untilServed(CLUSTER);
   });
-});
+}
 
 /** Starts Traefik on port 80 of Docker's host. Dispose ends it. */
-async function startTraefik(docker: TestDocker): Promise<Deno.ChildProcess> {
-  const script = new URL("../../../tools/traefik.sh", import.meta.url).pathname;
-  const { success, stdout } = await new Deno.Command(script, { stderr: "inherit" }).output();
-  assert(success, "Cannot get Traefik");
-  return docker.host.spawn(new TextDecoder().decode(stdout).trim(), [
-    "--entrypoints.web.address=:80",
-    `--providers.docker.endpoint=${docker.cliEnv.DOCKER_HOST}`,
-    "--global.checknewversion=false",
-  ], { stdin: "null" });
+async function startTraefik(docker: TestDocker, version: string): Promise<Deno.ChildProcess> {
+  const flags = [...TRAEFIK_FLAGS, `--providers.docker.endpoint=${docker.cliEnv.DOCKER_HOST}`];
+  return docker.host.spawn(await traefikProgram(version), flags, { stdin: "null" });
 }
 
 /** Returns a response with its head; empty if there is none. */
@@ -137,7 +133,7 @@ function effectOf(text: string): { status: number; response: string[]; request: 
   const [head, body = ""] = text.split("\r\n\r\n"), isForwarded = body.startsWith("service:");
   return {
     status: Number(head.split(" ")[1]),
-    response: linesOf(head.replace(/.*/, "")).filter((line) => isForwarded || !OF_OWN_PAGE.test(line)),
+    response: linesOf(head.replace(/.*/, "")),
     request: isForwarded ? linesOf(body) : [],
   };
 }

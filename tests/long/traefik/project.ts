@@ -90,7 +90,23 @@ const LABELS = {
     services.cart.loadbalancer.sticky.cookie.maxAge=60`,
 };
 
-/** Returns the Compose file. All services run on n2, and `cart` has two replicas. */
+export const TRAEFIK_FLAGS = [
+  "--entrypoints.web.address=:80",
+  "--providers.docker=true",
+  "--global.checknewversion=false",
+];
+
+/** Traefik's service. It has a profile, because beside Docker the program runs directly on the host. */
+const PROXY = {
+  image: "traefik",
+  profiles: ["proxy"],
+  command: TRAEFIK_FLAGS,
+  ports: ["80:80"],
+  volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"],
+  deploy: { placement: { constraints: ["node.hostname == n1"] } },
+};
+
+/** Returns the Compose file. Traefik runs on n1 and all other services on n2. `cart` has two replicas. */
 export function composeFile(): string {
   const services = Object.entries(LABELS).map(([name, lines]) => [name, {
     image: IMAGE,
@@ -99,5 +115,6 @@ export function composeFile(): string {
     labels: lines.trim().split(/\n */).map((line) => `traefik.http.${line}`),
     deploy: { replicas: name === "cart" ? 2 : 1, placement: { constraints: ["node.hostname == n2"] } },
   }]);
-  return JSON.stringify({ name: "labels", services: Object.fromEntries(services) }).split("$").join("$$");
+  const file = { name: "labels", services: { ...Object.fromEntries(services), proxy: PROXY } };
+  return JSON.stringify(file).split("$").join("$$");
 }
