@@ -53,4 +53,6 @@ export const DOCKER_NAMES = {
   service: "hypercore.docker.service",
   container: "hypercore.docker.container",
   network: "hypercore.docker.network.",
+  /** The TCP ports in the service's `expose`, separated by commas. */
+  expose: "hypercore.docker.expose",
 } as const;

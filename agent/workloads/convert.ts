@@ -22,6 +22,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     restarts: record.restarts,
     hasWrittenToSocket: workload.hasWrittenToSocket,
     crashes: workload.crashes,
+    exposedPort: record.exposedPort,
     givenUp: givenUp?.reason,
     url,
     address: workload.address,

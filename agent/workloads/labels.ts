@@ -41,6 +41,8 @@ export interface WorkloadRecord {
    * is not run time.
    */
   waitedMs?: number;
+  /** Lowest TCP port in the image's `EXPOSE` declarations; absent if there is none. */
+  exposedPort?: number;
   /** Exit code of the last completed run. */
   exitCode?: number;
   /** Reason for the end of the last run, for example `unhealthy`; absent if only the exit code is known. */
@@ -120,6 +122,7 @@ export function encodeState(record: Omit<WorkloadRecord, "request">): Record<str
     "created-at-ms": record.createdAtMs,
     "started-at-ms": record.startedAtMs,
     "waited-ms": record.waitedMs ?? "",
+    "exposed-port": record.exposedPort ?? "",
     "exit-code": record.exitCode ?? "",
     "exit-reason": record.exitReason ?? "",
     notice: record.notice ?? "",
@@ -234,6 +237,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       createdAtMs: count(labels, "created-at-ms"),
       startedAtMs: count(labels, "started-at-ms"),
       ...(count(labels, "waited-ms") > 0 && { waitedMs: count(labels, "waited-ms") }),
+      ...(count(labels, "exposed-port") > 0 && { exposedPort: count(labels, "exposed-port") }),
       ...(exitCode !== "" && { exitCode: Number(exitCode) }),
       ...(exitReason !== "" && { exitReason }),
       ...(notice !== "" && { notice }),

@@ -236,6 +236,7 @@ async function createAndRoute(
   const container = await createContainer(context, workload, { ...options, secrets, permit: place, signal });
   if (isVm(spec)) workload.bootedFromMs = Math.max(beganMs, container.createdAtMs);
   try {
+    workload.record = { ...workload.record, exposedPort: container.exposedPort };
     await useImagePort(context, workload, container);
     signal.throwIfAborted();
     if (record.takenFrom === undefined) await complete(context, workload, container);

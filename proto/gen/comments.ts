@@ -222,6 +222,7 @@ export const COMMENTS: Readonly<Record<string, string>> = {
   "cluster.services.api.WorkloadState.schedule": "Set for a schedule, which List shows like a workload without a node and with the status \"scheduled\".",
   "cluster.services.api.WorkloadState.stall": "Set while the workload seems to run but makes no progress: writes to one of its mirrored volumes are\nblocked, or the container runtime hangs and has not reported that the process exited. List then shows the\nstatus \"stalled\".",
   "cluster.services.api.WorkloadState.has_written_to_socket": "Whether Docker's socket has rejected a writing call of the workload since the node's agent started.",
+  "cluster.services.api.WorkloadState.exposed_port": "Lowest TCP port in the image's `EXPOSE` declarations. Zero if there is none, before the first start, and\nfor containers that 0.4.0 has created.",
   "cluster.services.api.Stall.reason": "A clause that names the cause.",
   "cluster.services.api.Stall.waited_ms": "How long writes had been blocked when the stall was first published, in milliseconds; zero if unknown.",
   "cluster.services.api.ScheduleState": "State of a cron schedule. Times are in milliseconds since the epoch.",

@@ -13,7 +13,11 @@ import { ContainerWatch, MAX_EVENTS, POLL_MS } from "./events.ts";
 
 function revision(color: string, { isListed = true, replicaIds = ["a"] } = {}) {
   const template = { labels: { color }, env: ["PASSWORD=hunter2"], args: ["hunter2"], networks: ["my-net"] };
-  const privateLabels = { users: "hash", "hypercore.docker.network.my-net": "My.Net" };
+  const privateLabels = {
+    users: "hash",
+    "hypercore.docker.network.my-net": "My.Net",
+    "hypercore.docker.expose": "9",
+  };
   return create(AppRevisionSchema, {
     services: [{ replicaIds, service: { name: "web", isListed, privateLabels, template } }],
   });
@@ -56,7 +60,8 @@ class Shop {
   #instances(): ListedInstance[] {
     if (this.status === undefined) return [];
     const sourceRequest = { replica: { application: "shop", service: "web", slot: 1 } };
-    const workload = create(WorkloadStateSchema, { id: "a", status: this.status, sourceRequest });
+    const started = { startedAtMs: 1n, exposedPort: 3000 };
+    const workload = create(WorkloadStateSchema, { id: "a", status: this.status, sourceRequest, ...started });
     return [{ nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload }];
   }
 }
@@ -80,6 +85,13 @@ Deno.test("all replicas have the labels of the serving revision", () => {
   const shop = new Shop();
   shop.deploy(revision("red", { replicaIds: ["a", "b"] }), revision("blue", { replicaIds: ["c", "d"] }));
   assert.deepEqual(shop.list().map(({ labels }) => labels.color), ["red", "red"]);
+});
+
+Deno.test("the ports come from expose and from the image, also while the container is being replaced", () => {
+  const shop = new Shop();
+  assert.deepEqual(shop.list()[0].exposedPorts, [9, 3000]);
+  shop.status = undefined;
+  assert.deepEqual(shop.list()[0].exposedPorts, [9, 3000]);
 });
 
 Deno.test("a service that must not be listed has no entry, logs or statistics", async () => {

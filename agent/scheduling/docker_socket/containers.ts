@@ -29,8 +29,8 @@ interface Description {
   networks: Readonly<Record<string, string>>;
   /** Only the fields of the spawn request that the socket may show. */
   request: Pick<VmSpawnRequest, "imageRef" | "imageDigest" | "tty" | "networkMode" | "publish">;
-  /** TCP ports in the container to which Hypercore's own proxy routes requests. */
-  httpPorts: readonly number[];
+  /** TCP ports that are not published: from `expose`, from the image, and the targets of Hypercore's proxy. */
+  exposedPorts: readonly number[];
   hostname: string;
 }
 
@@ -65,6 +65,8 @@ export class Containers {
   readonly #options: ContainersOptions;
   /** Cache by application, because decoding all revisions at every poll would be slow. */
   readonly #described = new Map<string, Description[]>();
+  /** The port that each owner's image exposes. It is remembered while the owner's container is being replaced. */
+  #imagePorts = new Map<string, number>();
 
   constructor(options: ContainersOptions) {
     this.#options = options;
@@ -87,7 +89,12 @@ export class Containers {
       directory.state.members.flatMap(({ owner, isAwaited }) => isAwaited ? owner : []),
     );
     const book = directory.zoneOf(client.networks)?.book;
-    return [...replicas, ...standalone].map((description) => {
+    const all = [...replicas, ...standalone];
+    this.#imagePorts = new Map(all.map(({ owner }) => {
+      const started = byOwner.get(owner)?.find(({ workload }) => workload.startedAtMs > 0n);
+      return [owner, started?.workload.exposedPort ?? this.#imagePorts.get(owner) ?? 0];
+    }));
+    return all.map((description) => {
       const { owner, slot, workloadId } = description;
       const siblings = byOwner.get(owner) ?? [];
       const instance = currentInstance(siblings, description);
@@ -98,8 +105,12 @@ export class Containers {
         : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);
       // Traefik picks any network of a container, so leave out the networks in which it has no address.
       const shared = Object.entries(description.networks).filter(([name]) => client.networks.includes(name));
+      const ports = new Set([...description.exposedPorts, this.#imagePorts.get(owner)!]);
+      const isPublished = (port: number) =>
+        description.request.publish.some((each) => each.protocol === "tcp" && each.port === port);
       return {
         ...description,
+        exposedPorts: [...ports].filter((port) => port > 0 && port <= 0xffff && !isPublished(port)),
         ...stateOf(instance, availability),
         ...shared.length > 0 && { networks: Object.fromEntries(shared) },
         workload: instance?.workload,
@@ -134,9 +145,11 @@ function describeService(application: string, release: ServiceRelease): Descript
   const replicas = desiredReplicas({ services: [{ ...release, outdated: {} }] });
   const serviceKey = labels[DOCKER_NAMES.service] ?? service;
   const containerName = replicas.length === 1 ? labels[DOCKER_NAMES.container] : undefined;
+  const exposed = labels[DOCKER_NAMES.expose]?.split(",").map(Number) ?? [];
   const shown = Object.entries(labels).filter(([name]) => !name.startsWith(DOCKER_NAMES.prefix));
   return replicas.map(({ id, slot }) => ({
     ...describe(template!, slotId({ application, service, slot })),
+    exposedPorts: [...Object.values(template!.ports), ...exposed],
     name: containerName ?? `${application}-${serviceKey}-${slot}`,
     networks: Object.fromEntries(
       template!.networks.map((name) => [name, labels[DOCKER_NAMES.network + name] ?? name]),
@@ -176,7 +189,7 @@ function describe(request: VmSpawnRequest, key: string) {
   return {
     id: dockerId(key),
     request: { imageRef, imageDigest, tty, networkMode, publish },
-    httpPorts: [...new Set(Object.values(ports))],
+    exposedPorts: Object.values(ports),
   };
 }
 

@@ -96,8 +96,8 @@ function actionsOf(before: Container | undefined, after: Container | undefined):
   return actions;
 }
 
-function routingOf({ name, labels, networks, address, httpPorts, request }: Container) {
-  return [name, labels, networks, address, httpPorts, request.publish];
+function routingOf({ name, labels, networks, address, exposedPorts, request }: Container) {
+  return [name, labels, networks, address, exposedPorts, request.publish];
 }
 
 /** Returns an object of `GET /events`. The fields in lower case are for clients of old API versions. */

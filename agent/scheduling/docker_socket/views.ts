@@ -126,7 +126,7 @@ export function timeOf(ms: number | bigint = 0): string {
   return ms ? new Date(Number(ms)).toISOString().replace("Z", "000000Z") : NEVER;
 }
 
-function portsOf({ request, httpPorts }: Container) {
+function portsOf({ request, exposedPorts }: Container) {
   const published = request.publish.flatMap(({ hostPort, port, protocol, count, hostAddress }) =>
     Array.from({ length: count || 1 }, (_, offset) => ({
       IP: hostAddress || "0.0.0.0",
@@ -135,7 +135,12 @@ function portsOf({ request, httpPorts }: Container) {
       Type: protocol,
     }))
   );
-  const others = httpPorts.map((port) => ({ IP: undefined, PrivatePort: port, PublicPort: 0, Type: "tcp" }));
+  const others = exposedPorts.map((port) => ({
+    IP: undefined,
+    PrivatePort: port,
+    PublicPort: 0,
+    Type: "tcp",
+  }));
   return [...published, ...others];
 }
 

@@ -1,3 +1,4 @@
+import { DOCKER_NAMES } from "../../../agent/spec/labels.ts";
 import { isIPv4 } from "node:net";
 import { printable } from "../../output/mod.ts";
 import { parseNetworkName } from "../../parse/values.ts";
@@ -29,15 +30,18 @@ const INSTEAD_OF_OWN_ADDRESS = "publish its ports, or use network_mode: host";
 /** Readers for the Compose keys that configure a service's networks and ports. */
 export const NETWORK_KEYS: KeyReaders = {
   ports: readPorts,
-  // Only validated. The key has no effect, because services in the same network can reach all of each other's ports.
-  expose(value, { project }) {
+  // The key opens nothing, because services in the same network can reach all of each other's ports. Docker's
+  // socket shows the ports, and Traefik connects to the lowest one by default.
+  expose(value, { project, service }) {
+    const ports = [];
     for (const item of itemsOf(value).filter((each) => !isNull(each))) {
       if (/^[0-9]+:[0-9]+(\/(tcp|udp))?$/i.test(textOf(item))) {
         project.notes.detail(item, "it opens no host port, as in Docker; list it in ports for that");
       } else if (!/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/i.test(textOf(item))) {
         throw invalid(item, "it is not a port");
-      }
+      } else if (/\d(\/tcp)?$/i.test(textOf(item))) ports.push(parseInt(textOf(item)));
     }
+    if (ports.length > 0) service.privateLabels[DOCKER_NAMES.expose] = ports.join();
   },
   networks(value, { project, service, template }) {
     for (const [key, options] of entriesOf(value)) {
