@@ -62,7 +62,7 @@ async function compare(test: Deno.TestContext, version: string): Promise<void> {
   await using docker = await TestDocker.start(hosts[DOCKER]);
   await Deno.writeTextFile(file, composeFile());
   await Promise.all([docker.load(echoImage(), IMAGE), n2.load(echoImage(), IMAGE)]);
-  await n1.load(await traefikImage(version), "traefik");
+  await n1.load(await traefikImage(version), "test/traefik:1");
   await docker.ok("compose", "--file", file, "up", "--detach");
   await using _traefik = await startTraefik(docker, version);
   await n1.ok("deploy", "--yes", "-f", file, "--profile", "proxy");

@@ -98,7 +98,7 @@ export const TRAEFIK_FLAGS = [
 
 /** Traefik's service. It has a profile, because beside Docker the program runs directly on the host. */
 const PROXY = {
-  image: "traefik",
+  image: "test/traefik:1",
   profiles: ["proxy"],
   command: TRAEFIK_FLAGS,
   ports: ["80:80"],

@@ -9,7 +9,7 @@ const NETWORK = "networks: { edge: { external: true } }";
 
 const EDGE = `services:
   traefik:
-    image: traefik
+    image: test/traefik:1
     restart: always
     networks: [edge]
     ports: ["80:80", "443:443"]

@@ -101,7 +101,7 @@ async function story(t: Deno.TestContext, version: string): Promise<void> {
 
   await next("Docker runs Traefik and the sites on the first of three nodes", async () => {
     const docker = await n1.installDocker();
-    await docker.load(await traefikImage(version), "traefik");
+    await docker.load(await traefikImage(version), "test/traefik:1");
     await docker.load(await nginxImage(), "test/nginx:1");
     await writeProjects(office, router);
     await n1.run(`cp -a $OFFICE/projects/* .

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { debianLayer } from "../../support/debian_layer.ts";
 import { busyboxImage, type TestImage } from "../../support/images.ts";
 
 /** One release of each major version of Traefik. They use different versions of Docker's API. */
@@ -16,7 +17,8 @@ export async function traefikProgram(version: string): Promise<string> {
 export async function traefikImage(version: string): Promise<TestImage> {
   return busyboxImage({
     compression: "zstd",
-    layers: [{
+    // Traefik needs the dynamic loader, which comes with any of Debian's programs.
+    layers: [await debianLayer({ programs: ["/usr/bin/true"] }), {
       "bin/traefik": { bytes: await Deno.readFile(await traefikProgram(version)), mode: 0o755 },
       "run": { dir: true },
       "var": { dir: true },
