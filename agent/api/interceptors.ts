@@ -138,8 +138,9 @@ export function guardLink(table: AccessTable, core: Pick<ClusterCore, "hasWorseL
 }
 
 /**
- * Returns an interceptor that adds a warning to the response if this node cannot reach a majority or has a
- * faulty link. It applies to calls whose changes the rest of the cluster could later override.
+ * Returns an interceptor that adds a warning to the response if this node cannot reach a majority, or if its
+ * network drops large packets. It warns only on calls that make changes which the rest of the cluster could
+ * later override.
  */
 export function warnOfMinority(
   table: AccessTable,

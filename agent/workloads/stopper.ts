@@ -55,7 +55,7 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
         // On a full disk, stop the process before freeing space, because it may be what would consume that
         // space again.
         await context.drain(workload, { address, withinMs: options.graceMs });
-        await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // the removal below reports any error
+        await engine.end(id, { graceMs, signal: context.closing.signal }).catch(() => {}); // Ignore a failure to stop the process. Removing the container below reports any error.
         await ballast?.makeSpace("removal");
       }
       await Promise.all([

@@ -344,9 +344,9 @@ export class Supervisor {
   }
 
   /**
-   * Returns whether a workload that is down here, because of a reboot or a move, has meanwhile been started
-   * on another node. If so, it must not start here. This then schedules another check, which repeats until
-   * the local instance is removed.
+   * Returns whether a workload that was interrupted on this node, by a reboot or a move, has since been
+   * started on another node. If so, it must not start here, and the check is repeated on a timer until the
+   * local instance is removed.
    */
   #isReplaced(workload: Workload): boolean {
     const { isReplaced, setTimer } = this.#context.options;

@@ -258,7 +258,7 @@ export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
 export async function startManager(
   given: {
     engine?: MemoryEngine;
-    /** Whether the node allows no host privilege; by default it allows all. */
+    /** Whether the test node rejects all host privileges. By default, it allows all of them. */
     refusesPrivileges?: boolean;
     proxy?: FakeProxy;
     clock?: FakeClock;

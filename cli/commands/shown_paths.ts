@@ -43,7 +43,8 @@ export function showingPaths(command: CommandUnknownOpts, io: Io): Partial<Io> {
     );
     return withDirectoryPaths(text, Object.fromEntries((await Promise.all(found)).flat()));
   };
-  // Serialize the writes, so that a later text cannot overtake one that is waiting for a lookup.
+  // Write the texts one at a time, so that they stay in order even if one has to wait for a lookup of
+  // directory paths.
   let previous: Promise<unknown> = Promise.resolve();
   const inTurn = (write: (text: string) => Promise<void>, text: string) => {
     const written = previous.then(() => shown(text)).then(write);

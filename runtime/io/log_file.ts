@@ -357,7 +357,10 @@ export interface LogMark {
  * the interval between checks.
  */
 export class LogTimes {
-  /** Number of marks in the file, and its last mark. Undefined until the file is read. */
+  /**
+   * Number of time marks (log offsets with their write times) in the file, and the last of them. Undefined
+   * until the file is read.
+   */
   #state: { count: number; last: LogMark } | undefined;
 
   constructor(readonly path: string) {}

@@ -33,7 +33,8 @@ export async function findOldDirectories(
     found.delete(original);
   }
   const existing: string[] = [];
-  // Test for the parent directory, because an interrupted deletion can leave only the parent.
+  // Test for the parent directory instead of the path itself, so that an interrupted deletion, which can
+  // leave only the parent, is found too.
   for (const path of found) if (await exists(dirname(path))) existing.push(path);
   return existing.sort();
 }

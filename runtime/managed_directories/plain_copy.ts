@@ -305,7 +305,10 @@ export class PlainCopy implements Disposable {
     this.#mounts.calls.rename(from, to, { mayBeMissing: true });
   }
 
-  /** Gives a directory the entries, owner and mode of the directory `from`, and then removes `from`. */
+  /**
+   * Replaces the contents, owner and mode of the directory `folder` with those of the directory `from`, and
+   * then removes `from`. The replaced entries are moved to `aside`.
+   */
   async #swapEntries(
     from: Entry,
     { folder, aside }: { folder: ForeignFile; aside: Entry },

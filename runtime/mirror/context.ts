@@ -9,7 +9,10 @@ import type { SystemCalls } from "./system_calls.ts";
 
 /** Settings and services that are shared by all parts of one volume copy. */
 export interface CopyContext {
-  /** Directory of the copy's daemons and mounts, without symbolic links. Nothing in it matters after a restart of the machine. */
+  /**
+   * Runtime directory for the QEMU daemons and mounts of this volume copy. The path has no symbolic links.
+   * The contents need not survive a reboot.
+   */
   dir: string;
   calls: SystemCalls;
   sockets: ExportSockets;

@@ -42,7 +42,10 @@ export class Site implements AsyncDisposable {
     return new Site(host, outside, dir, crypto.randomUUID().slice(0, 8), uplink);
   }
 
-  /** Gives the host and the outside IPv6 addresses, and the host a default route. */
+  /**
+   * Assigns IPv6 addresses to the test's host and outside network namespaces, and gives the host an IPv6
+   * default route.
+   */
   async addIpv6(): Promise<void> {
     await this.host.addIpv6(this.outside, { ...this.uplink, address: NODE_IPV6, peerAddress: OUTSIDE_IPV6 });
   }

@@ -46,7 +46,10 @@ export interface OrderOptions {
   signal?: AbortSignal;
 }
 
-/** Returns the record of the programs and inputs of a virtual machine that starts now. */
+/**
+ * Returns a fingerprint of the programs and inputs with which a virtual machine is starting. It is used later
+ * to check whether the machine can resume after a suspension.
+ */
 export function originOf(programs: readonly string[], inputs: StartInputs): Origin {
   return {
     programs: Object.fromEntries(programs.map((path) => [path, fileIdentity(path) ?? ""])),

@@ -74,8 +74,8 @@ export class IncomingVolumes {
   }
 
   /**
-   * Takes ownership of a copy after the sender has handed over the volume. Returns whether this node now owns the volume. Needs no
-   * free disk space.
+   * Takes ownership of a volume that was copied from the node `from`, after that node has handed it over.
+   * Returns whether this node now owns the volume. Needs no free disk space.
    */
   async accept(name: string, from: string): Promise<boolean> {
     const path = this.#store.path(name);

@@ -432,7 +432,10 @@ export class ChangedFiles {
 export interface PassStart {
   /** Start of the rsync run on the sending node's clock, in milliseconds since the epoch. */
   senderMs: number;
-  /** Times of `performance.now()` before and after the sender read its clock. */
+  /**
+   * Local `performance.now()` times just before this node asked the sending node for its clock, and just
+   * after the answer arrived.
+   */
   askedMs: number;
   answeredMs: number;
 }

@@ -62,7 +62,7 @@ export class ClusterSecrets {
     return this.#ring.secrets;
   }
 
-  /** Replaces the secrets. The new secrets are written to disk before they take effect. */
+  /** Replaces the cluster's shared secrets. The new secrets are written to disk before they take effect. */
   async replace({ version, secrets }: Ring): Promise<void> {
     const ring = { version, secrets: secrets.slice(0, MAX_SECRETS) };
     const text = JSON.stringify({

@@ -89,8 +89,8 @@ export class Instances {
     const { nodeId, id, host } = instance;
     const address = resolve(nodeId);
     if (address === undefined) return false;
-    // If this is the node's first call and it comes from the node's gossip address, accept it without calling
-    // back to check for a clone. This saves a connection in the other direction.
+    // If a node calls for the first time, and from the address that gossip lists for it, trust that it is not
+    // a clone. This saves calling the node back to check.
     const known = this.#known.get(nodeId) ?? (host === address.host ? { admitted: id } : {});
     this.#known.set(nodeId, known);
     if (known.admitted === id) {

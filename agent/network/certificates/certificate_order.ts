@@ -109,7 +109,8 @@ export class CertificateOrder {
       if (status === "invalid") return undefined;
       if (status !== "valid") return known;
       const chain = certificate && await client.certificate(this.#account, certificate);
-      // A completed order whose certificate is already stored cannot be used for a renewal.
+      // If this ACME order's certificate is the one already stored, the order is used up, and a renewal needs
+      // a new order.
       const isNew = chain !== certificateRecords.certificate(this.#name)?.chain;
       return chain && isNew && hasKey(chain, known.key) ? known : undefined;
     } catch (error) {

@@ -67,8 +67,8 @@ export class Prober {
   }
 
   /**
-   * Whether the component has failed, is suspected of failing, or has just recovered. The last case gives
-   * other nodes with the same problem time to recover too.
+   * Whether the probed component has failed, is suspected of failing, or has just recovered. A recent
+   * recovery counts so that other nodes with the same problem have time to recover too.
    */
   get isInDoubt(): boolean {
     return this.#hasJustRecovered || (this.#wait?.totalMs ?? 0) >= DOUBT_MS;

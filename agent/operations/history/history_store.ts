@@ -239,8 +239,8 @@ export class HistoryStore implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     const stoppedAtMs = this.#options.nowMs();
     await Promise.all([this.#events[Symbol.asyncDispose](), this.#incidentFile[Symbol.asyncDispose]()]);
-    // Write the file that records a deliberate stop last, because it tells the next agent that no lines of
-    // the history are missing.
+    // Record the deliberate stop only after the history files are flushed, because the next agent takes that
+    // record to mean that the history is complete.
     this.#saveCoverage(stoppedAtMs);
     await this.#saving;
   }

@@ -279,8 +279,8 @@ export class NodeLoss {
     const spawned = groups.flatMap(({ workloads }) => workloads)
       .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
       .map(({ workload }) => workload);
-    // Store the requests that started the lost nodes' workloads first, so that the workloads can still be
-    // restarted. Members forget a node's workloads when the node is removed.
+    // First store the spawn requests of the lost nodes' standalone workloads, so that the workloads can be
+    // restarted later. The members forget a node's workloads once that node is removed.
     for (const node of nodes) {
       await requestRecords.storeFor(
         node,

@@ -147,7 +147,7 @@ export class Http1Router {
       (security ? `Strict-Transport-Security: ${security}\r\n` : "");
   }
 
-  /** Returns the current route of the last requested host. */
+  /** Looks up the current route for the host name of this connection's most recent request. */
   readonly current = (): ChosenRoute | undefined =>
     this.context.routes.lookup(this.client.hostPort, this.#authority);
 

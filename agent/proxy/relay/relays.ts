@@ -320,8 +320,8 @@ class Relay implements Occupant {
   }
 
   /**
-   * Moves the relay from the previous workload's usage counters to the counters of `workload`. `workload` is
-   * undefined if the new workload runs on another node.
+   * Counts this relayed connection as a use of `workload`, and no longer of the previous workload. `workload`
+   * is undefined if the connection now goes to another node.
    */
   use(workload: LocalWorkload | undefined): void {
     const { workloads } = this.context;

@@ -123,8 +123,8 @@ function readyTimeoutCheck(
         `Cannot deploy "${name}": it is not ready after ${merge.waitSeconds} s`,
       );
     }
-    // Count time only once a new replica is running. Before that, the time is spent on downloads and on
-    // stopping old replicas.
+    // Start the timeout for readiness only once a new replica is running, so that image downloads and
+    // stopping the old replicas do not count towards it.
     const hasBegun = outcomeOf(name, revision, store) !== undefined ||
       core.replicas(name).some(({ workload: { status, health, sourceRequest } }) =>
         sourceRequest?.replica?.revision === revision && ["running", "backing-off"].includes(status) &&

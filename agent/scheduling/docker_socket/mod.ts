@@ -59,8 +59,8 @@ function clientOptions(
 ): DockerApiOptions {
   const { containers, manager, apps, engine, stats } = options;
   const request = () => manager.find(id)?.record.request;
-  // Give the client a name of its own. Log streams are limited per client name, so it then cannot use up all
-  // log streams of a node.
+  // Give each container that uses the Docker socket its own client name. Log streams are limited per client
+  // name, so one container cannot use up all log streams of a node.
   const principal = { name: `docker-socket-${id}`, role: "operate" } as const;
   const values = createContextValues().set(CLIENT, { principal, host: "" });
   const contextOf = (signal: AbortSignal) =>

@@ -198,11 +198,12 @@ export class OfferRanking {
   }
 
   /**
-   * Whether it is worth asking more nodes for offers: by the gossip data, a node that was not asked ranks
-   * above all that have made an offer. That happens if other placements have since filled those nodes.
+   * Whether it is worth asking more nodes for an offer to run the workload. True if gossip data suggests that
+   * a node not yet asked is better than all nodes that have made an offer, for example because those have
+   * filled up.
    *
-   * Once many nodes have been asked, a lower load alone no longer counts, because gossip may just lag behind
-   * the offers.
+   * Once many nodes have been asked, a lower load alone does not make a node better, because its gossip data
+   * may just be outdated.
    */
   get hasBetterUnasked(): boolean {
     if (this.#offers.size === 0 || this.#unasked().length === 0) return false;

@@ -116,9 +116,9 @@ export async function backUpConsistently(
   // Wait for the other nodes, which can take hours longer or fail.
   await untilAborted(options.barrier(), signal);
   for (const [i, { volume }] of requests.entries()) {
-    // Verify that this node's copy of the volume is still the current one, because a backup of an outdated
-    // copy would count as the newest backup. After an in-place restore, only some volumes might have the
-    // restored data.
+    // Verify that this node still has the volume's current data. A backup of outdated data would otherwise
+    // count as the newest backup. For example, a concurrent in-place restore may have replaced the data of
+    // some of the volumes.
     await volumes.confirm(volume.name, signal);
     if (mountOf(volume, volumeRecords) === mounts[i]) continue;
     throw new RuntimeError(

@@ -13,7 +13,10 @@ import type { Restic } from "./restic.ts";
 
 /** Coarsest expected resolution of file timestamps, in milliseconds. */
 const TIME_STEP_MS = 1_000;
-/** How often the nodes with the repositories are probed while the workload is paused, in milliseconds. */
+/**
+ * How often the nodes that receive a backup are probed while the workload is paused for that backup, in
+ * milliseconds.
+ */
 const PROBE_MS = 250;
 /**
  * A directory is first backed up while its workloads run. If that preliminary backup takes at most this many

@@ -265,7 +265,8 @@ export class VolumeRepositories {
     const moved = await backupsOn(from);
     if (moved.length === 0) return await this.remove(place, repository);
     const isPlace = (id: string) => backupRecords.places(volume).some(({ nodeId }) => nodeId === id);
-    // Try nodes without backups first, so that the number of nodes with backups stays the same.
+    // Choose a new node for the backups. Prefer nodes that have no backups of this volume yet, so that the
+    // move does not reduce the number of nodes that store them.
     const others = core.lockManagers(`backup/${repository}`, CONSIDERED).filter((id) =>
       id !== selfId && id !== from
     )
@@ -403,7 +404,7 @@ export interface KnownPlace {
 export interface ChosenPlaces {
   /** Ids of the nodes that will store the backup. The node with the newest earlier backup comes first. */
   used: string[];
-  /** Ids of other reachable nodes with backups. */
+  /** Ids of the reachable nodes that have earlier backups of the volume, but will not store the next one. */
   surplus: string[];
 }
 

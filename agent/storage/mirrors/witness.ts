@@ -64,7 +64,10 @@ interface Successor {
 export class Witness {
   readonly #context: MirrorContext;
   readonly #takeovers: Successor;
-  /** The judgements in progress. Volumes with the same primary and mirror nodes share one. */
+  /**
+   * The checks in progress of whether a volume's primary or its mirrors are at fault. Volumes with the same
+   * primary and mirror nodes share one check.
+   */
   readonly #judgements = new SingleFlight<Verdict, never>();
   /**
    * Recent verdicts that blame a primary, by the ids of the nodes involved. Each has the mirrors that were

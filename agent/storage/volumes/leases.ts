@@ -328,8 +328,8 @@ export class Leases implements AsyncDisposable {
       // voters of other volumes.
       if (open.length > 0) await this.#setFence();
     }
-    // Find the leases whose voters respond, but have a different register value than this node. A full quorum
-    // read resolves that.
+    // Find the volume leases that were not renewed although a majority of voters responded. Those voters
+    // disagree with this node about the volume's state, so renew each such lease with a full quorum read.
     const disputed = open.filter(({ value }) =>
       value.voters.filter(({ id }) => answers.has(id)).length >= majorityOf(value)
     );

@@ -141,8 +141,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Resolves once this node may mount a volume at a managed directory. Unlike {@linkcode requireCurrent}, it
-   * cancels no move and mounts nothing.
+   * Resolves once this node holds the lease that it needs to mount a volume at a managed directory. Unlike
+   * {@linkcode requireCurrent}, it does not cancel a move of the volume, and mounts nothing.
    */
   async requireLease(name: string, signal: AbortSignal): Promise<void> {
     await this.#leases.require((await this.copies.require(name, { signal })).volume);

@@ -289,9 +289,11 @@ export class Replacements {
 }
 
 /**
- * Returns whether a restore was committed. That is the case if the register names the restored copy as the
- * primary's. It is also the case if the register records the restore and no longer lists the old copy,
- * because a mirror of the restored copy has taken over since.
+ * Returns whether a volume's restore was committed, judging by `value`, the volume's replicated state. It was
+ * committed in either case:
+ * - The primary uses the restored copy.
+ * - The state records the restore and no longer lists the old copy. A mirror of the restored copy has then
+ *   taken over.
  */
 function isAccepted({ copyId, oldCopyId, untilMs, image }: ReplacedVolume, value: Register): boolean {
   const hasOld = value.copyId === oldCopyId || copiesOf(value).some(({ id }) => id === oldCopyId);

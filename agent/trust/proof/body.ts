@@ -289,7 +289,8 @@ export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofB
     oom_kills: grown("oom_kills", metrics?.oomKills),
     restarts: Math.max(previous?.restarts ?? 0, run.restarts),
     ...(isEnd && code !== undefined && { exit_code: code }),
-    // These fields are copied from the previous proof, because the verifier requires that they stay the same.
+    // Copy these fields from the workload's previous proof (its signed report of resource use), because
+    // verification fails if they change between proofs.
     image: spawned?.image ?? run.image,
     image_digest: spawned?.image_digest ?? run.imageDigest,
     spec_hash: spawned?.spec_hash ?? run.specHash,
@@ -402,8 +403,8 @@ export function contradictionBetween(previous: ProofBody, next: ProofBody): stri
     // After a stop, only a run with a higher generation may follow, for example when the workload moves back to this node.
     if (next.generation <= previous.generation) return "it follows the end of the workload";
   } else {
-    // Allow the hypervisor type to change at a new start, because a virtual machine's accelerator (KVM or
-    // emulation) is chosen at each start.
+    // Allow `hypervisor_type` to differ from the previous proof if the virtual machine has booted again,
+    // because each boot chooses between KVM and emulation.
     const isNewBoot = next.generation > previous.generation &&
       [previous, next].every((body) => runtimeOf(body.hypervisor_type) === VM_RUNTIME);
     const changed = CONSTANT.find((field) =>

@@ -13,8 +13,8 @@ const MIN_INTERVAL_MS = 400;
 export const RATE_MEMORY_MS = 10_000;
 
 /**
- * Detects whether a volume has recently completed writes so fast that a longer request queue of its loop
- * device would hardly delay its commits.
+ * Detects whether a volume's recent write throughput was high. At a high throughput, the loop device can have
+ * a longer request queue without noticeably delaying commits.
  */
 export class WriteRate {
   #last: { nowMs: number; writtenBytes: number } | undefined;

@@ -61,8 +61,9 @@ export class ExportBitmaps {
   }
 
   /**
-   * Disconnects the primary, and returns the recent writes to the image, or undefined if there is any doubt
-   * about them. The caller must stop the daemon afterwards. Never throws.
+   * Disconnects the primary from this mirror, and returns the recently written ranges of the mirror's disk
+   * image. Returns undefined if these ranges are not reliably known. The caller must stop the QEMU daemon
+   * afterwards. Never throws.
    */
   async finish(image: { sizeBytes(): Promise<number> }): Promise<RecentWrites | undefined> {
     try {

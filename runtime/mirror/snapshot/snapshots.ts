@@ -71,8 +71,8 @@ export class Snapshots {
   }
 
   /**
-   * Removes all snapshots. Call this during a {@linkcode ban}. Returns whether all are completely gone. Never
-   * throws.
+   * Removes all snapshots of the volume. Call this while {@linkcode ban} prevents new snapshots. Returns
+   * whether all were removed completely. Never throws.
    */
   async remove(): Promise<boolean> {
     await Promise.all(this.#bySlot.values().map(({ removed }) => removed));

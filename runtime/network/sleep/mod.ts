@@ -153,8 +153,8 @@ export class SleepGates {
       const write = () => this.#rules.set([...this.#gates.values()], this.#switches.active());
       if (this.#queue === undefined && this.#gates.size + this.#switches.active().length > 0) {
         await this.#rules.ensureQueueRules();
-        // Write the table before opening the queue, because the kernel empties the queue when a table is
-        // replaced.
+        // Write the nft table before opening the packet queue, because the kernel drops all queued packets
+        // when a table is replaced.
         await write();
         this.#queue = new PacketQueue(this.#rules.queue, (packet) => {
           const sleeping = packet.isTranslated && this.#gates.get(packet.address);

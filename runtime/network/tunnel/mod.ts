@@ -272,9 +272,8 @@ function linkChanges(link: Link | undefined, { mtu, gateway }: { mtu: number; ga
 
 function harms(event: LinkEvent, { peers, reserved }: TunnelPlan): boolean {
   if (event.kind !== "route") return event.kind === "interface" && event.name === TUNNEL_INTERFACE;
-  // Match only the removal of a route to a whole subnet, by comparing its destination with the subnets'
-  // network addresses. The routes to single containers come and go, and never match, because no container has
-  // a network address.
+  // React only if the removed route led to a whole subnet, that is, if its destination is a subnet's network
+  // address. Routes to single containers are removed all the time, and never match this test.
   const prefix = `${event.destination}/`;
   return reserved.some((cidr) => cidr.startsWith(prefix)) ||
     peers.some((peer) => subnetsOf(peer).some((cidr) => cidr.startsWith(prefix)));

@@ -190,9 +190,9 @@ export class Reads {
       this.#listed(instance.nodeId, instance.state)
     );
     if (listed.length < 2) return listed;
-    // Detect instances left over from a failed move, which must sort last. The move's target node lists its
-    // instance as starting until it learns that the source node has restarted the workload. If the source
-    // node was down, that leftover instance would otherwise outrank the real one.
+    // Sort the leftovers of a failed move last. The move's target node keeps listing the workload as starting
+    // until it learns that the source node has restarted it. Without this rule, that stale entry could be
+    // ranked above the running instance.
     const isAbandoned = ({ workload: { status, generation } }: ListedInstance) =>
       status === "starting" &&
       listed.some(({ isLive, workload }) =>

@@ -31,7 +31,10 @@ export interface ApplicationRules {
    * object.
    */
   revisions: readonly (readonly StoredService[])[];
-  /** Set while the desired or the serving revision cannot be read. The rules may then change without notice. */
+  /**
+   * Set while this node cannot read the application's desired or serving revision. The routing rules may then
+   * change without a notification, once the revision becomes readable.
+   */
   isIncomplete?: boolean;
 }
 
@@ -108,11 +111,11 @@ export function protectionsVersion(services: readonly Pick<Service, "id" | "rule
 }
 
 /**
- * Returns a service with its routing rules, if it has any.
+ * Returns a service with its HTTP routing rules added, if it has any.
  *
  * During an update or a rollback, the replicas can have different rules. The newest rules then apply, and
- * replicas with other rules get no requests. Replicas that have no rules of their own still do. A replica
- * whose rules this node has not received yet gets no requests.
+ * requests go only to replicas that have these rules or none at all. A replica is also skipped if this node
+ * has not received its rules yet.
  */
 function withRules(
   { ruledIds = [], ...service }: PlannedService,

@@ -57,9 +57,9 @@ export function awaitsService(port: ServedPort, isLive: (nodeId: string) => bool
 }
 
 /**
- * Reports whether a port's service sees real client addresses only if it runs on the node that owns the
- * ingress. This is not so if the port uses the PROXY protocol, which carries the client's address across
- * nodes, or if the port is bound to an address other than the ingress address.
+ * Reports whether a port's service must run on the ingress node in order to see real client addresses. False
+ * if the port uses the PROXY protocol, which carries the client's address across nodes. Also false if the
+ * port is bound to an address other than the ingress address.
  */
 function dependsOnHolder({ hasProxyProtocol, hostAddress }: ServedPort, subject: string): boolean {
   return !hasProxyProtocol && (hostAddress ?? subject) === subject;

@@ -61,9 +61,9 @@ export const PROBE_COPIES = 4;
 /** Number of unanswered probes after which a floating address counts as unused. */
 export const UNUSED_PROBES = 3;
 /**
- * Number of further unanswered probes after which the node that is next in line takes a floating address from
- * an owner that gossip still considers live. They are counted from when that node has confirmed that it can
- * reach a majority.
+ * Before the next node in line takes over a floating IP address from an owner that gossip still considers
+ * live, it confirms that it can reach a majority. This many further probes of the address must then go
+ * unanswered.
  */
 export const CONFIRMING_PROBES = 2;
 /**

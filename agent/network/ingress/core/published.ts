@@ -50,7 +50,7 @@ export function ingressNodes(
   });
 }
 
-/** Returns the nodes that take part in one election. */
+/** Returns the candidates in the ingress election for `subject`, such as a floating IP address. */
 export function candidatesFor(
   subject: string,
   nodes: readonly IngressNode[],

@@ -41,8 +41,8 @@ export interface ObservedReplica {
   /** Whether the replica can receive requests. */
   isAvailable: boolean;
   /**
-   * The replica's instance; absent if no node has it. `stall` says why the node or a volume keeps the
-   * instance from working.
+   * The node that runs the replica, and the replica's state there. Absent if no node has the replica. `stall`
+   * is set if a problem of the node or of a volume keeps the replica from working.
    */
   instance?: { node: string; state: WorkloadState; absence?: Absence; stall?: string };
 }

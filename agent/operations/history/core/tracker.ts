@@ -265,11 +265,11 @@ function advance(before: StoredIncident, findings: Findings): StoredIncident {
 }
 
 /**
- * Returns whether a replica should no longer count towards the incident of a node's outage, because it now
- * has a different fault, such as a crash, with an incident of its own.
+ * Returns whether a replica should be left out of the incident of a node's outage, because it now has a
+ * different fault with its own incident, such as a crash.
  *
- * A crash right after a node's failure may be caused by that failure. So as long as the replica is still
- * being restarted, it keeps counting towards the node's incident.
+ * A crash right after a node failure may be a consequence of that failure. Such a replica stays in the node's
+ * incident for as long as it is being restarted.
  */
 function isLeftToOwnIncident(
   { id }: ObservedReplica,

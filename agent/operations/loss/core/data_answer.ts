@@ -125,7 +125,10 @@ function hasReplacedData({ register }: VolumeInfo, { volumes }: Snapshot): boole
   return volumes.some((other) => isNameWithTime(other.register.name, { name, sinceMs }));
 }
 
-/** Returns a reason for uncertainty for each writable bind mount on a node that is not live. */
+/**
+ * Finds the writable bind mounts whose node is not live. Returns a note for each, saying that the state of
+ * its data is unknown.
+ */
 function unreachablePaths(snapshot: Snapshot): Doubt[] {
   return snapshot.workloads.flatMap(({ request, directoryOwner, directoryNodeId }) => {
     if (directoryNodeId === undefined || directoryOwner !== undefined) return [];

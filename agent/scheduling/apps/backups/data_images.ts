@@ -65,9 +65,9 @@ export class DataImages {
       present.map(({ service, imageRef, digest }) => [service, { service, imageRef, digest }]),
     );
     for (const service of stopped) images.delete(service);
-    // If the last restore has left services stopped, add the images of that restore point for all services
-    // that are not running. Do not match by the stopped services' names, because a service may have been
-    // renamed since.
+    // If the last restore from a backup has left services stopped, use that backup's images for all services
+    // that are not running. Do not select them by the names of the stopped services, because a service may
+    // have been renamed since.
     const restored = stopped.length === 0 ? [] : noted!.filter(({ service }) => !images.has(service));
     return [...images.values(), ...restored].sort((a, b) => a.service < b.service ? -1 : 1);
   }

@@ -42,8 +42,8 @@ export class AppMemory {
    */
   readonly #paced = new Map<string, number>();
   /**
-   * The rollout steps that the concurrency limit of {@linkcode takePaced} has postponed, in the current
-   * evaluation of the application and in the previous one.
+   * Keys of the rollout steps that {@linkcode takePaced} has postponed to limit concurrent starts. `now` is
+   * for the current reconciliation of the application, and `before` for the previous one.
    */
   #postponed = { now: new Set<string>(), before: new Set<string>() };
   #wakeMs = Infinity;

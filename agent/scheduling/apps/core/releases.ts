@@ -89,12 +89,12 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
 }
 
 /**
- * Returns the services of a failed first deploy that keep running until the next deploy, which can reuse
- * their replicas. These are the services with data, including volumes that only the image declares. They are
- * kept because a database that is stopped while initializing its data often never starts again.
+ * Returns the services that keep running after an application's first deployment has failed, so that the next
+ * deployment can reuse their replicas. These are the services with data, including volumes that only the
+ * image declares. A database that is stopped while initializing its data often never starts again.
  *
- * Returns an empty list once a revision is serving, because a failed update leaves a partial revision
- * instead.
+ * Returns an empty list if an earlier deployment has succeeded, because failed updates are handled
+ * differently.
  */
 export function survivorsOf(
   { services }: { services: readonly ServiceRelease[] },

@@ -40,9 +40,10 @@ interface Cluster {
 }
 
 /**
- * Plans where new replicas fit, like {@linkcode planCapacity}, but also counts the capacity that rolling updates
- * free. If that is not enough, forces as few services as possible to update one replica at a time, starting
- * the new replica first where it fits.
+ * Plans on which nodes new replicas fit, like {@linkcode planCapacity}. Also counts the capacity that becomes
+ * free as a rolling update stops old replicas. If capacity is still short, forces as few services as possible
+ * to update one replica at a time. Such a service starts each new replica before stopping the old one, if
+ * both fit.
  */
 export function planRollingCapacity(
   replicas: readonly Successor[],

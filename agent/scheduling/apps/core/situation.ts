@@ -84,7 +84,7 @@ export type AppStep =
   }
   /**
    * Starts a replica. If a node already has the replica's data, `to` is the id of that node. If `lostNodeId`
-   * is set, the volumes of that failed node first fail over to their mirrors.
+   * is set, the volumes on the failed node `lostNodeId` first fail over to their mirrors.
    */
   | {
     kind: "start";

@@ -51,9 +51,9 @@ export function checkMounts(
   for (const { name, template } of services) {
     const granted = folders.rootMounts.filter(({ service }) => service === name).map(({ mount }) => mount!);
     const excess = template!.mounts.find((mount) =>
-      // Reject a mount that reaches into any project directory. If root has given this application host
-      // paths, also reject every other host path that root's deployment does not mount, because it could be a
-      // symlink to a path that the node still allows.
+      // A client with an API token may not add a mount inside any project directory. If root has granted this
+      // application host paths, the client may not add other host paths either, because such a path could be
+      // a symlink to a granted one.
       (reachesProject(mount, all) || (limitsTokens(folders) && isOfNode(mount, folders))) &&
       !granted.some((each) =>
         isGrantedBy(mount, { granted: each, folders }) && isOnSameNode(mount, { granted: each, folders })
@@ -69,7 +69,10 @@ export function checkMounts(
   }
 }
 
-/** Throws `denied` if a token's standalone workload or schedule mounts any files of a project. */
+/**
+ * Throws `denied` if a client with an API token requests a standalone workload or a schedule that mounts
+ * files from a Compose project's directory.
+ */
 export function checkSpawn(
   { mounts, files }: Pick<VmSpawnRequest, "mounts" | "files">,
   { store, client }: Asking,
@@ -133,9 +136,9 @@ export function checkEntry(
   const folders = store.folders(application ?? "");
   const mounts = possibleMounts(request, store);
   checkMountRole({ mounts }, { store, folders, client });
-  // A token may only access a container whose mounts it could have made itself. So check the mounts that go
-  // beyond root's latest deployment: root's jobs can mount anything, and a replica can be older than that
-  // deployment.
+  // A client with an API token may access a container only if the token could have created the same mounts.
+  // Check the mounts that are not in root's latest deployment of the application. They can come from a job
+  // that root ran, or from an older deployment.
   const further = mounts.filter((mount) =>
     !folders.rootMounts.some((each) => isGrantedBy(mount, { granted: each.mount!, folders }))
   );

@@ -33,11 +33,12 @@ interface SeededFile {
 type Call = SeededFilesOptions & { signal?: AbortSignal };
 
 /**
- * Stops guarding the mounts of small files that were copied into volumes, if the proposed change no longer
- * mounts them and no service has modified them. The user then need not confirm the change. Returns the
- * updated record of host directories.
+ * A change that drops a mount with data normally needs the user's confirmation. This function lifts that
+ * protection for small files that were copied into volumes, if no service has modified them and the proposed
+ * change no longer mounts them. Returns the updated record of the application's host directories.
  *
- * A file that cannot be read stays guarded. If the rollout fails, `AppDirectories.of` guards the files again.
+ * A file that cannot be read stays protected. If the rollout fails, `AppDirectories.of` protects the files
+ * again.
  */
 export async function withoutUnwrittenFiles(
   { services, folders }: Proposal,

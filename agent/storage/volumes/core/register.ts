@@ -74,8 +74,8 @@ export interface Register {
   replacedAfterMs: number;
   replacedUntilMs: number;
   /**
-   * The parts of the interval (`replacedAfterMs`, `replacedUntilMs`] whose backups are ancestors of the
-   * current data, oldest first.
+   * Exceptions within the time range (`replacedAfterMs`, `replacedUntilMs`] that restores have rolled back:
+   * the periods whose backups still belong to the history of the current data. Oldest first.
    */
   keptSpans: Span[];
   /**
@@ -233,7 +233,10 @@ export interface Span {
   untilMs: number;
 }
 
-/** A register's part in a transaction that changes several volumes. */
+/**
+ * A transaction that changes several volumes at once, as it is recorded in the replicated state (register) of
+ * each of them.
+ */
 export interface Transaction {
   /** Random id of the transaction. */
   id: string;

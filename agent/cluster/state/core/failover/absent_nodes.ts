@@ -146,8 +146,8 @@ export class AbsentNodes {
     const stored = isKnown ? undefined : requests.ofNode(nodeId);
     const before = this.#nodes.get(nodeId);
     for (const [id, { state }] of before?.instances ?? []) {
-      // Keep the instance if its request is still stored, or if the node's published state has already
-      // replaced it.
+      // Keep listing the workload on this node if its spawn request is still in the cluster records, or if
+      // the entry has already been replaced by one that the node itself published.
       if (stored?.instances.has(id) || instances.instanceOf(id, nodeId)?.state !== state) continue;
       instances.set(id, nodeId, undefined);
       touched.add(id);

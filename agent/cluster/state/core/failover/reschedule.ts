@@ -295,8 +295,8 @@ export class Rescheduler {
     const ranking = view.ranking(id);
     const position = ranking.position(id, selfId, { most: MAX_RESCHEDULERS });
     if (position >= MAX_RESCHEDULERS) return -1;
-    // Do not count the node that has evicted the workload among the higher-ranked nodes. It is still live,
-    // but does not reschedule that workload.
+    // If the node that evicted the workload ranks above this node, move up one position. That node is still
+    // live, but will not reschedule a workload that it has evicted.
     return position > 0 && ranking.first(id, position).includes(from) ? position - 1 : position;
   }
 
