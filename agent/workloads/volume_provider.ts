@@ -72,9 +72,15 @@ export interface VolumeHandover {
   accept(names: readonly string[], from: string): Promise<string[]>;
   /** On the new node: makes the copies that it received in a failed move unavailable. */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void>;
-  /** Reports whether this node has accepted all of these volumes. Throws `unavailable` if it cannot tell yet. */
+  /**
+   * Reports whether this node has become the owner of all of these volumes, which a move has sent to it.
+   * Throws `unavailable` if it cannot tell yet.
+   */
   areOwn(names: readonly string[]): Promise<boolean>;
-  /** Reports whether the outcome of a move is known without asking its old node `from`. */
+  /**
+   * Reports whether this node can tell if the move of these volumes has succeeded, without asking the node
+   * `from` that sent them.
+   */
   areDecided(names: readonly string[], from: string): Promise<boolean>;
 }
 

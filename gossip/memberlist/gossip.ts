@@ -174,7 +174,8 @@ export class Gossiper {
   }
 
   /**
-   * Sends new broadcasts immediately to a few nodes. The whole round counts as one transmission. Returns false if nothing was sent.
+   * Sends new broadcasts immediately to a few nodes. This counts as only one transmission toward each
+   * broadcast's retransmit limit. Returns false if nothing was sent.
    */
   #eagerRound(): boolean {
     const { config, table, self } = this.#ctx;

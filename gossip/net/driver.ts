@@ -362,7 +362,7 @@ export class AwakeClock implements Clock {
   after(delayMs: number, run: () => void): () => void {
     this.#dueMs = this.#clock.now() + delayMs;
     const cancel = this.#clock.after(delayMs, () => {
-      this.now(); // Reading the clock records a stall if this timer fired late.
+      this.now(); // If this timer has fired late, `now` records that the process was stalled.
       this.#dueMs = Infinity;
       run();
     });

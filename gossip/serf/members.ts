@@ -149,7 +149,10 @@ export class Members {
     return true;
   }
 
-  /** Handles a leave intent. Returns true if it is new and must be forwarded. */
+  /**
+   * Handles a leave intent, the gossip message which announces that a member is leaving the cluster. Returns
+   * true if the message is new and must be forwarded.
+   */
   leaveIntent(intent: LeaveIntent, nowMs: number): boolean {
     if (!this.clock.witness(intent.ltime)) return false;
     const member = this.get(intent.node);

@@ -373,8 +373,8 @@ export class LogTimes {
   async add(mark: LogMark, base: number): Promise<void> {
     const { last, count } = this.#state ??= await this.#open();
     if (mark.offset === last.offset) return;
-    // An offset before the last mark means that another program has truncated the log, so the old marks are
-    // invalid.
+    // An offset lower than the last recorded one means that another program has truncated the log. The
+    // recorded positions (marks) are then invalid.
     if (mark.offset < last.offset) await this.clear();
     if (count >= MAX_LOG_MARKS) await this.#thin(base);
     await Deno.writeFile(this.path, encode([mark]), { append: true, mode: 0o600 });

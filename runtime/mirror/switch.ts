@@ -41,8 +41,8 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   });
   let joining: PeerLink[];
   try {
-    // First check that the agents of the newly added mirrors respond. The workload's writes are blocked from
-    // the call of `open` on, so waiting for an unresponsive agent there would stall the workload.
+    // First check that the agents of the newly added mirrors respond. The call of `open` below blocks the
+    // workload's writes, so it must not have to wait for an unresponsive agent.
     await allDone(added.map((peer) => callPeer(peer, (signal) => peer.inspect(signal), limits)));
     await resyncs.suspend(added);
     for (const relay of relays) relay.stopProbing();

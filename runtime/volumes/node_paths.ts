@@ -129,8 +129,8 @@ export function allowedDirectory(
 }
 
 /**
- * Returns whether a container could write setuid files through a mount, although the allowlist does not
- * permit that with `:suid`.
+ * Returns whether a container must be kept from creating setuid files through a mount. That is the case if
+ * the mount is writable and its path is not on the allowlist with `:suid`.
  */
 export function needsSetuidGuard(
   { source: path, isReadOnly }: Source,

@@ -52,8 +52,9 @@ export class SourcePorts {
   }
 
   /**
-   * Restricts the proxy's listeners for published ports to the addresses on which no outgoing connection
-   * blocks the port. Also returns a failure for each address on which the port is not served at all.
+   * Handles published ports that an outgoing connection occupies as its source port. Returns the proxy's
+   * listeners, restricted to the addresses on which the port is free. Also returns a failure for each address
+   * on which the port is not served at all.
    */
   async narrow(relays: readonly Relay[]): Promise<{ relays: Relay[]; failures: PortFailure[] }> {
     const keys = new Set(relays.map(portKey));

@@ -286,8 +286,8 @@ function withoutDeployment(stored: AppFolders): AppFolders {
 }
 
 /**
- * Returns the parts of an application's record that describe what remains after a purge: the volumes that
- * other applications use, the external volumes, and what root still has to delete on a node.
+ * Returns the fields of an application's record that must survive a purge. They list the volumes that other
+ * applications use, the external volumes, and what root still has to delete on a node.
  *
  * The returned `claims` omit the names of the volumes that the application has mounted, because a purged
  * application must not count as a user of those volumes.

@@ -77,7 +77,8 @@ export class Http2WorkloadConn implements Conn {
   }
 
   async write(bytes: Uint8Array): Promise<number> {
-    // Parsed before the write, because the response may arrive before the write has resolved.
+    // Parse the outgoing bytes before writing them, because the response may arrive before the write has
+    // resolved.
     this.#requests.push(bytes.subarray(this.#repeated));
     const written = await this.conn.write(bytes);
     this.#repeated = bytes.length - written;

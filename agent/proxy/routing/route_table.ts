@@ -50,7 +50,10 @@ const RETRY_AFTER_SECONDS = 5;
 /** Maps host names to workloads and services, per host port. See {@linkcode PortRoutes} for conflicts between names. */
 export class RouteTable {
   readonly #ports = new Map<number, PortRoutes>();
-  /** The targets of each group, and the functions that remove them. */
+  /**
+   * The routing targets of each route group (an application or a standalone workload), each with a function
+   * that removes the target from this table.
+   */
   readonly #groups = new Map<string, { target: Target; remove: () => void }[]>();
   readonly #balancer?: Balancer;
   /** The cluster's base domain; see `SiteSettings`. */

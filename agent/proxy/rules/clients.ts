@@ -35,8 +35,9 @@ export class Clients {
   readonly #isTrusted: TrustedProxies;
   readonly #isWorkload: (address: string) => boolean;
   /**
-   * The trusted-proxy networks that contain only workloads, and so trust workloads on purpose. A wide network
-   * such as 10.0.0.0/8 includes workloads only by accident.
+   * The configured networks of trusted proxies that contain only workload addresses, which shows that the
+   * operator means to trust workloads. A wide network such as 10.0.0.0/8 is left out, because it includes
+   * workloads only by accident.
    */
   readonly #trustedWorkloads: readonly string[];
   readonly #areProxiesUnknown: boolean;

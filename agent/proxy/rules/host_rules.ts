@@ -17,8 +17,8 @@ export interface BoundRule<Target> {
   /** Reports whether an IP address is on the rule's allow list. */
   allows(address: string): boolean;
   /**
-   * The rule's paths as a lenient application would interpret them. `requested` is before any prefix is
-   * stripped, and `forwarded` is after.
+   * The rule's paths, normalized as a lenient web application would read them. `requested` has the paths as
+   * the client sends them, and `forwarded` has them after the proxy has stripped any prefix.
    */
   requested: Paths;
   forwarded: Paths;

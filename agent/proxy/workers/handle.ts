@@ -92,8 +92,8 @@ export class WorkerHandle {
   }
 
   /**
-   * Returns the worker's counters; undefined if the worker crashes during the call, because {@linkcode WorkerHandleOptions.onDeath}
-   * has then received them.
+   * Returns the worker's counters. Returns undefined if the worker crashes during the call; its last counters
+   * are then passed to {@linkcode WorkerHandleOptions.onDeath} instead.
    */
   async stats(): Promise<ProxyStats | undefined> {
     return this.#last = await this.remote.stats();

@@ -69,7 +69,10 @@ export interface StoredRevision {
   value: AppRevision;
 }
 
-/** The author of a change to an application's record, and the other records that must be stored first. */
+/**
+ * Describes a change to an application's record: who made it, and which other records must be stored before
+ * it.
+ */
 export interface RecordChange extends Author {
   /** The desired revision, if it is new. */
   revision?: AppRevision;

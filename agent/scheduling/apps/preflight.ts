@@ -478,8 +478,8 @@ export class Preflight {
 }
 
 /**
- * Returns the new replicas, each with the nodes that have not rejected it so far. Throws if no node is left
- * for a replica.
+ * Returns the new replicas, each with the nodes that can still run it. Throws if all nodes have rejected a
+ * replica.
  */
 function newReplicas(starts: readonly Start[], { action, usedMib }: Subject & Measured): Successor[] {
   return starts.map(({ service, eligibility, formerId = "", ...rest }) => {

@@ -138,7 +138,8 @@ export class ReplicaStops {
       if (unmet === undefined) return true;
       if (outcome?.problem !== undefined) return false;
       const { status, health } = observed.instances.get(unmet)?.workload ?? {};
-      // Give up only after the rollout has finished, because a running rollout enforces its own time limits.
+      // Stop waiting for the service only after the application's rollout has finished, because a running
+      // rollout enforces its own time limits.
       if (
         outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
       ) {

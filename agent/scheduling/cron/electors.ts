@@ -69,9 +69,9 @@ export class Electors {
   }
 
   /**
-   * Asks the electors whether this node may handle a schedule's runs up to `dueMs`. Returns undefined if a
-   * quorum agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if
-   * `quorum` is "any".
+   * Asks the nodes that vote on a schedule (its electors) whether this node may handle the schedule's runs up
+   * to `dueMs`. Returns undefined if a quorum agrees, and otherwise the reason for the refusal. A quorum is
+   * more than half of the electors, or any one of them if `quorum` is "any".
    */
   async objection(scheduleId: string, dueMs: number): Promise<string | undefined> {
     const { config, core } = this.#options;

@@ -87,7 +87,7 @@ export interface Member extends Movable {
   awaitedIds: readonly string[];
 }
 
-/** A member of a moving group, with its complete spawn request. */
+/** One of the workloads that move to another node together, with its complete spawn request. */
 export interface Moved extends Member {
   request: VmSpawnRequest;
 }
@@ -553,7 +553,8 @@ export class ClusterMoves {
     if (nodeId === selfId) await local.setCordoned(cordoned);
     else {
       await network.peer(nodeId).cordon({ cordoned }, { headers: onBehalfOf(by) });
-      // Fetch the node's state, because a drain must know about the workloads that have just started there.
+      // Fetch the node's latest state, because a drain that follows must know about the workloads that have
+      // just started on that node.
       await states.catchUp(nodeId);
     }
   }

@@ -71,9 +71,9 @@ export interface FailedStartsOptions {
 }
 
 /**
- * Hands mirrored volumes over to another node if this node is their primary and keeps failing to start their
- * workload. This is an ordinary move to an eligible node with in-sync copies. The register lists the nodes on
- * which the start has failed, so that each node gets one try.
+ * Moves mirrored volumes and their workload to another node if this node is their primary and keeps failing
+ * to start the workload. The target is an eligible node with in-sync copies. Each volume's replicated state
+ * lists the nodes on which the start has failed, so that each node gets only one try.
  */
 export class FailedStarts implements AsyncDisposable {
   readonly #options: FailedStartsOptions;

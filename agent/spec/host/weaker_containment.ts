@@ -29,8 +29,9 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   if (request.privileged) return named("security option", "privileged");
   if (request.unconfinedPaths) return named("security option", "systempaths=unconfined");
   if (request.hostNamespaces?.length) return named("namespace of the node", request.hostNamespaces[0]);
-  // Sharing the host's network or another container's counts as weaker containment. The mode `service:` does
-  // not, because a service is known to belong to the same application, while a container can be anyone's.
+  // Sharing the network of the host or of another container weakens the workload's isolation, because that
+  // container can be anyone's. The mode `service:` is safe, because it can only name a service of the same
+  // application.
   if (/^(host|container:)/.test(request.networkMode ?? "")) {
     return named("network mode", request.networkMode!);
   }

@@ -58,8 +58,8 @@ export interface ConsistentBackupOptions extends BackupNode, Participant {
   restic: Pick<Restic, "run" | "forgetSnapshots">;
   destination: Destination;
   /**
-   * Whether it is certain that no other node takes part in the backup. If so, volumes that are plain
-   * directories and that no workload uses are read only once, without a preliminary backup.
+   * Whether it is certain that no other node takes part in the backup. If so, an unused volume that is a
+   * plain directory is read only once, without a preliminary backup.
    */
   isAlone?: boolean;
   /** The earliest time that the restore point may have, in milliseconds since the epoch. */

@@ -42,8 +42,8 @@ export interface MirrorContext {
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
   evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
   /**
-   * Returns whether a node has evicted a workload whose request passes `isUser`. Also returns true if the
-   * node has no such workload left and could not start one.
+   * Returns whether a node has evicted one of the workloads that `isUser` selects by spawn request. Also
+   * returns true if the node runs none of those workloads and has failed to start one.
    */
   hasEvicted: (nodeId: string, isUser: (request: VmSpawnRequest) => boolean) => boolean;
   /** Emits a message to `hypercore events`. */

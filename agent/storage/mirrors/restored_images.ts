@@ -230,8 +230,8 @@ export class RestoredImages implements ImageRestores {
   }
 
   /**
-   * Returns why no more data can be written to a new disk image: the disk is failing, or has reached the
-   * reserve that the running workloads need.
+   * Returns why no more data can be written to a new disk image, or undefined if writing can go on. Either
+   * the disk is failing, or its only free space is the reserve for the running workloads.
    */
   async #problemOf(primary: Primary): Promise<string | undefined> {
     await this.#context.files.reclaim(0);

@@ -140,8 +140,9 @@ export class Takeovers {
   }
 
   /**
-   * Starts taking over the workloads of a primary that a witness has found at fault for stalled writes.
-   * Applies only to the volumes of which this node has in-sync copies.
+   * Starts taking over the workloads of a node whose volume writes have stalled, after a third node (the
+   * witness) has confirmed that the fault lies with that node. Only takes over volumes of which this node has
+   * in-sync copies.
    */
   relieve({ holder, witness }: { holder: string; witness: string }): void {
     this.#relieve(holder, (value) => witnessesOf(value).includes(witness));
@@ -256,8 +257,8 @@ export class Takeovers {
   }
 
   /**
-   * Takes back the volumes of an interrupted move, unless their registers have changed since `values`. Throws
-   * the errors of {@linkcode take}.
+   * Makes this node the primary of volumes again after their move was interrupted, unless their replicated
+   * state has changed since `values` was read. Throws the errors of {@linkcode take}.
    */
   takeBack(values: readonly Register[]): Promise<void> {
     return this.take(values, { isUnchanged: true });

@@ -125,8 +125,8 @@ export class Handover implements VolumeHandover {
     const volumes = await Promise.all(names.map((name) => store.get(name)));
     if (names.length === 0 || !volumes.every(isAccepted)) return false;
     for (const { name, copy } of volumes) {
-      // Read the register from its voters, because after a restart this node may not know of a change that it
-      // made itself.
+      // Ask the voting nodes for the volume's current replicated state. After a restart, this node may have
+      // forgotten a change that it made itself.
       if (copy !== undefined && (copies.stateOf({ copy }) ?? "pending") === "pending") {
         await copies.cluster.registers.change(this.#registerOf(name, copy), () => undefined);
       }

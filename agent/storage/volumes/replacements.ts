@@ -190,8 +190,9 @@ export class Replacements {
   }
 
   /**
-   * Commits a restore: switches all volumes to the restored data that their primaries have offered, or none.
-   * Throws `unavailable` without a majority, in which case the commit may still take effect.
+   * Commits a restore atomically: switches either all volumes or none to the restored data that their primary
+   * nodes have prepared. Throws `unavailable` if no majority of the voting nodes responds; the commit may
+   * then still take effect.
    */
   async commit(offers: readonly Offer[]): Promise<void> {
     await this.#options.copies.cluster.registers.changeAll(

@@ -535,7 +535,7 @@ class RegisterMaintenance {
     };
   }
 
-  /** Checks all registers once. Never throws. */
+  /** Checks and repairs the replicated state of each volume on which this node votes, once. Never throws. */
   async run(signal: AbortSignal): Promise<void> {
     const { nodeId, cluster, nowMs, log } = this.#options;
     const { registers, registers: { records, votes } } = cluster;
@@ -551,7 +551,8 @@ class RegisterMaintenance {
       if (isLate ? Math.abs(nowMs() - atMs) > REPAIR_MS : published === undefined && isOwn) {
         await registers.publish(id);
       }
-      // Finish an old transaction by reading the register, because the node that began it may be gone.
+      // If a transaction on several volumes has been open for long, the node that began it may be gone.
+      // Reading the volume's replicated state from the voting nodes finishes the transaction.
       if (value.joint !== undefined && Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
       if (isOwn) {
         await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>

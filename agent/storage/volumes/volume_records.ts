@@ -91,7 +91,10 @@ export class VolumeRecords {
     await this.#options.records.put(`${PREFIX}${value.id}`, bytes);
   }
 
-  /** Removes the record of a removed volume. */
+  /**
+   * Deletes the record that publishes a volume's state to all members. Called after the volume has been
+   * removed.
+   */
   async withdraw(id: string): Promise<void> {
     await this.#options.records.remove(`${PREFIX}${id}`);
   }

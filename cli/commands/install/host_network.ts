@@ -73,7 +73,8 @@ async function firewallAdvice({ firewall }: Machine, { clusterPort }: AgentSetti
   } catch (error) {
     return [`cannot tell whether a firewall blocks the cluster's traffic: ${reasonOf(error)}`];
   }
-  // Whether the agent opens this iptables chain for its workloads by itself.
+  // Whether the agent itself adds rules to this blocking iptables chain to let its workloads' traffic
+  // through.
   const isOpened = ({ tool, table, hook, opening }: Block) =>
     tool !== "nft" && table === "filter" && hook !== "output" && opening.endsWith("-workloads");
   const isForNodes = ({ need, port }: Block) => port > 0 && ports.some((each) => each.need === need);

@@ -23,7 +23,7 @@ export async function volumesToRenew(
 ): Promise<string[]> {
   const all = (await findApplication(api, application))?.services ?? [];
   const removed = all.filter(({ name }) => services.length === 0 || services.includes(name));
-  // With `volumes_from`, a service that is not removed can mount the same volume.
+  // Keep the volumes that a remaining service also mounts, through `volumes_from`.
   const kept = all.filter((service) => service.replicas > 0 && !removed.includes(service))
     .flatMap(({ volumes }) => Object.keys(volumes));
   return removed.flatMap(({ renewedVolumes }) => renewedVolumes).filter((name) => !kept.includes(name));

@@ -18,7 +18,10 @@ export interface PurgePlan {
   secrets: string[];
   /** What root deletes on this machine; absent for other users. */
   local?: LocalData;
-  /** Messages about what is kept permanently, because it does not belong to the application alone. */
+  /**
+   * Messages about the resources that the purge never deletes, because they do not belong to this application
+   * alone.
+   */
   kept: string[];
   /**
    * Messages about what belongs to the application but cannot be deleted now, each saying how to delete it.

@@ -1,6 +1,6 @@
 /**
- * Determines which data path a mounted volume uses, which decides how many round trips a commit takes, and
- * explains why. See docs/explanations/mirrors.md.
+ * Determines whether a durable write to a mounted volume takes one or two network round trips to the mirrors,
+ * and explains why. See docs/explanations/mirrors.md.
  *
  * @module
  */

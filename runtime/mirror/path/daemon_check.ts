@@ -18,8 +18,8 @@ const TEST_BYTES_PER_SECOND = 16 << 20;
 const TIMEOUT_MS = 30_000;
 
 /**
- * Returns the reason why this node's QEMU must get one write at a time, or undefined if both its version and
- * a test allow parallel writes. Runs once for each installed version.
+ * Returns the reason why this node's QEMU cannot be given parallel writes. Returns undefined if its version
+ * is recent enough and it passes a test. The test runs once for each installed version.
  *
  * The volume copy in `context` must not be mounted. The test daemon borrows the directory of the copy's
  * front-end daemon, so that the usual clean-up also removes it after a crash.

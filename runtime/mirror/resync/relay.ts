@@ -103,7 +103,7 @@ export class Relay {
     this.#keepProbing().catch((error) => this.#probing.signal.aborted || this.#ended.abort(error));
   }
 
-  /** Resolves when all writes that the relay has answered are on the peer's disk. */
+  /** Resolves when all writes that this relay has acknowledged are durable on the mirror's disk. */
   flush(): Promise<void> {
     return this.#ask((client) => client.flush());
   }

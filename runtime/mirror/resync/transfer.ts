@@ -91,7 +91,10 @@ export interface Extents {
 }
 
 interface Options extends PassOptions {
-  /** Amount of data that the preceding comparison has covered, in bytes. Used for progress reports. */
+  /**
+   * Amount of data that was compared between the two copies before this transfer, in bytes. Used for progress
+   * reports.
+   */
   comparedBytes?: number;
   /**
    * Called and awaited after each flush, while the transfer continues. `left` has all blocks that the flush

@@ -49,7 +49,10 @@ export class Snapshots {
     void this.#removeLeftovers();
   }
 
-  /** Removes leftover snapshots, and waits for the removal of all snapshots that have ended. Never throws. */
+  /**
+   * Removes the volume snapshots that earlier backups or exports have left behind, and waits until all
+   * snapshots that are no longer in use are gone. Never throws.
+   */
   async #removeLeftovers(): Promise<void> {
     await Promise.all(SLOTS.map((slot) => {
       const known = this.#bySlot.get(slot);

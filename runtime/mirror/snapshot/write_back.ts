@@ -51,7 +51,7 @@ export class WriteBack {
     }
   }
 
-  /** Keeps flushing periodically until {@linkcode finish} is called. */
+  /** Keeps flushing the file system's dirty data periodically, until {@linkcode finish} is called. */
   async keepUp(signal: AbortSignal): Promise<void> {
     using scope = new AbortScope([signal, this.#finishing.signal]);
     try {

@@ -15,8 +15,8 @@ export abstract class StoreNode implements Peer {
   /** Counts the requests that this node has received as a peer. */
   asked = { checksums: 0 };
   /**
-   * Address from which this node's NBD exports accept connections. Defaults to the other end of the node's
-   * first network link.
+   * Address from which this test node accepts NBD connections to its volume copy. Defaults to the other end
+   * of the node's first network link.
    */
   primaryHost: string;
   readonly #address: string;

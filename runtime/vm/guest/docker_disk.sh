@@ -59,9 +59,9 @@ old=$(($(stat -c %s $FILE) >> 20))
 while sleep 1; do
   grow || true
 done >/dev/null 2>&1 &
-# Flush this guest's page cache periodically, because the host cannot do that before it flushes a volume to
-# its mirrors. Renames and deletions alone dirty no page, and are made durable by the mount option `commit`
-# instead.
+# Flush this guest's page cache periodically. The host flushes the volume to its mirrors, but cannot reach
+# the data that is still in the guest's cache. Renames and deletions dirty no page, so the mount option
+# `commit` makes them durable instead.
 while sleep 2; do
   echo >/proc/sys/vm/stat_refresh || true
   grep -q '^Dirty: *0 ' /proc/meminfo || sync -f "$FOLDER" || true

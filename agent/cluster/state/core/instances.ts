@@ -249,7 +249,10 @@ export class InstanceIndex {
 
 const NONE: readonly Instance[] = [];
 
-/** A local instance that must stop because an instance on another node ranks higher. */
+/**
+ * A local instance of a workload that must stop, because another node runs an instance of the same workload
+ * that takes precedence.
+ */
 export interface LostInstance {
   id: string;
   /** Id of the node with the higher-ranked instance. */

@@ -89,8 +89,9 @@ export class Tombstones {
   }
 
   /**
-   * Notes that a node with an instance of this workload has failed, so that any future tombstone of the
-   * workload is kept longer. Returns false if this was already noted.
+   * Notes that a node with an instance of this workload has failed. If the workload is removed later, its
+   * tombstone is then kept longer, so that the node still learns of the removal when it comes back. Returns
+   * false if this was already noted.
    */
   expectReturn(id: string): boolean {
     if (this.#away.has(id)) return false;

@@ -112,7 +112,9 @@ export class AddressCore {
   readonly #preemption = new Preemption();
   readonly #router = { dueMs: -Infinity, misses: 0, isAbsent: false };
 
-  /** The election state that this node publishes to the others, as of the last tick. */
+  /**
+   * The state that this node publishes for the election of the floating address's owner, as of the last tick.
+   */
   get standing(): ElectionState {
     return this.#standing;
   }

@@ -17,7 +17,10 @@ export const FITNESS = {
 export interface Reach {
   /** Set if the node has no router on the floating address's LAN, or if the router does not respond. */
   router?: "none" | "silent";
-  /** Ids of the nodes with workloads that this candidate cannot reach. Absent if all are reachable. */
+  /**
+   * Ids of the nodes that run workloads and that this candidate node cannot reach. Absent if it reaches all
+   * such nodes.
+   */
   unreached?: readonly string[];
 }
 

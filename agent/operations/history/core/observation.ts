@@ -65,7 +65,10 @@ export interface Absence {
    * the node's proxy.
    */
   workedMs?: number;
-  /** Set if the node responds again, but has not yet reported whether the container is still running. */
+  /**
+   * Set if the replica's node responds again after an outage, but has not yet reported whether the container
+   * is still running.
+   */
   isEnding?: boolean;
 }
 

@@ -104,7 +104,7 @@ export function firewallFindings(
   }));
 }
 
-/** Returns the failed probes of all nodes. */
+/** Returns the failed network connectivity probes of all nodes. */
 export function failuresOf({ nodes }: Pick<Snapshot, "nodes">): Failure[] {
   return [...nodes.values()].flatMap((from) => {
     const { closedPorts = [], closedUdpPorts = [], tunnelPaths = [], tunnelFailure } = from.probe ?? {};
@@ -167,7 +167,7 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   return sure.length > 0 ? sure : all;
 }
 
-/** Returns whether real probe packets got through where the firewall rules suggest that they are blocked. */
+/** Returns whether probe packets got through for traffic that the firewall rules appear to block. */
 function isRefuted(
   { need, protocol, port, isServer, family }: Block,
   node: NodeInfo,

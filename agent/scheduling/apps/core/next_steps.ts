@@ -112,7 +112,8 @@ function roll(situation: Situation): AppStep[] {
   const isDesired = new Set(desired.map(({ id }) => id));
   for (const instance of instances.values()) {
     const { id } = instance.workload;
-    // Healthy replicas of an abandoned rollout are kept until this one succeeds, because they may be receiving requests.
+    // Keep the healthy replicas of an earlier, abandoned rollout until the current rollout succeeds, because
+    // they may be receiving requests.
     if (isDesired.has(id) || serving.has(id) || isServing(instance.workload)) continue;
     starts.stop(instance, delayOf(situation, instance));
   }

@@ -24,7 +24,10 @@ export interface Bundle {
    */
   images: readonly string[];
   needs: Usage;
-  /** Ids of the nodes that would admit every replica in the bundle. */
+  /**
+   * Ids of the nodes that would accept all replicas of this bundle, a set of replicas that must be placed on
+   * the same node.
+   */
   nodeIds: readonly string[];
   /** Returns how strongly the placement policies prefer a node. Higher is better. */
   preferenceOf: (nodeId: string) => number;

@@ -116,10 +116,9 @@ export class ProjectGuard {
     const isUsed = projectMounts(next).length > 0 ||
       folders.volumes.some(({ path }) => next.home !== undefined && isWithin(path, next.home.folder));
     const result = isUsed ? next : { ...next, home: undefined };
-    // Check the mounts of the services that are not part of root's deployment and that a token may have
-    // defined. Before root mounted any host path, a token could have added a service that mounts the project
-    // directory. If such a service has no replicas, it can also still exist after root has run a job or a
-    // failed rollout.
+    // Also check the mounts of services that root is not deploying now, if an API token may have defined
+    // them. Until root first mounted a host path, a token could add a service that mounts the project
+    // directory. Such a service can also survive root's jobs and failed rollouts if it has no replicas.
     const isUnknown = ({ name, isDisabled }: Service) =>
       !folders.hadRealPaths || (isDisabled && folders.rootMounts.every(({ service }) => service !== name));
     const unchecked = services.filter((each) => !isChosen(each.name) && isUnknown(each));

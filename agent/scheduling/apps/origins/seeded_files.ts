@@ -78,8 +78,8 @@ export async function checkEditedFiles(
       const { isWritten, digests } = await inspectFile({ volume: mount.source, path: mount.subpath }, call);
       if (!isWritten || digests.some((each) => each.startsWith(digest))) return [];
     } catch (error) {
-      // If the volume with the file cannot be read now, only warn that the edit may not apply. That is safe,
-      // because the volume's node never overwrites a file that a service has modified.
+      // The deployed copy of the file cannot be read now, so only warn that the user's local edit may not be
+      // applied. Continuing is safe, because the node never overwrites a file that a service has modified.
       return `an edit of ${local.path} applies only if no service has written that file: ${reasonOf(error)}`;
     }
     throw refusal(

@@ -235,7 +235,8 @@ function* reconcile(
     const { mirror, stamp } = answer;
     const isEqual = answer === newest ||
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
-    // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
+    // Do not overwrite a mirror that lacks writes yet. It is unusable while it is being overwritten, so it
+    // must first be removed from the volume's list of in-sync mirrors.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
     // Normally the mount does not wait for a mirror that is slow to compare. Do wait after a repeated file
     // system error. Otherwise each repetition would set aside a large mirror although it is equal.

@@ -22,8 +22,9 @@ export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replac
 export const NO_REWIND: Rewind = { restoredAtMs: 0, replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
 
 /**
- * Maximum number of `keptSpans` in a register: the time spans whose backups are ancestors of the current data
- * despite later restores. Beyond this, the oldest spans are dropped, and their backups count as rolled back.
+ * Maximum number of `keptSpans` of a volume. These are the time spans whose backups still belong to the
+ * history of the current data, although the volume was restored later. Beyond this number, the oldest spans
+ * are dropped, and their backups count as rolled back.
  */
 export const MAX_KEPT_SPANS = 8;
 
@@ -118,7 +119,10 @@ export function redateHistory(history: Rewind, corrected: ReadonlyMap<number, nu
   };
 }
 
-/** Returns the description of a copy that is made for the epoch after `current`. */
+/**
+ * Returns the description of a volume copy that is to become current in the volume's next epoch, for example
+ * after a move.
+ */
 export function nextCopy(current: Epoch & Pick<Register, "id">, id: string): VolumeCopy {
   return { id, volumeId: current.id, generation: current.generation, epoch: current.epoch + 1 };
 }

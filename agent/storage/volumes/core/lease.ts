@@ -92,8 +92,9 @@ export function confirmedStamps(votes: readonly Vote[], primary: string): string
 }
 
 /**
- * Returns whether a majority of a register's voters has confirmed that `value` is current. `answers` has the
- * strings with which each voter has identified its current values, by voter id.
+ * Returns whether `value` is the current replicated state of a volume, as confirmed by a majority of the
+ * nodes that vote on that state. `answers` maps each voter's id to the version strings of the states that the
+ * voter considers current.
  */
 export function isConfirmed(value: Register, answers: ReadonlyMap<string, ReadonlySet<string>>): boolean {
   const stamp = stampOf(value);

@@ -10,12 +10,12 @@ const SIZES = [5, 3, 1];
 export const MAX_VOTERS = SIZES[0];
 
 /**
- * State of a voter:
+ * State of a voter, one of the nodes that must agree on changes of a volume's replicated state:
  *
  * - `live`: its node is reachable
  * - `away`: its node has been unreachable for a short time
- * - `absent`: its node has been unreachable for so long that any live node is better
- * - `gone`: it cannot come back, because its node was revoked or has lost its vote store
+ * - `absent`: its node has been unreachable for so long that any live node should replace it
+ * - `gone`: it cannot come back, because its node was revoked or has lost its stored votes
  */
 export type VoterState = "live" | "away" | "absent" | "gone";
 

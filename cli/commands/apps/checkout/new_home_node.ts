@@ -171,8 +171,9 @@ export function lackingPaths({ node, record }: NewHomeNode): string[] {
 }
 
 /**
- * Returns the stored project without the files that the managed directories provide, and without the files
- * that services write, whose stored copies would be stale.
+ * Returns the stored Compose project without the files that a checkout must not write. These are the files
+ * that managed directories already provide, and the files that services modify, whose stored copies would be
+ * stale.
  */
 export function withoutLiveFiles(project: Project, { folder, record, isCovered }: NewHomeNode): Project {
   const live = [

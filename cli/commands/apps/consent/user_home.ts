@@ -122,7 +122,8 @@ async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Prom
   if (!isDeployed && paths.length === 0 && folders?.claims === undefined) {
     return { paths: [], isDownInDocker: options.fromDocker };
   }
-  // Fall back to HOME: version 0.4.0 stored no home directory, and used HOME even under sudo.
+  // If no home directory was stored for the project, use HOME. Version 0.4.0 stored none, and used HOME even
+  // under sudo.
   const remembered = rememberedHome(project, io);
   return { home: (remembered ?? io.env("HOME")) || undefined, isRemembered: Boolean(remembered), paths };
 }

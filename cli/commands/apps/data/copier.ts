@@ -52,8 +52,8 @@ export async function planTransfers(
     const copies = Math.max(...members.map((service) => copiesOf(service, wanted)));
     const to = volumeNodes[slot?.id ?? volume] ?? nodeName;
     const settings = {
-      // For a single copy, send 0, which means unset. An explicit 1 would also remove the mirrors of the
-      // other volumes that are used together with this one.
+      // If only one copy of the volume is wanted, send 0, which means unset. An explicit 1 would also remove
+      // the mirrors of the other volumes that the same services mount.
       copies: copies > 1 ? copies : 0,
       minCopies: Math.max(0, ...templates.map(({ volumeMinCopies }) => volumeMinCopies)),
       snapshots: templates.some(({ mounts }) => mounts.some(({ snapshots }) => snapshots)),

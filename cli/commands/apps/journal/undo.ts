@@ -9,9 +9,11 @@ import type { Deployment } from "../deployment/deployment.ts";
 export type Undoing = Pick<Deployment, "options" | "api" | "io">;
 
 /**
- * Reverses the changes in a journal. Can be repeated, and throws `CommandError` if the agent or Docker does
- * not respond. Returns `rolling out` if a rollout must finish first. Returns `serving` if clients may have
- * reached a migrated application, which then stays.
+ * Reverts the changes that a deployment has recorded in its undo journal. Can be repeated. Throws
+ * `CommandError` if the agent or Docker does not respond.
+ *
+ * Returns `rolling out` if a rollout must finish first. Returns `serving` if clients may already have used an
+ * application that was migrated from Docker; the migration is then not reverted.
  */
 export type Undo = (
   journal: Pick<Journal, "changes" | "save">,

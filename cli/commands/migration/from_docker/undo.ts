@@ -25,8 +25,8 @@ export async function returnToDocker(
   undoing: Undoing,
 ): Promise<boolean> {
   const { changes } = journal;
-  // Remove the applications in reverse order. Only the last one's successful rollout opens the ports of all,
-  // so it decides whether clients may have reached any of them.
+  // Remove the migrated applications in reverse order. The ports of all of them are opened only once the last
+  // one has rolled out, so the last one tells whether clients may have used any of them.
   for (const takeOver of changes.takeOvers.toReversed()) {
     if (await discard(takeOver, { ...undoing, journal })) continue;
     await undoing.io.err(

@@ -260,8 +260,8 @@ async function migrateToDocker(
   }));
   await allDone(projects.map((writing) => finishCopies(writing.copies, writing)));
   for (const writing of projects) await requireOwnVolumes(writing);
-  // Check again which volumes are in use: a deployment or job may have started using a volume that was copied
-  // while unused.
+  // Check again which volumes are in use. A volume that was unused when it was copied may since have been
+  // mounted by a deployment or job.
   const inventories = await Promise.all(
     deployed.map(({ application }) => api.client(AppService).getInventory({ application }, { signal })),
   );

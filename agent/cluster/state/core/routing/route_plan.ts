@@ -88,8 +88,8 @@ interface PlannedPort {
   /** Instances that get connections, in order of preference: the local instance first, then by rank. */
   targets: ServedPort["targets"];
   /**
-   * Whether the workload's service is serving or only temporarily unavailable, so that new connections should
-   * wait for it.
+   * Whether new connections should wait for the workload's service instead of being refused. True if the
+   * service is serving or only temporarily unavailable.
    */
   isAwaited: boolean;
 }
