@@ -20,7 +20,10 @@ export interface MetricsOptions {
    * number of calls to containerd.
    */
   pid?: number;
-  /** Runtime of the container. Together with `pid`, this avoids all calls to containerd for runc and crun. */
+  /**
+   * The container's OCI runtime. If it is runc or crun and `pid` is given too, no call to containerd is
+   * needed.
+   */
   runtime?: string;
 }
 

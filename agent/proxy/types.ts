@@ -320,7 +320,7 @@ export interface Proxy extends AsyncDisposable {
    * the other ports.
    */
   update(changes: RouteChanges, options?: ListenOptions): Promise<PortFailure[]>;
-  /** Like {@linkcode update}, for a table that consists of one group. */
+  /** Like {@linkcode update}, but takes the whole route table as a single list of routes. */
   apply(routes: readonly Route[], options?: ApplyOptions): Promise<PortFailure[]>;
   /**
    * Opens the listener of a host port before the port has a route, so that a port conflict is detected before

@@ -174,9 +174,9 @@ export class DiskGuard {
     if (used === undefined) return;
     const { free, atMs } = this.#now!;
     const lost = since.free - free;
-    // The workload's growth since its last measurement. At its first measurement, all of its usage counts as
-    // growth, unless that is much more than the disk has lost. In that case the workload must already have
-    // had these files, for example in its volumes.
+    // Calculate how much the workload's disk usage has grown since its last measurement. At the first
+    // measurement, all usage counts as growth, unless it is more than twice the drop in the disk's free
+    // space. In that case the files must have existed before, for example in the workload's volumes.
     const growth = used - (account.used ?? (used <= 2 * lost ? 0 : used));
     const rate = growth / Math.max(1, atMs - since.atMs);
     const origin = this.headroom >= 0 ? { free, used } : account.origin ?? { free, used };

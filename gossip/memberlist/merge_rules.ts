@@ -188,7 +188,8 @@ export class MergeRules {
     const old = node.aliveRecord;
     const sameMeta = equalBytes(old.meta, aliveRecord.meta);
     const samePlace = old.endpoint.equals(aliveRecord.addr, aliveRecord.port);
-    // Keeps the known versions if the new message has none.
+    // If the new alive message has no protocol versions (`vsn`), keep the versions that are already known for
+    // this node.
     const silent = aliveRecord.vsn.length === 0 && old.vsn.length > 0;
     if (!samePlace) node.formerIncarnation = Math.max(node.formerIncarnation, node.incarnation);
     node.aliveRecord = silent ? this.#withVsn(aliveRecord, old.vsn) : aliveRecord;

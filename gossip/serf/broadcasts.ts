@@ -33,8 +33,9 @@ export const [MIN_SENT_TO_ALL, MAX_SENT_TO_ALL] = [6, 64];
  */
 const COUNT_MARGIN = 8;
 /**
- * How often each member gossips a message that the sender has already sent to all members directly. A member
- * whose direct packet was lost then misses the message with a probability of e⁻³.
+ * Number of times that each member gossips a message which its sender has already sent directly to all
+ * members. This makes up for lost direct packets: an affected member misses the gossip too with a probability
+ * of only e⁻³ (5%).
  */
 const REPAIR_SENDS = 3;
 /** Number of nodes to which a message is sent over a stream if it is too large for a packet. */

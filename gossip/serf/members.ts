@@ -39,7 +39,10 @@ export interface MembersOptions {
 /** Serf's member list, updated by memberlist's events and by join and leave intents. */
 export class Members {
   readonly clock = new LamportClock();
-  /** Whether this node is leaving. While false, the node refutes leave intents about itself. */
+  /**
+   * Whether this node is leaving the cluster. While this is false, the node refutes any gossip message that
+   * says it is leaving.
+   */
   leaving = false;
   #size = 0;
   readonly #failed = new Set<Member>();

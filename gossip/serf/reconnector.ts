@@ -191,7 +191,10 @@ class Rejoiner {
     this.#options = options;
   }
 
-  /** Number of former members that the current rejoin may contact; 0 once the rejoin is complete. */
+  /**
+   * Number of previously known members that this node may still contact to rejoin the cluster; 0 once it has
+   * rejoined.
+   */
   get size(): number {
     return this.#former.length;
   }

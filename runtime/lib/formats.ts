@@ -13,7 +13,7 @@ export const FORMATS = {
   protocol: 4,
 } as const;
 
-/** A version of each format. */
+/** A version number for each versioned format, such as the data directory and the protocol between nodes. */
 export type Formats = Record<keyof typeof FORMATS, number>;
 
 /** The oldest versions that this build reads. */

@@ -1,7 +1,8 @@
 # Usage: TREE RSYNC-OPTION…, with NUL-terminated paths of directories on standard input, deepest first.
-# Replaces each directory with a new one that has the same entries, so that a process that is still inside
-# can neither read nor write. The entries are moved to TREE.new, and the link TREE.old names the directory
-# that they came from. After a failure, or in the next run after a crash, they are moved back.
+# Replaces each directory with a new one that has the same entries. A process that still has the old
+# directory open can then neither read nor write the files. The entries are moved to TREE.new, and the link
+# TREE.old points to the directory that they came from. After a failure, or in the next run after a crash,
+# they are moved back.
 use strict;
 
 my ($tree, @options) = @ARGV;

@@ -44,7 +44,7 @@ export function isFilteredRange(firstHostId: number | undefined): boolean {
  */
 export class IdRanges {
   readonly #indexes = new Map<string, number>();
-  /** Number of containers that use each range, by the range's index. */
+  /** Number of containers that use each range of host user ids, by the range's index. */
   readonly #taken = new Map<number, number>();
   /** Index of each container group's range, by {@linkcode groupKey}. */
   readonly #groups = new Map<string, number>();

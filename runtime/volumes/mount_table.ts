@@ -79,7 +79,8 @@ export function isHidden(mount: HostMount, table: readonly HostMount[]): boolean
   const below = new Set([mount]);
   for (const { parentId } of below) below.add(table.find(({ id }) => id === parentId) ?? mount);
   const chain = [...below];
-  // Ignore mounts on "/", because they do not change the root directory of a process.
+  // Look for another mount that was mounted over this one. Ignore mounts on "/", because a process keeps its
+  // old root directory after such a mount.
   return table.some((other) => {
     const at = chain.findIndex(({ id }) => id === other.parentId);
     return at >= 0 && !below.has(other) && other.path !== "/" &&

@@ -244,8 +244,8 @@ async function distributeMembers(
 ): Promise<void> {
   const install = installer(options);
   const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
-  // Use the call that installs keys, because it also carries the membership records. Sending the current keys
-  // has no effect on a member that already has them.
+  // Send the membership records by means of the call that installs gossip keys, which carries both. The keys
+  // in the call have no effect on a member that already has them.
   await Promise.all(others.map(({ id, name }) =>
     install(id, keyring.current).catch((error) => {
       options.log.debug("cannot send the list of members to a member", {

@@ -19,7 +19,7 @@ export const TICK_MS = 5_000;
  */
 export const TICKS_PER_TOUCH = 6;
 /**
- * How long changes are collected before the affected applications and workloads are observed, in
+ * How long to collect changes before checking the affected applications and workloads for incidents, in
  * milliseconds.
  */
 const SETTLE_MS = 50;

@@ -370,7 +370,8 @@ export class NodeLoss {
   ): Promise<void> {
     const { report, note, locks, signal } = options;
     const starting = startingIn(group);
-    // Take the takeover lock, because an automatic failover may be taking over the same volumes.
+    // Take the cluster-wide lock for failing over each workload, because an automatic failover may be taking
+    // over the same volumes right now.
     for (const { state, volumes } of starting) {
       if (volumes.length > 0) locks.defer(await this.#lock(`takeover/${state.id}`, signal));
     }

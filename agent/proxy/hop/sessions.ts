@@ -137,8 +137,9 @@ class Peer {
       signal.throwIfAborted();
       if (dialled === MAX_DIALS) throw new Error("the node ends each connection at once");
       const { session } = await untilAborted(this.#dial(), signal);
-      // Do not count the attempt as failed if other waiting requests have already used all streams of the new
-      // session. Otherwise one client's burst would make the requests queued behind it fail.
+      // Count this connection attempt towards the limit only if the new session still has free streams. If
+      // other waiting requests have used them all, the session works, and one client's burst must not make
+      // the requests behind it fail.
       if (session.streams < MAX_STREAMS) dialled++;
     }
   }

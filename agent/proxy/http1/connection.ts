@@ -192,9 +192,9 @@ export class Http1Connection implements Connection, Watched {
     this.#client.slot?.assign(client, error.retry.workload);
     this.#phase = "exchange";
     this.deadlineMs = Infinity; // Disable the connection's deadline, because waiting for the workload has its own timeout.
-    // The proxy cannot tell a half-close from a disconnect, after which the client may send the request
-    // again, so that it would run twice. So after a half-close, only a request without side effects and
-    // without a body keeps waiting.
+    // If the client half-closes the connection, keep waiting only for a request that has no side effects and
+    // no body. A half-close looks like a disconnect, and a client that has disconnected may send the request
+    // again, so it would run twice.
     const isSafe = request.isSafe && !request.hasBody;
     this.#wait = new Wait(this.#context.waiting, { client, bytes, source: isSafe ? undefined : source });
     return await this.#wait.repeat(

@@ -44,8 +44,8 @@ export class ProxyCalls {
   }
 
   /**
-   * Reports whether the proxy was replaced and can exit, because all connections have closed or the time
-   * limit has passed.
+   * Reports whether this proxy process can exit. That is the case once a new process has replaced it, and
+   * either all connections have closed or the time to drain them has passed.
    */
   async isDone(): Promise<boolean> {
     if (this.#retiredMs === undefined) return false;

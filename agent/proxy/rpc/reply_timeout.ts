@@ -9,8 +9,8 @@ export interface ReplyTimeout {
   timeoutMs: number;
   /**
    * Returns the total time that the called thread or process has waited for a CPU, in milliseconds. This time
-   * does not count towards the timeout, because a replacement would have to wait too, and starting it would
-   * add load.
+   * does not count towards the timeout. Restarting a thread or process that is only short of CPU would not
+   * help, and would add load.
    */
   starvedMs?(): number;
 }

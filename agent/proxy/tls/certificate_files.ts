@@ -46,7 +46,7 @@ export interface CertificateOptions {
  */
 export class CertificateFiles implements Disposable {
   #pair: KeyPair;
-  /** Message of the last reported error; empty if the files are usable. */
+  /** The last error that was reported about the certificate and key files. Empty if the files are usable. */
   #refusal = "";
   #timer?: ReturnType<typeof setInterval>;
   #isReading = false;

@@ -256,8 +256,8 @@ export async function* followRemoval(
     await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();
   }
-  // Fetch the states of the replicas' nodes. The deletion of the application's records can reach this node
-  // before those states, which would then still list the replicas.
+  // Fetch the current states of the nodes that ran the replicas. This node may learn that the application is
+  // deleted before it receives those states, and would then still list the replicas.
   const listed = sources.core.replicas(name).filter(({ isLive, isSelf }) => isLive && !isSelf);
   await Promise.all(
     Array.from(new Set(listed.map(({ nodeId }) => nodeId)), (nodeId) => sources.states.catchUp(nodeId)),

@@ -54,8 +54,8 @@ export class Electors {
    */
   rank(scheduleId: string): number {
     const live = this.#options.core.nodes().filter((node) => node.life === "live" && isAgent(node));
-    // Rank a node that is being removed last, because it could shut down between claiming a run and starting
-    // it.
+    // Put this node last in the order of nodes that may start the scheduled run if it is being removed. It
+    // could shut down after claiming the run and before starting it.
     if (live.some((node) => node.isSelf && isBeingRemoved(node))) return MAX_RANK;
     const ranking = new Rendezvous(live.filter((node) => !isBeingRemoved(node)).map(({ id }) => id));
     return ranking.position(keyOf(scheduleId), this.#options.nodeId, { most: MAX_RANK });

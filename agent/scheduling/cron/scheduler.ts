@@ -244,7 +244,8 @@ export class Scheduler implements Disposable {
       problem = reasonOf(error);
     }
     const last = schedules.lastRun(id);
-    // In the meantime, the schedule may have been removed, or another node may have decided about later runs.
+    // Store the result only if nothing has changed while the run was being started: the schedule may have
+    // been removed, or another node may have handled a later run.
     if (schedules.find(id) !== undefined && last?.settledMs === run.settledMs) {
       const missed = problem === "" ? 0 : last.missed + 1;
       await schedules.settle(id, { ...run, problem, missed, isStarting: false });

@@ -58,8 +58,9 @@ export interface ContainersOptions {
 }
 
 /**
- * Lists the containers of the whole cluster. A container stands for a replica number, so that its id, name
- * and address survive restarts, updates and moves. A proxy then never has to follow these changes.
+ * Lists the containers of the whole cluster for the emulated Docker API. Each container represents one
+ * numbered replica of a service, so its id, name and address survive restarts, updates and moves. A reverse
+ * proxy that reads this API therefore never has to follow such changes.
  */
 export class Containers {
   readonly #options: ContainersOptions;

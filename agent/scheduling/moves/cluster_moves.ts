@@ -164,8 +164,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Locks a workload's group to prevent concurrent moves. `holder` describes this move, and is shown to other
-   * callers whose attempt to lock is rejected.
+   * Locks a group of workloads that move together, to prevent concurrent moves. `holder` describes this move,
+   * and is shown to other callers who fail to get the lock.
    */
   lock(groupKey: string, holder: string): Promise<Lock | LockConflict> {
     return this.#options.locks.take(`workload/${groupKey}`, holder);

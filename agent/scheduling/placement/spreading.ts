@@ -54,7 +54,8 @@ export interface Spread extends Disposable {
    */
   counts(): ReadonlyMap<string, number>;
   /**
-   * Records that the replica is being started on a node. Returns the sibling limit to send with the start.
+   * Records that the replica is being started on a node. Returns the limit on the service's other replicas on
+   * that node, which is sent with the start request.
    */
   choose(nodeId: string): SiblingLimit;
   /**

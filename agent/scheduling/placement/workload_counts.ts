@@ -1,6 +1,6 @@
 /**
- * What one placement knows about concurrent starts that the nodes' offers may not include yet. Dispose of it
- * when the placement has finished.
+ * The numbers of workloads per node that one placement has learned from concurrent placements. The nodes' own
+ * reports may not include these new workloads yet. Dispose of this object when the placement has finished.
  */
 export interface KnownCounts extends Disposable {
   /** A lower bound on each node's number of workloads, by node id. */

@@ -51,7 +51,7 @@ export class Conversions {
     this.#mount = mount;
   }
 
-  /** Reports whether the volume must be converted or resized. */
+  /** Reports whether the volume must be resized, or converted between a plain directory and a disk image. */
   async isDue(): Promise<boolean> {
     const mount = this.#mount;
     const { value } = mount;

@@ -249,8 +249,8 @@ export class Takeovers {
   }
 
   /**
-   * Reads the current registers of a workload's volumes, so that {@linkcode heldElsewhere} is up to date.
-   * Throws `unavailable` without a majority.
+   * Reads the current replicated state (the registers) of a workload's volumes, so that {@linkcode
+   * heldElsewhere} is up to date. Throws `unavailable` if no majority of a volume's voters responds.
    */
   async readRegisters(request: Pick<VmSpawnRequest, "mounts" | "replica">): Promise<void> {
     await this.#read(this.#context.groups.ofWorkload(requestedVolumes(request), request.replica));

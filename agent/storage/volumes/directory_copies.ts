@@ -86,8 +86,8 @@ export class DirectoryCopies {
   }
 
   /**
-   * Opens the source directory, creates its volume, and runs the first pass. `stack` takes ownership of the
-   * open directory.
+   * Opens the source directory, creates the volume for it, and copies the files for the first time. The
+   * directory stays open until `stack` is disposed.
    */
   async #begin(
     request: PrecopyRequest,

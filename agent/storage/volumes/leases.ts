@@ -77,8 +77,8 @@ export class Leases implements AsyncDisposable {
   readonly #silent = new Set<string>();
   readonly #interrupted = new Set<string>();
   /**
-   * The times at which the watchdog kills each workload unless its leases are renewed, as the previous agent
-   * set them. By workload id.
+   * For each workload id, the time at which the watchdog kills the workload unless the leases on its volumes
+   * are renewed. These deadlines were set before the agent restarted.
    */
   #inherited: ReadonlyMap<string, number> = new Map();
   /**

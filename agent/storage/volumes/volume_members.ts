@@ -126,7 +126,10 @@ export class VolumeMembers implements VolumeCluster {
   }
 }
 
-/** Returns whether gossip lists a voter's node as alive and with the same vote store. */
+/**
+ * Returns whether a voter on a volume's state is still available: gossip lists its node as alive, and the
+ * node has not replaced its store of votes.
+ */
 export function isAliveVoter(membership: Pick<SerfMember, "members">, { id, nodeId }: Voter): boolean {
   const member = membership.members().get(nodeId);
   return member?.status === "alive" && member.tags[TAG.voter] === id;

@@ -108,7 +108,10 @@ export class Registry implements AsyncDisposable {
 
 /** Interval between health checks of the beacon registry while this node is registered, in milliseconds. */
 export const HEALTH_MS = 30_000;
-/** Interval at which the registration is renewed, in milliseconds. Renewal restores registrations that the registry has lost. */
+/**
+ * How often this node registers again with the beacon registry, in milliseconds, in case the registry has
+ * lost the registration.
+ */
 export const REGISTER_MS = 300_000;
 /** Minimum interval between registrations, in milliseconds. It limits how often changes of the beacon are sent to the registry. */
 export const CHANGED_MS = 10_000;

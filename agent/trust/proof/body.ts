@@ -257,8 +257,9 @@ export interface ProofTail {
 export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
   const { kind, nowMs, exitCode } = moment;
   const previous = tail?.body;
-  // A proof normally repeats fields such as the image from the previous proof. Do not repeat them after the
-  // workload was stopped, because it may have moved back from another node with a different image.
+  // A proof (a signed report of resource use) normally copies fields such as the image from the workload's
+  // previous proof. Do not copy them if the workload was stopped in between, because it may have moved back
+  // from another node with a different image.
   const spawned = previous?.kind === "stop" ? undefined : previous;
   const before = previous?.generation === run.generation ? previous : undefined;
   const metrics = moment.metrics?.pid === run.pid || run.pid === 0 ? moment.metrics : undefined;

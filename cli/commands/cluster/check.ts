@@ -39,8 +39,8 @@ export async function printForecast(
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
-    // Skip findings that would mislead right after a deployment. A floating IP address has not yet moved to
-    // the services' node, and the deployment reports its own rollout.
+    // Skip the check results that would mislead right after a deployment. A floating IP address may not have
+    // moved to the services' node yet, and the deployment itself already reports on its replicas and rollout.
     for (
       const finding of findings.filter(({ topic }) => !["visitors", "replicas", "rollout"].includes(topic))
     ) {

@@ -71,8 +71,8 @@ export async function findTargets(
 }
 
 /**
- * Returns the parts of a project, or of one of its services, that have replicas. As in Compose, only `start`
- * fails if there are none.
+ * Returns the selected services of a project that have replicas, or the whole application if all of its
+ * services are selected. If none has replicas, only the command `start` fails, as in Compose.
  */
 async function deployedParts(
   { application, service }: Part,

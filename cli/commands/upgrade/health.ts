@@ -78,8 +78,8 @@ export function copyBlockers({ volumes }: ClusterView): Blocker[] {
 }
 
 /**
- * Whether a node may be causing the problems that block the upgrade. Out-of-sync volume copies are considered
- * only if all nodes are healthy, because a dead node would explain them.
+ * Returns whether the node `name` may be causing the problems that block the upgrade. Volume copies that are
+ * out of sync count only if all nodes are healthy, because otherwise an unhealthy node is their likely cause.
  */
 export function isCause(name: string, blockers: readonly Blocker[]): boolean {
   const ofNodes = blockers.filter(({ progress }) => progress === undefined);

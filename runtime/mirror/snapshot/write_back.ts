@@ -78,8 +78,8 @@ export class WriteBack {
       this.#volume.flush(scope.signal).then(() => true),
     ]).finally(() => decided.abort());
     if (isFlushed) return undefined;
-    // Commit the journal, because fdatasync(2) does not write a file's times, by which a backup detects
-    // changes.
+    // Commit the file system's journal. fdatasync(2) does not write a file's timestamps, and a backup needs
+    // them to detect changed files.
     await this.#volume.commit(signal);
     return this.#flushedAtMs;
   }

@@ -130,7 +130,8 @@ export async function guestListeners(address: string, servers: readonly Server[]
     containerPort
   );
   const found: Listener[] = [];
-  // Probe IPv4 first, so that a server that starts between the two probes does not appear to be IPv4-only.
+  // Probe IPv4 before IPv6. In the opposite order, a server that starts between the two probes would appear
+  // to listen only on IPv4.
   for (const isIpv6 of [false, true]) {
     for (const port of await listeningPorts(isIpv6 ? ipv6Of(address) : address, ports)) {
       found.push({ protocol: "tcp", port, isIpv6 });

@@ -31,7 +31,10 @@ export class TombstoneWatch {
   readonly #deadline = new NextDeadline(() => this.#nextMs());
   readonly #onStated: (tombstone: Tombstone) => void;
 
-  /** `onStated` is called for each tombstone that this node publishes. */
+  /**
+   * `onStated` is called whenever this node publishes a tombstone, which tells the other nodes that a
+   * workload was stopped permanently.
+   */
   constructor(context: CoreContext, onStated: (tombstone: Tombstone) => void) {
     this.#context = context;
     this.tombstones = context.tombstones;

@@ -91,7 +91,8 @@ export class RouteProtections {
           timeoutMs: WAIT_MS,
         })).version;
     const endMs = performance.now() + WAIT_MS;
-    // A node that does not respond counts as not having applied the protections.
+    // Wait until the node has applied the application's current access rules for HTTP routes. If the node
+    // does not respond, keep asking.
     while (await ask().catch(() => undefined) !== this.wanted(application)) {
       signal.throwIfAborted();
       if (performance.now() >= endMs) return false;

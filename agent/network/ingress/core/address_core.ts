@@ -216,8 +216,8 @@ export class AddressCore {
   }
 
   /**
-   * Returns this node's eligibility for the address. A node whose link or connectivity has just recovered
-   * ranks last. Otherwise a flapping node would take the address back between outages.
+   * Returns how suitable this node is to own the floating address. A node whose link or connectivity has just
+   * recovered ranks last. Otherwise a flapping node would take the address back between outages.
    */
   #fitness(nowMs: number, { fitness, isRestarting }: ElectionInputs): number {
     if (isRestarting && this.#term !== undefined) return this.#standing.fitness;

@@ -157,7 +157,10 @@ export function connectivityPenaltyOf({ router, unreached = [] }: Reach): number
   return (router === undefined ? 0 : MAX_UNREACHED + 1) + unreached.length;
 }
 
-/** Reports whether the ingress owner hands over to another node immediately. */
+/**
+ * Reports whether `holder`, the current ingress node, must immediately hand the role over to the better
+ * suited node `other`.
+ */
 function yieldsTo(holder: ElectionState, other: ElectionState): boolean {
   return other.fitness > holder.fitness &&
     (holder.fitness === FITNESS.unfit || connectivityPenaltyOf(other) <= connectivityPenaltyOf(holder));

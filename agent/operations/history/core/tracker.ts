@@ -235,7 +235,7 @@ function beginUpdate(
   ];
 }
 
-/** An observation, and the faults found in it by replica id. */
+/** The observed state of an application or workload, and the faults of its replicas by replica id. */
 interface Findings extends Moment {
   observation: Observation;
   faults: ReadonlyMap<string, Fault>;

@@ -69,8 +69,8 @@ function ageSentence(saved: readonly Coverage[], { nowMs }: Snapshot): string {
 }
 
 /**
- * Returns a predicate for a volume or bind mount. It is true if the application or workload that owns this
- * data has scheduled backups for at least some of its data.
+ * Returns a function that tests whether the owner of a volume or bind mount has scheduled backups for any of
+ * its data. The owner is an application or a standalone workload.
  */
 function isPartOf(all: readonly Coverage[]): (coverage: Coverage) => boolean {
   const scheduled = new Set(all.filter(({ isScheduled }) => isScheduled).map(({ owner }) => owner));

@@ -34,7 +34,8 @@ interface Doubt {
 export function dataAnswer({ snapshot, findings = [] }: AnswerInput): Answer<DataState> {
   const missing = new Set(findings.filter(({ topic }) => topic === "missing").map(({ subject }) => subject));
   const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
-  // Ignore unused volumes with data that a restore has replaced, because no service depends on them.
+  // Ignore unused volumes that only keep the old data from before a restore, because no service depends on
+  // them.
   const current = snapshot.volumes.filter((volume) => used.has(volume) || !isReplacedData(volume));
   const doubts = [
     ...discardedVolumes(snapshot),

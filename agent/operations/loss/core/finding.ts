@@ -12,7 +12,7 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
    * name. Stays the same for as long as the problem lasts.
    */
   aspect?: string;
-  /** Set if the finding describes what a failure would cause, rather than a current problem. */
+  /** Set if this check result describes what a future failure would cause, rather than a current problem. */
   isForecast?: boolean;
   /** Set if the finding should be shown to the user although its status is `ok`. */
   isNote?: boolean;

@@ -365,8 +365,8 @@ export class Forecast {
   }
 
   /**
-   * Reserves capacity on another node for workloads that start together, and records it in `taken`. Returns a
-   * blocker if no node can take them.
+   * Simulates the failover of workloads that start together: finds another node with enough capacity, and
+   * adds their resources to `taken`. If no node can run them, returns the reason.
    */
   #place(
     group: readonly WorkloadInfo[],

@@ -48,7 +48,7 @@ export interface StreamState {
   readonly isOnKept: boolean;
   readonly window: ReceiveWindow;
   readonly session: {
-    /** Whether the peer accepts no more streams (GOAWAY). */
+    /** Whether the other side has sent GOAWAY, so that no more streams can be opened. */
     readonly isGoingAway: boolean;
     /** Whether the peer's response to a ping is overdue. */
     readonly isSuspect: boolean;

@@ -97,7 +97,8 @@ export function partialRevision(
         situation.revision,
         createHash("sha256").update(ids.join()).digest("hex").slice(0, 12),
       ),
-      // Only existing replicas serve. The remaining ones start later, once their dependencies allow it.
+      // Mark only the replicas that already exist as serving. The others start later, once the services that
+      // they depend on are ready.
       servingIds: ids.filter((id) => rollout.servingIds.includes(id) || instances.has(id)),
       servingServices: services.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) =>
         service!.name

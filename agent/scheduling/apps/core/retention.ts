@@ -55,8 +55,8 @@ export interface StoredRevisions {
   desired: string;
   serving: string;
   /**
-   * The key of the revision that a rollback would restore. Set only if the serving revision is a partial one,
-   * left by a failed update in which some services kept their new version.
+   * Key of the last revision that was deployed completely, which a rollback would restore. Set only after a
+   * failed update that left some services on the new version and others on the old.
    */
   complete?: string;
   /** Keys of the revisions whose rollouts have failed. */

@@ -97,7 +97,10 @@ function changeableRevision(
   return { key: record.revision, value };
 }
 
-/** Renames the file contents in the same way as a deployment, so that the next deployment sees no change. */
+/**
+ * Replaces the digests that name the stored file contents with keyed digests, as a deployment does. Otherwise
+ * the next deployment would consider the files changed.
+ */
 function withKeyedCopies({ application, changes, contents }: ChangeSourcesRequest, key: Uint8Array) {
   const keyed = withKeyedNames({ services: [], contents }, { application, key }).contents;
   const recordOf = ({ digest }: { digest: string }) => `content/${application}/${digest}`;

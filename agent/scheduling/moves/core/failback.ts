@@ -8,8 +8,8 @@ import type { HomeGroup } from "../../../../proto/gen/hypercore/v1/home_pb.ts";
 import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 
 /**
- * One day in milliseconds. It is both the longest wait before a failback, and how long a group must stay on
- * its home node for earlier failures to be forgotten.
+ * One day in milliseconds. It is the longest wait before services fail back to their home node. It is also
+ * how long they must stay there before their earlier failures are forgotten.
  */
 export const DAY_MS = 86_400_000;
 /** Initial retry delay after a failed move to a new home node, in milliseconds. */
@@ -31,7 +31,10 @@ export interface GroupObservation {
   isPlanned: boolean;
   /** Whether the home node has no fault, and can reach the primary of the group's volumes. */
   isWell: boolean;
-  /** Whether the home node has in-sync copies of all the group's mirrored volumes. */
+  /**
+   * Whether the application's home node has in-sync copies of all mirrored volumes that would fail back to it
+   * together.
+   */
   isInSync: boolean;
   /**
    * Whether the group has nothing to move to its home node: no managed directory, and no replica that may be

@@ -37,9 +37,9 @@ export function hasRepeatedError({ mirroring }: Register): boolean {
 }
 
 /**
- * Returns whether the register already records a file system error, with all mirrors still marked as disputed
- * (possibly different because of the damage). The error flag in the ext4 superblock is replicated to the
- * mirrors too, and must then not be counted as a new error.
+ * Returns whether a volume's replicated state already records a file system error, with all mirrors still
+ * marked as possibly different because of the damage. The error flag in the ext4 superblock is replicated to
+ * the mirrors too. If this returns true, that flag must not be counted as a new error.
  */
 export function isErrorOnRecord(value: Register): boolean {
   const { hasError = false, errorCount = 0 } = value.mirroring!;

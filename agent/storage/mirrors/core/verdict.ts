@@ -53,7 +53,7 @@ export interface Evidence {
   mirrors: readonly Reach[];
 }
 
-/** Returns whether a node is reachable well enough to take over. */
+/** Returns whether a node responds and loses so few packets that it could take over as a volume's primary. */
 export function isWell({ loss, isResponsive }: Reach): boolean {
   return loss <= GOOD_LOSS && isResponsive;
 }
@@ -99,8 +99,8 @@ export function witnessesOf(value: Register): string[] {
 export class StallVerdicts {
   #firstMs: number | undefined;
   /**
-   * Time since which the witnesses have found good connections to both the primary and the mirrors (the
-   * verdict `neither`), in monotonic milliseconds.
+   * Time since which the witness nodes have reported that both the primary and its mirrors are well reachable
+   * (the verdict `neither`), in monotonic milliseconds.
    */
   #clearedMs: number | undefined;
 

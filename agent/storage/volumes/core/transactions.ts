@@ -75,9 +75,9 @@ function* lockAll(
   changes: readonly Change[],
   step: Pick<Transaction, "id" | "volumes">,
 ): Changes<Register[] | TransactionOutcome> {
-  // Remember which version of each register was locked, and never lock a later one. After a lost response, a
-  // retry could otherwise lock a register again although another node has aborted the transaction, and is
-  // unlocking its other registers.
+  // Remember the version at which each volume's register (its replicated state) was locked, and never lock a
+  // later version. Otherwise a retry after a lost response could lock a register again, although another node
+  // has already aborted the transaction and is releasing its locks.
   const versions = new Map<string, number>();
   const locks = changes.map(({ id, update }): Change => ({
     id,
@@ -140,8 +140,8 @@ function* endStep(
     yield others.map((id) => ({ id, update: undo }));
     return;
   }
-  // Every volume of the transaction gets the longest of their former primaries' leases to wait for, because
-  // until that lease ends, some of their workloads can still run on the old primary.
+  // Make every volume in the transaction wait for the same time: the longest lease of any of their former
+  // primaries. Until that lease ends, workloads that use these volumes may still run on a former primary.
   const { priorLeaseMs } = decision;
   const complete: Update = ({ joint }) => joint?.id === stepId ? { ...joint.next!, priorLeaseMs } : undefined;
   yield others.map((id) => ({ id, update: complete }));

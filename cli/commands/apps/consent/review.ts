@@ -32,7 +32,9 @@ export interface Consent {
   readonly project: ProjectKey;
   /** Everything that the project accesses outside its directory or application. */
   readonly reaches: readonly PlannedAccess[];
-  /** The reason why `--yes` is not enough to allow the new accesses. Absent if `--yes` is enough. */
+  /**
+   * Why the flag `--yes` is not enough to approve the new entries in `reaches`. Absent if `--yes` is enough.
+   */
   readonly doubt?: string;
   /** The consent to store once the user agrees. Absent if it equals the stored consent. */
   readonly granted?: StoredConsent;

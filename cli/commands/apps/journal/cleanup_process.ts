@@ -16,7 +16,7 @@ import { type Undo, undoChanges, type Undoing } from "./undo.ts";
 /** Delay between attempts of the cleanup process, in milliseconds, and the maximum number of attempts. */
 const [RETRY_MS, MAX_ATTEMPTS] = [5_000, 720];
 
-/** Resolves the changes that only a migration from or to Docker makes. */
+/** Rolls back or completes the steps of an interrupted migration from or to Docker. */
 export interface MigrationRecovery {
   undo: Undo;
   /**

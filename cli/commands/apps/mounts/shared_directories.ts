@@ -30,8 +30,9 @@ export function useSharedDirectories(
     const template = bind.service.template!;
     if (folder === undefined) return [];
     bind.mount.pinned = true;
-    // Check whether the service is tied to a node by this mount alone. Its other bind mounts do not count,
-    // because they stop pinning the service once they become managed directories.
+    // Add a constraint for the shared directory's node, unless the service is already tied to a node. Ignore
+    // the service's other bind mounts here, because they no longer tie it to a node once they become managed
+    // directories.
     const named = namedNode({ ...template, mounts: [bind.mount] });
     if (named === undefined) template.constraints.push(`node.name=${folder.node}`);
     return { ...bind, folder };

@@ -413,8 +413,8 @@ export class OwnState {
    * the workloads whose published proofs are oldest.
    */
   #dueProofs(workloads: readonly WorkloadState[]): Set<WorkloadState> {
-    // Read the proof from the local state, because the published form omits the proof if the workload is too
-    // large.
+    // Look up a workload's last usage report (proof) in the state as it was before publishing. The published
+    // state omits the proof if the workload's entry is too large.
     const published = ({ id }: WorkloadState) => this.#workloads.get(id)?.given.proof;
     const atMs = (each: WorkloadState) => Number(published(each)?.proofTimestamp ?? 0n);
     const outdated = workloads.filter((each) => !sameProof(published(each), each.proof));

@@ -42,8 +42,8 @@ export class Heartbeats {
   readonly #options: HeartbeatsOptions;
   #dueMs = 0;
   /**
-   * Position, in the ring of nodes, of the extra node that received the last heartbeat in addition to the
-   * regular watchers.
+   * Each heartbeat goes to the nodes that watch this node, and to one extra node that changes each time. This
+   * is the position of the last extra node in the ring of nodes.
    */
   #turn: number;
   /**

@@ -33,8 +33,8 @@ export interface Mention {
   place: string;
   host: string;
   /**
-   * The port that follows the host name or address in the text. If no port follows, all ports that other
-   * settings configure, such as `DB_PORT=5432`.
+   * The ports that the setting may refer to. If it has the form `HOST:PORT`, this is that port. Otherwise it
+   * is all ports that other settings configure, such as `DB_PORT=5432`.
    */
   ports: number[];
   /** Whether a port follows the host. */
