@@ -378,7 +378,8 @@ function containerSpec(
 ): ContainerSpec {
   const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
-    // Parse the options again instead of spreading `spec`, whose other fields the engine would store.
+    // Parse the container options from the request again. Spreading `spec` instead would bring along
+    // unrelated fields, which the container engine would store.
     ...parseContainerOptions(record.request),
     id,
     name: listedName(spec) ?? id,

@@ -16,7 +16,7 @@ export class NodeTable {
     return this.#list.length;
   }
 
-  /** Number of records, including those of removed nodes. */
+  /** Number of nodes that the table remembers, including removed ones. */
   get kept(): number {
     return this.#byName.size;
   }

@@ -60,7 +60,10 @@ export class LogFile {
     return this.#removed;
   }
 
-  /** Creates missing files and reads the base offset. Throws RuntimeError. */
+  /**
+   * Creates the log's files if they are missing, and reads the offset of the log's first untrimmed byte.
+   * Throws RuntimeError.
+   */
   async open(): Promise<void> {
     try {
       using file = await Deno.open(this.path, { write: true, create: true, mode: 0o600 });

@@ -130,7 +130,7 @@ async function isDetachedIn(
 ): Promise<boolean> {
   try {
     using named = files.open(`.${target}`);
-    const [a, b] = await Promise.all([Deno.stat(named.path), Deno.stat(link).catch(() => undefined)]); // the file was closed
+    const [a, b] = await Promise.all([Deno.stat(named.path), Deno.stat(link).catch(() => undefined)]); // Reading the link fails if the process has closed the file in the meantime.
     return a.dev === b?.dev && a.ino === b.ino;
   } catch (error) {
     if (error instanceof PathError) return false;

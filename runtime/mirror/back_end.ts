@@ -266,10 +266,10 @@ export class BackEnds {
       "vote-threshold": children.length,
       "read-pattern": "fifo",
       discard: "unmap",
-      // If every mirror makes a write durable before acknowledging it, skip the flush that QEMU's quorum
-      // driver sends to all copies after a FUA (force unit access) write. Explicit flushes still pass. This
-      // is safe because FUA writes are sent only in a mode in which the local disk image is written
-      // synchronously too.
+      // Drop the extra flush that QEMU's quorum driver sends to all copies after a FUA (force unit access)
+      // write, if the write is already durable everywhere. That holds if every mirror makes writes durable
+      // before acknowledging them, because the local disk image is written synchronously whenever FUA is in
+      // use. Explicit flushes still pass.
       cache: { "no-flush": links.every(({ isOneTrip }) => isOneTrip) },
     });
   }

@@ -10,7 +10,10 @@
 export const STAMP_BYTES = 512;
 const FORMAT = /^hypercore-stamp (complete|incomplete) ([\w-]{1,36}) (\d{1,9}) (\d{1,15}) (\d{1,15})\n/;
 
-/** A point in the history of a volume. A copy with this stamp has all writes that were completed before the stamp was made. */
+/**
+ * A version stamp, which marks a point in the write history of a volume. A copy of the volume that has this
+ * stamp contains all writes that were completed before the stamp was made.
+ */
 export interface Stamp {
   /**
    * Random id of the volume mount that wrote this version stamp into the volume's copy. Matches

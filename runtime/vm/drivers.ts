@@ -88,8 +88,8 @@ const qemu: VmDriver = {
     // alternatives, so disable them.
     const emulated = isX86 ? "max,la57=off,erms=off,fsrm=off" : "max";
     const ram = machine.canSuspend ? `file,mem-path=${VMM_PATHS.ram}` : "memfd";
-    // Disable nested virtualization for privileged guests, which could load KVM's modules and reach the
-    // host's code for it.
+    // Disable nested virtualization for privileged guests. They could otherwise load the KVM modules, and so
+    // attack the host kernel's code for nested virtualization.
     const unnested = isX86 && isPrivileged ? ",vmx=off,svm=off" : "";
     const options = [
       ["-M", `${isX86 ? "microvm,rtc=on" : "virt,gic-version=max"},memory-backend=ram`],

@@ -83,7 +83,7 @@ export class FileHelper implements AsyncDisposable {
     this.#signal.removeEventListener("abort", this.#kill);
     this.#kill();
     await Promise.all([this.#child.status, this.#message]);
-    await this.#child.stdout.cancel().catch(() => {}); // fails if stdout is being read
+    await this.#child.stdout.cancel().catch(() => {}); // Ignore the error that is thrown if stdout is still being read.
   }
 
   readonly #kill = () => {

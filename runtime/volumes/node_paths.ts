@@ -56,7 +56,7 @@ export async function resolveSources<M extends Source>(
   return found.map(({ mount, path }) => ({ ...mount, source: path }));
 }
 
-/** Returns the entries that the allowlist lacks for these mounts. */
+/** Returns the entries that must be added to the node's allowlist of host paths to permit these mounts. */
 export async function missingEntries(
   mounts: readonly Source[],
   allowed: readonly AllowedPath[],

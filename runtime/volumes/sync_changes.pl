@@ -13,8 +13,8 @@ sub open_path {
   return $file;
 }
 
-# Accept only these file system types. The timestamps of others may be coarser than a second, or come from a
-# server's clock.
+# Give up unless the file system is of one of these types. On other types, timestamps may be coarser than a
+# second or come from a server's clock, so changed files could be missed.
 syscall($sys_statfs + 0, "$root/.", my $status = "\0" x 256) == 0 or die "$root: $!\n";
 my $type = unpack "L", $status;
 grep { $_ == $type } $EXT4, $XFS, $BTRFS, $ZFS or exit $exit_unsuitable;

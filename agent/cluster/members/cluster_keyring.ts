@@ -87,9 +87,9 @@ export class ClusterKeyring {
       const dropped = this.current.secrets.find((each) => !secrets.some((secret) => isSame(secret, each)));
       if (dropped !== undefined) {
         // Some records may still be encrypted with the secret that is being dropped, if this node missed a
-        // rotation or a change was interrupted. So first store the new secret together with the old one, and
-        // re-encrypt the records. Store them under the previous version number, so that the change is
-        // repeated if it is interrupted here.
+        // rotation or was interrupted in one. So first keep both secrets, and re-encrypt the records with the
+        // new one. Do not advance to the new version number yet, so that this step is repeated after an
+        // interruption.
         await own.replace({ version: version - 1n, secrets: [secrets[0], dropped] });
         await changed();
       }

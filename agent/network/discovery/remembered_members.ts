@@ -27,8 +27,9 @@ export function stillUnknown(
 }
 
 /**
- * Adds the instances restored from the previous agent to the current network members. A restored instance
- * replaces an instance that is known only from a stored request, which may have no address.
+ * Merges the members of private networks that the previous agent process had saved into the current members.
+ * For the same workload and node, the saved entry wins, because the current one may come from a stored spawn
+ * request and lack an address.
  */
 export function withRemembered(
   current: readonly NetworkMember[],

@@ -375,7 +375,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Stores the findings that only the probes have revealed, so that checks without probes can include them.
+   * Stores the problems that were found only by actively probing the nodes, so that later cluster checks can
+   * report them without probing.
    */
   #keepProbed(
     snapshot: Snapshot,

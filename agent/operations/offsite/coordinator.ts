@@ -562,9 +562,9 @@ function withApplications(late: readonly string[], applications: ReadonlyMap<str
 }
 
 /**
- * Returns a problem for each application whose volumes were uploaded after an earlier backup's deadline, but
- * turn out to be from different times. This happens if a node had to take a new snapshot, for example after a
- * restart.
+ * Returns a message for each application whose volumes ended up being backed up at different points in time.
+ * This happens if a slow upload outlasts its backup and the node then has to take a new snapshot, for example
+ * after a restart.
  */
 function splitApplications(
   uploaded: readonly SavedVolume[],

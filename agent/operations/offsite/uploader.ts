@@ -202,7 +202,10 @@ export class Uploader implements AsyncDisposable {
     return this.#staging!;
   }
 
-  /** Deletes the staging repository after an error, unless background work is using it. */
+  /**
+   * Deletes the local staging repository of an offsite backup after an error, unless background work is still
+   * using it.
+   */
   async #discard(): Promise<void> {
     if (!this.#late.isEmpty) return;
     this.#staged.clear();

@@ -102,7 +102,8 @@ export class PoolSlot implements PoolUser, Disposable {
   }
 
   /**
-   * Charges the slot to another client and workload from now on. Cheap enough to be called for each request.
+   * Counts this slot of the pool towards another client and workload from now on. Cheap enough to be called
+   * for each request.
    */
   assign(client: string, workload: string): void {
     if (client === this.client && workload === this.workload) return;

@@ -34,7 +34,7 @@ export class NameResolver {
   /** Functions that wake the waiting queries. */
   readonly #waiting = new Set<() => void>();
 
-  /** Replaces the given parts of the table. */
+  /** Replaces the given parts of the DNS name table, and wakes the queries that are waiting for a change. */
   set({ clients, directory, idle, isUpdating, subnets, servers, hosts, probes }: Partial<NameTable>): void {
     if (clients) this.#clients = new Map(clients.map((client) => [client.address, client]));
     if (directory) this.#members = new MemberNames(directory);

@@ -127,8 +127,9 @@ export class PortRoutes {
   }
 
   /**
-   * Claims all paths of a target's domains, for a target without path rules. Also claims the port if the
-   * target owns it.
+   * Routes all URL paths of a target's domains to the target. Used for targets without path rules. If the
+   * target owns the host port, it also becomes the port's default. Returns functions that remove these
+   * routes.
    */
   #claimAllPaths(claim: Claim): (() => void)[] {
     const { domains = [], ownsPort } = claim.target;

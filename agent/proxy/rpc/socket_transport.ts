@@ -13,8 +13,8 @@ const NEWLINE = 10;
 
 export interface SocketTransportOptions {
   /**
-   * Whether the other side is the agent. Only messages from the agent may have any size, and may contain
-   * maps, sets and infinite numbers.
+   * Whether the messages come from the agent rather than from the unprivileged proxy process. Only the
+   * agent's messages are unlimited in size, and may contain maps, sets and infinite numbers.
    */
   isTrusted: boolean;
 }

@@ -4,9 +4,9 @@ import { forwardedOrigin, parseNetwork, type TrustedProxies, trustedProxies } fr
 import type { ClusterAddresses, SiteSettings } from "../types.ts";
 
 /**
- * Outgoing connections of workloads use their node's IP address, so a request from that address may come from
- * any of the node's workload subnets. This is the maximum number of subnets that are listed for one address.
- * An address with more, such as a floating address, stands for the whole subnet pool.
+ * Maximum number of workload subnets that are listed for one IP address of a node. Workloads use their node's
+ * address for outgoing connections, so a request from that address may come from any of these subnets. An
+ * address with more subnets, such as a floating address, is treated as the whole subnet pool.
  */
 export const MAX_ADDRESS_SUBNETS = 64;
 

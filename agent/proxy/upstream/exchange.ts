@@ -435,10 +435,10 @@ export class Exchange {
   }
 
   /**
-   * Called after each change of the route table while the request is connecting, or while a safe request
-   * waits for another node's response. If the route no longer leads to the upstream, which may be
-   * unresponsive, a connection attempt is aborted immediately, and a wait for the response is cut short to a
-   * grace period.
+   * Called after each change of the route table, while the request is connecting, or while a request with a
+   * safe method (such as GET) waits for another node's response. If the route has moved away from the
+   * upstream, the upstream may be unresponsive. A connection attempt is then aborted at once, and a wait for
+   * the response gets only a short grace period.
    */
   routesChanged(): void {
     const { context: { deadlines, limits }, owner } = this.options;

@@ -403,8 +403,8 @@ export class AppStore
     if (record === undefined) return { revisions: [] };
     const keys = new Set([rollout?.serving || record.revision, record.revision]);
     const current = [...keys].map((key) => this.revision(name, key));
-    // An incomplete result must not be cached: an encrypted revision may become readable without any change
-    // to its record.
+    // If a revision cannot be read, do not cache the result. An encrypted revision may become readable later,
+    // and nothing would then invalidate the cache.
     const isComplete = !current.includes(undefined);
     // Records arrive in any order, so use the newest known revision if the serving one is missing. Also add
     // the revisions of replicas that still serve after another deploy interrupted their rolling update.

@@ -19,7 +19,10 @@ import { changeOf, type HomeServiceOptions } from "./home_service.ts";
 import { MOVES_AT_ONCE } from "./mover.ts";
 import type { PlannedShutdowns } from "./planned_shutdowns.ts";
 
-/** How often a home node checks whether replicas and volumes are due to fail back to it, in milliseconds. */
+/**
+ * How often an application's home node (the node with its project directory) checks whether replicas and
+ * volumes are due to fail back to it, in milliseconds.
+ */
 const POLL_MS = 1_000;
 /**
  * Maximum length of the reason for a failed failback that the home node stores in its record, in characters.
@@ -52,7 +55,7 @@ export interface FailbackOptions
   log: Log;
 }
 
-/** The volumes and replicas of a group that are not on the group's home node. */
+/** The volumes and replicas that would have to move for a group of services to fail back to its home node. */
 interface Away {
   volumes: readonly Register[];
   replicas: readonly ListedInstance[];
@@ -112,11 +115,11 @@ export class Failback implements AsyncDisposable {
   }
 
   /**
-   * Records that this machine is shutting down on purpose, so that its groups of replicas and volumes fail
-   * back at once after the next boot. This applies to the groups that are still here, and to those that a
-   * drain has moved away. A group that is away because of a failure keeps its delay.
+   * Records that this machine is shutting down on purpose, so that its services and volumes fail back to it
+   * without delay after the next boot. Those that are already on another node because of a failure keep the
+   * usual delay.
    *
-   * Call this before moving the workloads away, which cordons the node. Never throws.
+   * Call this before moving the workloads away, because that cordons the node. Never throws.
    */
   noteShutdown(): Promise<void> {
     const { nodeId, local, shutdowns, volumeRecords: { homes } } = this.#options;

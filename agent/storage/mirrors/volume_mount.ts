@@ -208,7 +208,8 @@ export class VolumeMount {
       if (found === "unmounted") {
         await directory.dropMountPoint();
         const continued = await this.#continuedMount();
-        // An empty change of the register makes a majority confirm that this copy is still the primary.
+        // Confirm with a majority that this node's copy is still the volume's primary, by proposing an empty
+        // change to the volume's replicated state.
         if (!hasImage(isPromoted || continued ? this.value : await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);
@@ -346,8 +347,8 @@ export class VolumeMount {
   }
 
   /**
-   * Enlarges the copies to the size in the register. Returns false if the file system can grow only at the
-   * next mount.
+   * Enlarges the volume's disk images on all nodes to the size in the volume's replicated state. Returns
+   * false if the file system can grow only at the next mount.
    */
   async grow(): Promise<boolean> {
     // Check first that all mirrors respond. Growing replaces each mirror's NBD export, and if that succeeds

@@ -151,8 +151,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Accepts the copies received from the node `from`. `step` returns the register update for a copy whose
-   * data is from `atMs`.
+   * Takes ownership of volumes whose data was received from the node `from`. `step` returns the update of a
+   * volume's replicated state, given the received copy and the time of its data.
    */
   #accept(
     names: readonly string[],

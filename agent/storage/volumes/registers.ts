@@ -312,7 +312,10 @@ export class Registers {
     return step.value;
   }
 
-  /** Sends a chosen value to its current and `former` voters, and publishes it to all members. */
+  /**
+   * Sends a volume's newly agreed state to the volume's current and `former` Paxos voters, and publishes it
+   * to all members.
+   */
   async #announce(value: Register, former: readonly Voter[]): Promise<void> {
     const learned = this.votes.learn(value);
     const told = new Map([...former, ...value.voters].map((voter) => [voter.id, voter]));

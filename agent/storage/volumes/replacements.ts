@@ -76,8 +76,8 @@ export class Replacements {
   }
 
   /**
-   * Throws `exhausted` or `precondition` unless this node and the mirrors have space for all these restores.
-   * Throws `unavailable` if the voters of a volume cannot store a change.
+   * Checks that these volumes can be restored. Throws `exhausted` or `precondition` if this node or a mirror
+   * lacks the disk space. Throws `unavailable` if a volume's replicated state cannot be updated.
    */
   async check(restores: readonly Restore[]): Promise<void> {
     const { copies, requireFree } = this.#options;

@@ -603,7 +603,8 @@ class RegisterMaintenance {
     for (let value = known; update(value) !== undefined;) {
       const states = value.voters.map((voter) => electorate.stateOf(voter));
       if (states.filter((state) => state === "live").length >= majorityOf(value)) {
-        // Do not change the voters now, because that would abort the transaction in progress.
+        // Do not change the volume's voters while it takes part in a transaction, because that would abort
+        // the transaction.
         if (value.joint !== undefined) return;
         value = await cluster.registers.change(value, update);
       } else if (

@@ -261,7 +261,10 @@ export class NodeBeacon implements AsyncDisposable {
     if (sample !== undefined) this.note(sample.nodeId, sample.reputationEvent);
   }
 
-  /** Updates the ratings of other nodes that this node publishes, if they have changed significantly. */
+  /**
+   * Updates the reputation scores that this node publishes about other nodes, if the scores have changed
+   * significantly.
+   */
   #observe(): void {
     const shared = this.#reputation.share(performance.now()).filter(({ nodeId }) =>
       idBytes(nodeId) !== undefined

@@ -78,9 +78,8 @@ export class HealthChecks implements AsyncDisposable {
     if (!isRunning) return;
     const check = healthCheck(spec.health, container.healthcheck);
     if (check === undefined) {
-      // The workload has no health check. Mark its health as required anyway: after a move, it must keep
-      // running for a minimum time before it gets requests, and that wait would otherwise be treated like an
-      // optional check.
+      // The workload has no health check, but after a move it must still run for a minimum time before it
+      // gets requests. Mark its health as required, so that this wait is enforced.
       workload.requireHealth();
       return this.#beginProbation(workload, container);
     }

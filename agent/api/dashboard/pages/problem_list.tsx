@@ -50,7 +50,8 @@ export function ProblemList({ cluster, application }: { cluster: Cluster; applic
   const risks = linesOf(forecast.value?.situation === situation ? forecast.value.findings : []);
   const problem = present.problem ?? (forecast.isDenied ? undefined : forecast.problem);
   const causes = causesOf(findings);
-  // Hides the summary after a failed call, because the previous summary may no longer be true.
+  // Hides the cluster's health summary if the latest request for it failed, because the previous summary may
+  // be out of date.
   const answers = application === undefined && present.problem === undefined
     ? present.value?.answers
     : undefined;

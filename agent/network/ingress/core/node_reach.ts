@@ -14,12 +14,12 @@ export interface PathView {
 }
 
 /**
- * Finds the nodes with workloads that this node cannot reach through the tunnel, as a state machine without
- * I/O. The result ranks the candidates for a floating address.
+ * A state machine without I/O that finds the nodes with workloads that this node cannot reach through the
+ * tunnel. The result is used to rank the candidates for a floating IP address.
  *
- * The tunnel's own probes are too rare for this, so the owner of a floating address probes one more node per
- * round, in turn. The other nodes do the same while the owner reports an unreachable node. The number of
- * probes does not grow with the cluster.
+ * The tunnel's own probes are too rare for this purpose. The owner of a floating address therefore probes the
+ * nodes in turn, one per round. The other nodes do so only while the owner reports an unreachable node. The
+ * number of probes does not grow with the cluster.
  */
 export class NodeReach {
   /** For each node id, the number of consecutive rounds in which the node did not respond. */

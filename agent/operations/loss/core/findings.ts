@@ -172,7 +172,8 @@ function downOf(
   ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
     .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
   const [home] = homes;
-  // A mirrored workload keeps running without its agent, so it is not certain that it is down.
+  // A workload with mirrored volumes keeps running if only its node's agent has failed, so report it as "may
+  // be down".
   const verdict = down.every(({ state }) => state.mirrored && state.status === "running")
     ? "may be down"
     : "down now";

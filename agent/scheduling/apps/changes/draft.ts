@@ -71,8 +71,8 @@ export class Drafter {
     const { store } = this.#options;
     const { client, action, definesServices = false } = options;
     const author = { client, action, definesServices };
-    // The store checks the author again when it writes. Checking here too makes a dry run fail, and keeps a
-    // rejected change from writing any other record.
+    // Check now that the client may make this change, although the store checks again when it writes. This
+    // way a dry run fails too, and a rejected change writes no other records first.
     checkAuthor(name, { ...author, store });
     const current = currentOf(name, { ...this.#options, action });
     if (current === undefined && store.names.size >= MAX_APPLICATIONS) {

@@ -159,8 +159,8 @@ function rollBack(situation: Situation): AppStep[] {
       (!isLive || (status === "starting" && generation > 1n))
     );
     if (successor !== undefined) tolerated.add(successor.workload.id);
-    // Do not start the old replica while its successor is on a live node, because that would stop the
-    // successor.
+    // Keep the old replica only if its replacement is not on a live node. Otherwise, starting the old replica
+    // would stop the replacement.
     return successor?.isLive !== true;
   });
   return keep(situation, desired, tolerated);

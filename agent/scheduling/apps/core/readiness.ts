@@ -36,9 +36,9 @@ function replacesNothing({ target, rollout }: Situation, name: string): boolean 
 }
 
 /**
- * Returns whether the new replicas of a service may serve even if their health check fails. This is the case
- * if nothing acts on the check's result, and no version of the service has ever passed the check. See
- * docs/explanations/applications.md.
+ * Returns whether the new replicas of a service may receive requests even if their health check fails. This
+ * is allowed if no restart or dependent service relies on the check, and no version of the service has ever
+ * passed it. See docs/explanations/applications.md.
  */
 export function isHealthOptional(situation: Situation, { name, template }: Service): boolean {
   return template!.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&

@@ -50,8 +50,9 @@ export function homeNodeAt(
 }
 
 /**
- * Returns whether a change makes this node the home node. Running `up` on a different node does not move the
- * services or their data to it, unless the services mount that node's paths.
+ * Returns whether a deployment makes this node the application's home node, to which its services fail back.
+ * Running `up` on a different node does not by itself change the home node, unless the services mount paths
+ * of that node.
  */
 function becomesHomeNode(before: HomeNode | undefined, change: HomeNodeChange): boolean {
   const { node, deployed, takeOver, isNew, folders, services } = change;

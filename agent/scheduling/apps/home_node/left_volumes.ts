@@ -47,8 +47,8 @@ export interface LeftGroup {
 }
 
 /**
- * A replica's position within its service in a revision, which its successors inherit. A service without
- * replicas has one slot too.
+ * A numbered position for a replica within a service. The replacement of a replica takes over its slot. A
+ * service that is scaled to zero still has one slot.
  */
 interface Slot {
   id: string;

@@ -72,8 +72,8 @@ export class AppInventory {
     );
     const others = this.#otherUsers();
     const managedDirectories = this.#managedDirectories(application, volumeRecords.homes.former());
-    // Check the records of all applications, because another one that mounts the same volume may have
-    // migrated the data back to Docker.
+    // Look for outdated volumes in the records of all applications. Another application that mounts the same
+    // volume may have migrated its data back to Docker.
     const records = [...store.allDirectories()];
     const outdatedIds = new Set(records.flatMap(([, { outdated }]) => Object.values(outdated)));
     const volumes = this.volumes(application).map((each) => ({

@@ -94,8 +94,9 @@ function nextOrigins({ application, services, sources, folders }: Proposal): Vol
 }
 
 /**
- * Applies the user's answer on whether a mount keeps its source or switches to a new one. `keep` remembers
- * the rejected source as an alias, so that the user is not asked again. `switch` clears the aliases.
+ * Applies the user's decision on whether a mount keeps its current source or switches to a new one. `keep`
+ * remembers the rejected source in `aliases`, so that the user is not asked about it again. `switch` clears
+ * that list.
  */
 function withChoice(guard: GuardedMount, { choices }: MountSources): GuardedMount {
   const choice = entryFor({ service: guard.service, target: guard.mount!.target }, choices);

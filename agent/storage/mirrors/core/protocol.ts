@@ -49,8 +49,8 @@ import { adviseNodeLost } from "../../../spec/advice.ts";
  */
 export type Effect =
   /**
-   * A compare-and-set on the volume's register. The running procedure (such as a mount) is abandoned if there
-   * is no majority, or if this node is no longer the primary.
+   * A compare-and-set on the volume's register, its replicated state. If there is no majority, or this node
+   * is no longer the primary, the calling procedure (such as a mount) is abandoned.
    */
   | { kind: "change"; update: Update }
   | { kind: "close-export" }

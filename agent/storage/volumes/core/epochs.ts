@@ -194,7 +194,10 @@ export function abandon(current: Register): Register | undefined {
   return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);
 }
 
-/** Records that the primary of an epoch has waited out the lease of its predecessor. */
+/**
+ * Returns the update of a volume's replicated state which records that the new primary has waited for the
+ * previous primary's lease to expire.
+ */
 export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
   return (current) => {
     // Also accept a later epoch of the volume if the primary is still the same node. A mount or repair starts

@@ -38,8 +38,9 @@ export function waitMsOf({ priorLeaseMs }: Pick<Register, "priorLeaseMs">): numb
 }
 
 /**
- * Returns the time at which a lease ends. The primary requested the lease at `askedMs` for a duration of
- * `leaseMs`, and `value` is the register value that confirmed it.
+ * Returns the time at which a primary's lease on a volume ends. The lease was requested at `askedMs` for a
+ * duration of `leaseMs`. `value` is the volume's replicated state that confirmed the request, and may limit
+ * the duration.
  */
 export function leaseEndMs(
   value: Register,

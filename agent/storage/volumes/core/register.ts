@@ -54,7 +54,7 @@ export interface Register {
   epoch: number;
   /** Id of the primary, the only node that may mount the volume. Empty if the volume was removed. */
   holder: string;
-  /** The name that the primary had when it got the volume, for messages. */
+  /** Name of the primary node at the time when it took over the volume. Used only in messages. */
   holderName: string;
   /**
    * Id of the primary's copy. All other copies are outdated, apart from its mirrors. Empty if the volume was

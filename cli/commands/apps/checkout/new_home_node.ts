@@ -181,8 +181,9 @@ export function withoutLiveFiles(project: Project, { folder, record, isCovered }
     ...record.rootMounts.filter(({ mount }) => !mount!.readOnly).map(({ mount }) => mount!.source),
   ];
   const files = project.files.filter(({ path, service }) =>
-    // Skip a Compose file only if a managed directory provides it. With a mount like `.:/app`, the Compose
-    // file lies inside a path that a service writes to, but must still be checked out.
+    // Leave out the files that already exist in directories with live data. For a Compose file, only a
+    // managed directory counts as such: with a bind mount like `.:/app`, the Compose file is inside a
+    // writable path, but must still be checked out.
     !(service === "" ? record.volumes.map(({ path }) => path) : live).some((each) =>
       isWithin(resolve(folder, path), each)
     )

@@ -105,7 +105,8 @@ export async function rememberUserHome({ project, io }: Pick<Deployment, "projec
 async function homeHistoryOf(project: ProjectKey, { options, io }: Source): Promise<HomeHistory> {
   const application = project.application.name;
   if (!isRootOnNode({ options, io })) {
-    // Each machine has its own home directories, so only deployments from this machine count.
+    // Use only what this machine remembers of earlier deployments, because another machine's home directory
+    // would not apply here.
     const isKnown = (await readConsent(project, io)).allowed.length > 0;
     const remembered = rememberedHome(project, io) ?? (isKnown ? io.env("HOME") : undefined);
     return { home: remembered && existsSync(remembered) ? remembered : undefined, paths: [] };

@@ -58,8 +58,8 @@ export class Writers {
   ) {}
 
   /**
-   * Looks up the writers of the paths. Consults the node on this machine, even if the command calls another
-   * cluster, and the user's list of checkouts.
+   * Finds out which services can write to the given paths. Asks the agent on this machine, even if the
+   * command targets another cluster, and reads the user's list of checked-out projects.
    */
   static async of(resolved: readonly ResolvedPath[], inquiry: ConsentContext): Promise<Writers> {
     const all = new Set(resolved.flatMap(({ realPath, links }) => [realPath, ...links]).flatMap(withParents));

@@ -8,11 +8,13 @@ import type { Mounting } from "../deployment/deployment.ts";
 import { rootAccess } from "../deployment/root.ts";
 
 /**
- * Returns what the project accesses outside its directory, now that its mounts are decided.
+ * Returns the project's accesses to files outside its directory, given the planned mounts.
  *
- * If the project's paths are bind-mounted, a mounted path counts as such an access in two cases: it leads out
- * of the project, or a symbolic link leads it out of a path that a service can write. For root, this also
- * resolves the symbolic links in other host paths and devices on this node.
+ * A bind-mounted project path counts as such an access in two cases:
+ * - The path leads out of the project directory.
+ * - A symbolic link takes the path out of a directory that a service can write to.
+ *
+ * If run by root, also resolves the symbolic links in other host paths and devices on this node.
  */
 export async function accessesWith(rows: readonly PathRow[], mounting: Mounting): Promise<ExternalAccess[]> {
   const root = rootAccess(mounting);

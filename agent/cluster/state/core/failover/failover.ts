@@ -365,8 +365,8 @@ export class Failover implements RescheduleView {
     if (this.#isEvicted(this.#best(lost.id)!)) {
       return probes.inDoubt.length === 0 && (this.#quorum === "none" || rank.isSteady(nowMs));
     }
-    // Evaluate this separately rather than in a short-circuit expression. The call starts polling the
-    // mirrors, which should happen while the witnesses are being asked, not afterwards.
+    // Call this even if the failure is not confirmed yet, because the call starts polling the volume's
+    // mirrors. That polling should run while other nodes are asked to confirm the failure, not afterwards.
     const isDue = this.unattended.isDue(this.#best(lost.id)!);
     return this.#isConfirmed(lost) && isDue;
   }
@@ -567,12 +567,11 @@ function hasVolumes({ sourceRequest }: WorkloadState): boolean {
 }
 
 /**
- * Returns whether a workload needs no stored spawn request, because its application's revision contains the
- * request. If its node fails unnoticed, the application's controller starts the workload as a missing
- * replica.
+ * Returns whether a workload can fail over without a separately stored spawn request. That is true of a
+ * replica without volumes: the application's controller restarts it from the application's revision.
  *
- * A replica with volumes does need a stored request. The controller cannot ask the mirrors whether the
- * primary is still writing, and the revision lacks the volumes that the image declares.
+ * A replica with volumes needs a stored request for two reasons. The controller cannot ask the mirrors
+ * whether the primary is still writing, and the revision does not list the volumes that the image declares.
  */
 function isInRevision(state: WorkloadState): boolean {
   return state.sourceRequest?.replica !== undefined && !hasVolumes(state);

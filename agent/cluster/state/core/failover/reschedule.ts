@@ -349,8 +349,8 @@ interface Evacuation {
   dueMs: number;
   failures: number;
   /**
-   * Whether the `reschedule` effect is only kept for a possible retry, and held back until the old node has
-   * removed its instance.
+   * Whether this entry exists only to retry a failover that may fail. The retry waits until the old node has
+   * removed its instance of the workload.
    */
   isStandingBy: boolean;
   /** Time at which the workload began to wait for its dependencies; absent if it has not. */
@@ -401,12 +401,11 @@ export class Evacuations {
   }
 
   /**
-   * Remembers the `reschedule` effect of an ordinary failover that has just been emitted, so that it can be
-   * retried.
+   * Remembers a failover that has just been started, so that it can be retried.
    *
-   * A failover can take over the volumes and then fail to start the workload, for example while `min_copies`
-   * cannot be met without the failed node. When that node comes back, it removes its instance. No node would
-   * then list the workload, so nothing else would restart it.
+   * A failover can take over the volumes and then fail to start the workload, for example because
+   * `min_copies` cannot be met without the failed node. When the failed node comes back, it deletes its
+   * instance of the workload. Without this record, no node would know of the workload any more.
    */
   standBy(effect: Reschedule): void {
     if (this.#pending.get(effect.id)?.isStandingBy === false) return;

@@ -81,8 +81,8 @@ export class UnattendedWorkloads {
   }
 
   /**
-   * Returns whether an instance on an unreachable node is due to fail over. The first call also starts
-   * polling the instance's mirrors.
+   * Returns whether a workload on an unreachable node has waited long enough to fail over. The first call
+   * also starts polling the mirrors of the workload's volumes for signs that it is still running.
    */
   isDue(instance: Instance): boolean {
     const { nodeId, state } = instance;

@@ -115,7 +115,10 @@ export class TemporaryUnavailability {
     for (const service of [...this.#deadlines.keys(), ...this.#unknown]) this.#touched.add(service);
   }
 
-  /** Re-evaluates the marked and the overdue services. Returns the ids of the workloads whose availability has changed. */
+  /**
+   * Re-evaluates the availability of the services that were marked as changed, or whose deadline has passed.
+   * Returns the ids of the workloads whose availability has changed.
+   */
   update(nowMs: number): string[] {
     if (nowMs >= this.nextMs()) this.reconsider();
     this.#caughtUpMs ??= nowMs + CATCH_UP_MS;
