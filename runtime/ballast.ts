@@ -78,9 +78,11 @@ export class Ballast implements AsyncDisposable {
   }
 
   /**
-   * Creates or completes the ballast in a data directory. If the disk is full, frees enough space for the
-   * agent to start. `reserve` is the fraction of the disk that workloads must leave free. The large file has
-   * the size of that reserve, up to {@linkcode MAX_LARGE_BYTES}.
+   * Creates or completes the ballast in a data directory: files that hold disk space, so that it can be freed
+   * in an emergency. If the disk is full, frees enough space for the agent to start.
+   *
+   * `reserve` is the fraction of the disk that workloads must leave free. The largest ballast file has the
+   * size of that reserve, up to {@linkcode MAX_LARGE_BYTES}.
    */
   static async open(dataDir: string, { reserve, log }: { reserve: number; log: Log }): Promise<Ballast> {
     const { blocks, bsize } = await statfs(dataDir);

@@ -57,7 +57,10 @@ interface DiskUsageRecord {
    * that the disk has had since then.
    */
   since: Reading;
-  /** The time and the disk's free space at the start of the measurement in progress, if there is one. */
+  /**
+   * Set while the workload's disk usage is being measured: when the measurement began, and how much free
+   * space the disk had then.
+   */
   measuring?: Reading;
   /** The workload's disk usage at the last measurement. Absent before the first. */
   used?: number;

@@ -55,7 +55,10 @@ export interface WorkloadRecord {
   outcome?: Outcome;
   /** Whether the process is stopped only for a restart or a move. If so, it is started again regardless of the restart policy. */
   isHeld?: boolean;
-  /** With `isHeld`: whether the process was stopped for a move. */
+  /**
+   * Whether the process was stopped for a move, rather than for a restart. Only meaningful if `isHeld` is
+   * set.
+   */
   isMoving?: boolean;
   /** True while an operator keeps the process stopped. */
   isStoppedInPlace?: boolean;

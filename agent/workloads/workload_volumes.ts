@@ -31,9 +31,9 @@ export function usersOfAny({ workloads }: WorkloadContext, names: readonly strin
 }
 
 /**
- * Throws `unavailable` if one of these volumes is about to move away from this node. Before the handover,
- * anything that a new workload wrote to it would be left behind. After the handover, starting a workload
- * would take the volume back, and so cancel a move whose old instance is already gone.
+ * Throws `unavailable` if one of these volumes is moving away from this node, so that no new workload starts
+ * on it. Before the volume is handed over, the new workload's writes would be left behind. Afterwards, the
+ * start would take the volume back from the workload that has moved.
  */
 export function requireVolumesNotMoving({ workloads }: WorkloadContext, names: readonly string[]): void {
   for (const { hold, record, stopFailures } of names.length > 0 ? workloads.values() : []) {

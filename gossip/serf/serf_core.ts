@@ -173,7 +173,10 @@ export class SerfCore {
     return this.#state;
   }
 
-  /** Next Lamport times of member intents, user events and queries. */
+  /**
+   * The next value of each of the three Lamport clocks: for join and leave messages, for user events, and for
+   * queries.
+   */
   get clocks(): { member: number; event: number; query: number } {
     return {
       member: this.members.clock.time,

@@ -214,7 +214,7 @@ export class FrontEnd {
    * Resolves when all writes that have started are on the local disk and on the disks of all in-sync mirrors.
    */
   async flush(signal: AbortSignal): Promise<void> {
-    // Drain first, because a flush does not wait for direct writes in flight.
+    // Wait for the writes in flight first, because the sync below does not wait for unfinished direct I/O.
     await this.drain(signal);
     await run(["sync", "--data", "--", this.side], { signal });
   }

@@ -71,8 +71,9 @@ export function heartbeatRecord(): string {
 }
 
 /**
- * Returns when the latest answered heartbeat of the copy in `dir` was sent, on the clock of {@linkcode
- * uptimeMs}. Returns undefined if no heartbeat of this mount was answered.
+ * Returns when the primary sent the latest heartbeat that was answered, for the volume copy in `dir`. The
+ * time is on the clock of {@linkcode uptimeMs}. Returns undefined if no heartbeat was answered since the
+ * volume was mounted.
  */
 export async function heartbeatSentMs(dir: string): Promise<number | undefined> {
   const path = `${dir}/${heartbeatRecord()}`;

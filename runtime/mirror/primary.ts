@@ -90,7 +90,10 @@ export class PrimaryStack implements Primary, Disposable {
    * has been idle since.
    */
   #checkpointed: string | undefined;
-  /** Cached values that only a mount or a growth of the volume can change. */
+  /**
+   * Cached capacity and file system state of the volume. They change only when the volume is mounted or
+   * enlarged.
+   */
   readonly #capacityBytes = new Cached(() => this.#image.capacityBytes());
   readonly #fileSystemState = new Cached(() => this.#fileSystem.state());
   /** When to check next that the heartbeat and flusher processes are running. Infinity during that check. */

@@ -1,7 +1,8 @@
 /**
- * The stamp is the version of a volume copy's data. It is stored in the last sector of the image, so that
- * restoring a disk snapshot rolls it back together with the data. The boot sector would not work: it shares a
- * block with the superblock, so ext4 would write old stamps back. See docs/explanations/mirrors.md.
+ * Version stamps, which tell how recent the data of a volume copy is. The stamp is stored in the last sector
+ * of the disk image, so that restoring a disk snapshot rolls it back together with the data. The boot sector
+ * would not work: it shares a block with the superblock, so ext4 would write old stamps back. See
+ * docs/explanations/mirrors.md.
  *
  * @module
  */
@@ -29,7 +30,10 @@ export interface Stamp {
   counter: number;
   /** Time at which this version stamp was written, in milliseconds since 1970. Used only for messages. */
   atMs: number;
-  /** Set while a resync overwrites the copy, which then has no usable file system. */
+  /**
+   * Set while a resync overwrites this copy of the volume. Until the resync ends, the copy has no usable file
+   * system.
+   */
   isIncomplete?: boolean;
 }
 

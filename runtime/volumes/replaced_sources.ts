@@ -30,8 +30,8 @@ export interface RequestedMount {
 }
 
 /**
- * What happened to the original source of a mount, which the container still uses; see the protobuf message
- * `ReplacedMount`.
+ * What happened to a bind mount's source on the host while the container kept using it, such as a deletion or
+ * rename. See the protobuf message `ReplacedMount`.
  */
 export interface OldSource {
   cause: "deleted" | "renamed" | "hidden" | "unmounted";

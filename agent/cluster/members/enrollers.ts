@@ -8,8 +8,8 @@ import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core
 import type { RecordStore } from "../records/records.ts";
 
 /**
- * Maximum number of members for which a node remembers who enrolled them. Further members are treated as
- * suspicious whenever a node is revoked.
+ * Maximum number of members for which a node remembers who enrolled them. Any further member might have been
+ * enrolled by anyone, so it is treated as suspicious whenever a node is revoked.
  */
 export const MAX_ENROLLED = 16_384;
 

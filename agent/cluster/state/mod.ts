@@ -224,8 +224,8 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
     keyChangeRefusal: enrolled.isEnforced ? KEY_CHANGE_REFUSAL : undefined,
     snapshotFile: `${dir}/${SNAPSHOT_FILE}`,
     knownAddresses: members.knownAddresses,
-    // A node that runs the upstream Go implementation cannot prove its id, so claiming a member's id must not
-    // admit it.
+    // A node that runs the upstream Go implementation cannot prove its id. Accept it only if the cluster is
+    // open to all nodes, even if it claims the id of a member.
     isMember: (each) => isForeign(each) ? enrolled.isOpen : enrolled.isMember(each.id),
     memberIds: () =>
       enrolled.isOpen

@@ -189,7 +189,7 @@ export class Revocation {
     }
     for (const { workload: { id, sourceRequest: request } } of core.list()) {
       // Skip replicas and scheduled jobs. Their environment variables come from their application or
-      // schedule, which is already listed among the exposed secrets.
+      // schedule, which is already on the list of what the revoked node may have read.
       if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
       remedies.set(
         `workload/${request.name || id}`,

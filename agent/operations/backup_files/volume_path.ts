@@ -46,8 +46,8 @@ export function findVolumePath(given: { source: string; path: string }, sources:
   const inVolume = { volume: source, path, innerMounts: [] };
   const workload = workloadNamed(source, sources);
   if (workload === undefined) return inVolume;
-  // Also consider the volumes that the workload's image declares. For a replica, the request that started it
-  // lists these volumes, but for a standalone workload it does not.
+  // Also consider the volumes that the workload's image declares. A replica's spawn request lists these
+  // volumes, but a standalone workload's request does not.
   const declared = pathsTo(path)
     .map((target) => ({ type: "volume", source: anonymousName(workload.id, target), target, subpath: "" }))
     .filter((mount) => sources.isVolume(mount.source));

@@ -538,7 +538,8 @@ async function stageApplications(
     // first round, once all of these nodes are ready.
     const { promise: begun, resolve: onRound } = Promise.withResolvers<void>();
     const work = (signal: AbortSignal) => runInLockstep(tasks, { connect, onRound: () => onRound(), signal });
-    // Ignore errors that occur after the deadline, because the node on which the work fails logs the reason.
+    // Ignore errors that occur after the backup's deadline. The node on which the snapshot fails logs the
+    // reason itself.
     const timing = { volumes: names, deadlineMs: deadlineOf(settings), begun, signal, onLateError() {} };
     return await places.run(() => late.run(work, timing), signal).then(
       () => [],

@@ -181,7 +181,7 @@ export class Offsite {
   }
 
   /**
-   * Returns the context that an offsite backup has stored for each volume, by volume id. Implements
+   * Returns where each volume was and what used it at the time of an offsite backup, by volume id. Implements
    * `OffsiteBackups.readContexts`.
    */
   async readContexts(backupId: string, signal: AbortSignal): Promise<Map<string, BackupContext>> {

@@ -59,8 +59,9 @@ export class Successor implements AsyncDisposable {
         this.#settled = done.catch((error) =>
           log.warn("cannot remove a node from the list of members", { nodeId, reason: reasonOf(error) })
         );
-        // Wait for the end of the retiring node's membership only if the cluster uses join tokens. Otherwise,
-        // the node ends its membership by leaving gossip, which it does only after it gets this response.
+        // If the cluster uses join tokens, respond only after the departing node has been removed from the
+        // members. Otherwise do not wait, because the node then removes itself by leaving gossip, and does so
+        // only after it gets this response.
         if (members.enrolled.isEnforced) await done;
         return {};
       },

@@ -362,7 +362,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Starts a group member on the node to which the group's volumes have moved, unless it already runs there.
+   * Starts a workload on the node to which the volumes that it shares with other workloads have moved, unless
+   * it already runs there.
    */
   async follow(
     { id, request, generation, createdAtMs, restarts }: Moved,

@@ -391,8 +391,8 @@ class GroupMove {
     // Start the other members before yielding any step, so that the starts do not depend on the caller
     // reading the steps.
     const failure = await this.#follow(companions, node.id);
-    // If the new node has failed, leave the old instances in place. The old node needs them to recover the
-    // workloads; see stranded_workloads.ts.
+    // If the new node has failed, leave the old instances of the workloads in place. The old node needs those
+    // instances to run the workloads again; see stranded_workloads.ts.
     if (failure !== undefined && !await this.#cluster.hasAny(node.id, all)) {
       const hint = `"hypercore apps" shows where the services are running now`;
       throw refusal(id, "unavailable", `node "${node.name}" has failed meanwhile: ${failure}; ${hint}`);

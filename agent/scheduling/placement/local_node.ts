@@ -412,7 +412,8 @@ export class LocalNode {
     if (isCurrent) return cached.state;
     const state = workloadState(workload, this.#options.manager.url(workload), notice);
     state.mirrored = mirrored;
-    // Clear the name of an adopted workload, because that name now belongs to its service.
+    // A standalone workload that an application has adopted becomes a replica. Clear its name, which now
+    // belongs to its service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
     this.#states.set(workload, { version, record, proof, isAdopted, notice, state });
     return state;

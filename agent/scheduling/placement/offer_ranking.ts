@@ -101,7 +101,10 @@ export const WEIGHT = {
  */
 const MAX_LEAD = 1;
 
-/** How long to wait for each further response once enough nodes have responded, in milliseconds. */
+/**
+ * How long placement waits for each further node to say whether it can run the workload, once enough nodes
+ * have responded, in milliseconds.
+ */
 export const LATECOMER_MS = 100;
 
 /** Rounding increment for policy scores, so that measurement noise does not affect the order of the nodes. */

@@ -52,7 +52,10 @@ export interface AskForOffers {
   signal?: AbortSignal;
   /** Calls one Hypercore agent to request an offer. Used if the request does not fit into a gossip query. */
   call(member: ClusterMember, request: VmSpawnRequest, signal: AbortSignal): Promise<VmSpawnResponse>;
-  /** Called for each response. Returns whether to wait for further ones. */
+  /**
+   * Called with each node's answer to whether it can run the workload. Returns whether to wait for further
+   * answers.
+   */
   onAnswer(answer: OfferAnswer): Wait;
 }
 

@@ -47,8 +47,8 @@ export interface TimeCorrections {
 }
 
 /**
- * The report of a node that cannot correct its future-dated backup times now. It makes all other nodes in the
- * backup postpone their corrections too.
+ * What a node reports if it cannot correct the backup times that lie in the future now. No time is ahead of
+ * this maximal clock reading, so the other nodes in the backup correct nothing either.
  */
 const POSTPONED = { times: [], clockMs: MAX_DATE_MS };
 
@@ -111,8 +111,8 @@ export class FutureTimes {
   }
 
   /**
-   * Returns the latest clock reading among this node and the nodes that store its backups, and the backup
-   * times that are ahead of that reading.
+   * Reads the clocks of this node and of the nodes that store its backups. Returns the latest of these
+   * readings, and the backup times that are later still.
    */
   async #examine(open: readonly OpenRepository[], run: Run): Promise<{ times: number[]; clockMs: number }> {
     const { core, repositories, repositoryNodes, backupRecords, nowMs } = this.#options;

@@ -152,7 +152,7 @@ export async function listBackups(
     );
     for (const { repository, backups } of catalogs) {
       const of = repository.slice(0, repository.lastIndexOf("@"));
-      // Skips orphaned repositories, to which no record refers.
+      // Skip an orphaned backup repository, which no cluster record lists for this node and volume.
       if (!places.some((place) => place.nodeId === id && place.volume === of)) continue;
       const times = listed.get(of) ?? new Map<bigint, string[]>();
       listed.set(of, times);

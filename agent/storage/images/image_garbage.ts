@@ -142,8 +142,8 @@ export class ImageGarbage {
     });
 
   /**
-   * Starts deleting unused images in the background if the disk is nearly full and has become fuller. Returns
-   * whether any are being deleted. Cheap to call.
+   * Starts deleting unused images in the background if the disk is nearly full, and has become fuller since
+   * the last attempt. Returns whether images are being deleted. Cheap to call.
    */
   reclaimIfLow(levels: DiskLevels): boolean {
     const level = levelOfImages(levels);

@@ -302,9 +302,9 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
     const byApplication = Map.groupBy(taken, ({ application }) => application);
     for (const [application, managedDirectories] of byApplication) {
       const folders = await Promise.all(managedDirectories.map(async (managed) => {
-        // Publish the path of the old directory (which the managed directory has replaced) only after it has
-        // been inspected for late changes. The CLI invites the user to delete it, and the inspection would
-        // report that deletion as a change.
+        // Publish the path of the old directory, which the managed directory has replaced, only after it has
+        // been checked for files that changed after they were copied. The CLI invites the user to delete that
+        // directory, and the check would mistake the deletion for such a change.
         const directory = await this.#describe({
           ...managed,
           original: managed.lateChanges && managed.original,

@@ -28,8 +28,8 @@ interface Mount {
 }
 
 /**
- * Copies a mirror's data into the primary's unmounted copy. If the mirror is disputed and differs, the
- * primary's file is set aside first.
+ * Copies a mirror's data into the primary's unmounted copy of a volume. If it is unknown which of two
+ * differing copies is damaged, the primary's file is set aside first.
  */
 export class Fetch {
   /** When the primary began to fetch the mirror's data, in monotonic milliseconds. */

@@ -35,8 +35,9 @@ const MAINTENANCE_MS = 5_000;
  */
 const IDLE_WATCH_MS = 2_000;
 /**
- * Minimum interval at which the mirrors drop the blocks that all copies have from their list of recent
- * writes, in milliseconds. After a failover, only the blocks still on that list need to be compared.
+ * Minimum interval at which the mirrors shorten their lists of recently written blocks, by dropping the
+ * blocks that all copies have, in milliseconds. After a failover, only the blocks still on those lists need
+ * to be compared.
  */
 const TRACK_MS = 2_000;
 /** Delay before a failed conversion, comparison or move of a volume is retried, in milliseconds. */

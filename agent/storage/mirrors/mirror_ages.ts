@@ -7,9 +7,9 @@ import type { MirrorAge } from "./core/protocol.ts";
 /** Timeout for a mirror's response, in milliseconds. */
 const ANSWER_MS = 4_000;
 /**
- * Timeout for a mirror's response if a disk snapshot may have rolled back the primary's own copy, in
- * milliseconds. It is longer because the primary has then just booted, and may not have found the other nodes
- * yet.
+ * Timeout for a mirror to report how recent its copy is, in milliseconds. It applies if the primary's own
+ * disk may have been rolled back to a snapshot. The primary has then just booted, and needs extra time to
+ * find the other nodes.
  */
 const RETRY_TIMEOUT_MS = 15_000;
 const RETRY_MS = 250;

@@ -23,8 +23,8 @@ export class VolumeDirectory {
   }
 
   /**
-   * Returns whether the volume's directory has the marker file `mirrored`. If so, only the register tells
-   * whether the current data is in the disk image or in a plain directory.
+   * Returns whether the volume's directory has the marker file `mirrored`. If so, the directory does not show
+   * whether the current data is in the disk image or in plain files; only the volume's replicated state does.
    */
   async isMarkedAsMirrored(): Promise<boolean> {
     return (await this.#store.get(this.name))?.isMirrored === true;

@@ -42,9 +42,9 @@ export class VolumeGroups {
   }
 
   /**
-   * Returns the group of a volume (the volumes that fail over with it): their registers, and the spawn
-   * requests of their workloads with `workloadId` set. Jobs are left out, because they do not fail over.
-   * `key` identifies the group, and stays the same while its volumes are being created.
+   * Returns the volumes that fail over together with the named volume, and the spawn requests of their
+   * workloads, with `workloadId` set. Jobs are left out, because they do not fail over. `key` identifies this
+   * group, and stays the same while its volumes are being created.
    */
   of(name: string): { key: string; volumes: Register[]; members: VmSpawnRequest[] } {
     const { manager, apps, records, nodeId } = this.#options;

@@ -16,9 +16,9 @@ export interface HandoverOptions {
 }
 
 /**
- * Implements both sides of the step in which a move transfers volumes to another node. The primary first
- * records that it releases its copy, and then the new node starts the next epoch. Anonymous volumes have no
- * register, and follow their workload.
+ * Transfers the ownership of volumes to another node during a move, on both the old and the new node. The old
+ * primary first records that it releases its copy. The new node then makes itself the primary in the volume's
+ * replicated state. Anonymous volumes have no such state, and belong to whichever node has their workload.
  */
 export class Handover implements VolumeHandover {
   readonly #options: HandoverOptions;

@@ -455,8 +455,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Releases a local volume's managed directory if that is empty, so that the volume can then be removed.
-   * Throws `unavailable` without a majority.
+   * If a local volume backs a managed directory that is empty, releases that directory so that the volume can
+   * be removed. Throws `unavailable` if no majority of the nodes that vote on the volume's state responds.
    */
   async releaseEmpty({ id, name }: Pick<VolumePrimary, "id" | "name">): Promise<void> {
     const { managedDirectories, cluster: { registers } } = this.copies;

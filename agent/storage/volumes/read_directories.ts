@@ -109,7 +109,8 @@ export class ReadDirectories implements AsyncDisposable {
       type === "bind" && readOnly && home === ""
     )
       .map(({ source }) => posix.resolve("/", source)).filter((path) => !isSystemPath(path));
-    // Skip global and one-per-node replicas, because each of them refers to the directory on its own node.
+    // Skip workloads that run once on every node. Each of their replicas is meant to read the directory of
+    // its own node.
     if (paths.length === 0 || request.replica?.isGlobal || request.onePerNode) return [];
     const filled = await manager.findSources(paths, owningApplication(request));
     return paths.map((path) => {

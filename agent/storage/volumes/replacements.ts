@@ -59,8 +59,8 @@ export class Replacements {
   }
 
   /**
-   * Returns the restores that a previous agent had already offered to commit, and whose outcome must
-   * therefore be looked up. Deletes the restored data of all other unfinished restores.
+   * Returns the unfinished restores that may have been committed while a previous agent was running, so their
+   * outcome must be looked up. Deletes the restored data of the unfinished restores that never got that far.
    */
   async load(): Promise<Replacement[]> {
     const found = [];

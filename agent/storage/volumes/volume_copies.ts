@@ -212,11 +212,12 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Resolves once this node is a volume's primary, and no former primary can still serve it. This needs a
-   * majority only if the copy was released for a move to another node, or has just taken over.
+   * Resolves once this node is a volume's primary, and no former primary can still serve the volume. A
+   * majority of the voting nodes is needed only if this node has just taken over, or had released its copy
+   * for a move to another node.
    *
-   * Throws `unavailable` if the copy is outdated. A released copy can be used again only by aborting its
-   * move, so that throws too unless `takesBack` is set.
+   * Throws `unavailable` if the local copy is outdated. Also throws if the copy was released for a move,
+   * unless `takesBack` allows aborting that move.
    */
   async require(
     name: string,

@@ -144,7 +144,10 @@ export class RegistryLink {
     return this.#state;
   }
 
-  /** Returns the request that is due, if any. While disconnected, a health check precedes the registration. */
+  /**
+   * Returns the request to the beacon registry that is due now, if any. While the registry is disconnected, a
+   * health check must succeed before this node registers.
+   */
   due(nowMs: number): RegistryTask | undefined {
     if (this.#state.kind === "disconnected") return nowMs >= this.#dueMs ? "health" : undefined;
     if (nowMs >= this.#registerMs) return "register";

@@ -158,7 +158,8 @@ function remoteVerifier(
       const source = { nodeId, workload: id, claim, announced: announcedProof(proof), wantedHash };
       return await verifyExport(file, source);
     } catch (error) {
-      // The proof log is unavailable, but one proof is also in the node's published state and can be verified.
+      // The workload's log of resource-use proofs cannot be fetched. Verify at least the one proof that its
+      // node has included in its published state.
       const newest = proof && claim && verifyMessage(proof, { claim, workload: id });
       if (newest !== undefined && "reason" in newest) {
         return { verdict: { result: "INVALID", reason: newest.reason }, claim };

@@ -107,8 +107,9 @@ export class ExportBitmaps {
   }
 
   /**
-   * Returns a deadline for a bitmap operation: half of `stepMs`, the timeout of the primary's calls. A call
-   * that reopens the NBD export may be queued behind this operation, and must still finish within `stepMs`.
+   * Returns the deadline for an operation on the mirror's dirty bitmaps. It is half of `stepMs`, the timeout
+   * of the primary's calls, because such a call may be queued behind this operation and must still finish in
+   * time.
    */
   #deadline(): AbortScope {
     return new AbortScope([], { timeoutMs: this.#context.stepMs / 2, ignoresStalls: true });

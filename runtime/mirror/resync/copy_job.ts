@@ -210,8 +210,8 @@ export class CopyJob {
   }
 
   /**
-   * Returns the blocks that the workload has zeroed on the mirror directly, bypassing the backup job, and
-   * clears that list. No job may be running.
+   * Returns the blocks that the workload has zeroed directly on the mirror, which QEMU's backup job does not
+   * see. Then clears that list. The job must not be running.
    */
   async #takeZeroed(): Promise<BlockRange[]> {
     const name = this.#bypass;

@@ -23,7 +23,7 @@ type Options = PassOptions & { image: BlockImage };
  */
 type CopyOptions = Options & { openChannel: OpenChannel; isOutdated?: boolean };
 
-/** Makes a peer's copy identical to the unmounted local image. */
+/** Makes another node's copy of a volume identical to the local disk image, which must be unmounted. */
 export async function equalize(link: PeerLink, options: CopyOptions): Promise<void> {
   await copyDifferences(link, { ...options, direction: "send", stamp: await options.image.stamp() });
 }

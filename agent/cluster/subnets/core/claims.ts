@@ -210,7 +210,10 @@ export function describeOverlap(
   return route && `it overlaps this machine's route to ${route}`;
 }
 
-/** Returns the virtual address network of a claim's node, in IPv4 CIDR notation. */
+/**
+ * Returns the network of virtual addresses that a node has stored with its subnet claim, in IPv4 CIDR
+ * notation.
+ */
 export function virtualNetworkOf({ virtualNetwork = DEFAULT_VIRTUAL_NETWORK }: Claim): string {
   return virtualNetwork;
 }

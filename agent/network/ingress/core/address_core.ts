@@ -337,8 +337,8 @@ function roleOf(own: ElectionState, ballot: ElectionInputs): Role {
 }
 
 /**
- * Reports whether this node, whose link drops large packets, must release the address because another node
- * has claimed it on the LAN.
+ * Reports whether this node must release the floating address, because its link drops large packets and
+ * another node answers for the address on the LAN.
  */
 function isDisplaced(
   { hasSmallFrames = false, others }: ElectionInputs,

@@ -16,8 +16,8 @@ export const TICK_MS = 250;
  */
 export const LIFETIME_S = 5;
 /**
- * Lifetime of a floating address while no other node could take over, in seconds. It equals the time for
- * which a proxy in a cluster keeps serving without an agent.
+ * How long a floating address stays assigned without renewal while no other node could take it over, in
+ * seconds. It equals the time for which a proxy in a cluster keeps serving without an agent.
  */
 export const LONE_LIFETIME_S = 600;
 /**

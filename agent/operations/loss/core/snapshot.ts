@@ -196,8 +196,8 @@ export interface VolumeInfo {
 }
 
 /**
- * Returns the times of a volume's backups that are available without the given nodes. Omits backups of data
- * that a restore has replaced.
+ * Returns the times of a volume's backups that would remain if the nodes in `without` were lost. Omits
+ * backups of data that a restore has replaced.
  */
 export function backupTimes({ register, places }: VolumeInfo, without: ReadonlySet<string>): number[] {
   return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)

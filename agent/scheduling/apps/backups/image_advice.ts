@@ -28,8 +28,9 @@ export interface ImageDifference {
 }
 
 /**
- * Returns the advice for services that stay stopped after a restore. `revision` is the number of a revision
- * that has the recorded images, if there is one.
+ * Returns advice for services that stay stopped after a restore, because their images differ from those at
+ * the time of the backup. `revision` is the number of a revision that has the earlier images, if there is
+ * one.
  */
 export function stoppedAdvice(
   application: string,

@@ -232,8 +232,8 @@ export class Drafter {
       changes.some((change) => change.service === name && !["keep", "configure"].includes(change.action))
     );
     const started = names.filter((name) => renewed.includes(name) || isStarted?.(name));
-    // Starting a service also starts its stopped dependencies. The exceptions are `up`, and a repair (a
-    // change in which the cluster replaces replicas on its own).
+    // Starting a service also starts its stopped dependencies. This does not apply to `up`, or when the
+    // cluster replaces replicas on its own (a repair).
     const resumed = isRepair || deployed?.merge !== undefined ? [] : withDependencies(active, started);
     const isUnnamed = (service: string) => !isNamed?.(service);
     this.#options.dataImages.requireNamed(name, {

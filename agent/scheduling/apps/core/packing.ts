@@ -12,7 +12,10 @@ export const MAX_PACKING_TRIES = 5_000;
 export interface Bundle {
   /** Workload ids of the replicas in the bundle. */
   ids: readonly string[];
-  /** Names of the replicas' services. Bundles with the same first service are spread across nodes. */
+  /**
+   * Names of the services to which the replicas belong. Bundles (sets of replicas that share a node) whose
+   * lists begin with the same service are spread across nodes.
+   */
   services: readonly string[];
   /**
    * Whether bundles of the same service must be on different nodes. If false, spreading is only preferred.

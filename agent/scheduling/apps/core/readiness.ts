@@ -27,8 +27,8 @@ function isAwaited({ target }: Situation, { name, condition }: { name: string; c
 }
 
 /**
- * Returns whether a service is purely new: it replaces neither a serving service of the same name, nor one
- * that the revision removes (a possible rename).
+ * Returns whether a service is new and replaces no running service. That requires that no serving service has
+ * the same name, and that the new revision removes no service, since a removal could be a rename.
  */
 function replacesNothing({ target, rollout }: Situation, name: string): boolean {
   const names = new Set(target.services.map(({ service }) => service!.name));

@@ -124,8 +124,9 @@ export class SetTurns {
     }
     if (rollout.phase === "failed") {
       const declared = declaredBy(slotIdOf(application, replica));
-      // During the automatic rollback of a failed rollout, wait indefinitely for a member on an unreachable
-      // node. Stopping more members of the stateful set would not bring that node back.
+      // While a failed rollout is rolled back, wait indefinitely for a replica whose node or data is
+      // unreachable. Going on to stop further replicas of the stateful services would not bring that node
+      // back.
       if (
         instance?.isLive === false || absentPrimary([...requestedVolumes(service!.template!), ...declared])
       ) {

@@ -308,9 +308,11 @@ export function admits(value: Register, { caller, copyId }: { caller: string; co
 }
 
 /**
- * Decides what to do with the file of a volume copy. A file that the register no longer lists is deleted, or
- * set aside if it may have writes that the volume lacks. A file that may differ because of damage (a disputed
- * one) is reported as `diverged`, unless the volume was removed.
+ * Decides what to do with the file of a volume copy, given the volume's replicated state `value`.
+ * - A file that the state still lists is kept.
+ * - An unlisted file is deleted, or set aside if it may have writes that the volume lacks.
+ * - An unlisted file that was found to differ from the other copies is reported as `diverged`, unless the
+ *   volume was removed.
  */
 export function actionForFile(
   file: Epoch & { id: string },

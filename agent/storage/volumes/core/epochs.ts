@@ -51,7 +51,7 @@ export function copyState(
   return (register.generation - copy.generation || register.epoch - copy.epoch) < 0 ? "pending" : "outdated";
 }
 
-/** Returns the first value of a new volume's register. */
+/** Returns the initial replicated state (register) of a new volume. */
 export function firstValue(
   volume: Pick<Register, "id" | "name" | "createdAtMs"> & Holding,
   voters: Voter[],

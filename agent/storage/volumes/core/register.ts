@@ -46,7 +46,7 @@ export interface Register {
    * arrive at the same `generation`. Empty for the first generation.
    */
   founder: string;
-  /** Increases by one with each change of the register. */
+  /** Increases by one with each change of this register, the volume's replicated state. */
   version: number;
   /** The voters that choose the register's next value. */
   voters: Voter[];

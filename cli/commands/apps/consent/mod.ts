@@ -73,8 +73,8 @@ function flagsFor(names: readonly string[], { yes }: ConsentOptions): string {
 async function store({ project, granted }: Consent, io: Io): Promise<void> {
   if (granted === undefined) return;
   const path = statePath(project, { kind: "consent", io });
-  // Without HOME, consent cannot be stored. Skip the note about that if the consent has only mounts, because
-  // the cluster also remembers the mounts of a successful deployment.
+  // The user's consent cannot be stored without HOME. If it covers only mounts, say nothing: the cluster
+  // remembers the mounts of a successful deployment, so the user is not asked again.
   if (path === undefined && granted.allowed.length === 0) return;
   try {
     if (path === undefined) throw new Error("HOME is not set");

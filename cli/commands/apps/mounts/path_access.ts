@@ -20,8 +20,8 @@ export async function accessesWith(rows: readonly PathRow[], mounting: Mounting)
   const root = rootAccess(mounting);
   const local = rows.filter(({ facts }) => mounting.isInPlace && facts !== undefined);
   const reaches = local.flatMap((row) => accessOf(row, { rows: local, mounting }) ?? []);
-  // Skip the grants, such as host network access, that an earlier plan for this project has added. Each plan
-  // determines its grants again.
+  // Skip the permissions (grants), such as host network access, that an earlier deployment plan has added to
+  // the project. Each plan determines the grants it needs anew.
   for (const reach of mounting.project.reaches.filter(({ kind }) => kind !== "grant")) {
     const path = nodePathOf(reach);
     if (local.some((row) => row.path === path)) continue;

@@ -43,7 +43,10 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
     this.#undo = undo;
   }
 
-  /** Runs `steps`, and returns their exit code. Rolls back if they throw, or if the exit code is not 0. */
+  /**
+   * Runs the steps of a deployment, and returns their exit code. Rolls the deployment back if they throw, or
+   * if the exit code is not 0.
+   */
   async runOrRollBack(steps: (attempts: readonly (P & Attempt)[]) => Promise<number>): Promise<number> {
     const plans = this.#plans;
     const [{ api, io }] = plans;

@@ -31,7 +31,7 @@ import {
 interface Finding {
   /** The message for the user, as a sentence without the final period. */
   text: string;
-  /** The command that brings the data into the cluster. */
+  /** The command that migrates the project's data from Docker into the cluster. */
   command: string;
   /** What `command` does, as a phrase for the message. Defaults to "migrates that data". */
   effect?: string;

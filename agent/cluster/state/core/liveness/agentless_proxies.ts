@@ -131,7 +131,8 @@ export class AgentlessProxies {
       ...[...this.#relayed.values()].flatMap((relayed) => relayed.get(id) ?? []),
     ]);
     if (best === undefined || this.#proxies.get(best.nodeId)?.replaced.has(id)) return undefined;
-    // Keep routing to a node that has just reconnected. It counts as live before its state arrives.
+    // Keep the routes to a node whose proxy is still up, and to a node that has just reconnected. Such a node
+    // is live, but its current list of workloads has not arrived yet.
     if (!this.isUp(best.nodeId) && !instances.isLive(best.nodeId)) return undefined;
     return isPastStart(best.state) && best.state.givenUp === "" ? best : undefined;
   }
