@@ -15,12 +15,23 @@ const CREATE_STEPS = [
   "streams",
   "snapshot",
   "network",
+  "shares",
   "spec",
   "container",
   "task",
   "start",
 ];
-const RESTART_STEPS = ["check", "snapshot", "network", "streams", "files", "container", "task", "start"];
+const RESTART_STEPS = [
+  "check",
+  "snapshot",
+  "network",
+  "shares",
+  "streams",
+  "files",
+  "container",
+  "task",
+  "start",
+];
 const REMOVE_STEPS = ["mark", "stop", "network", "snapshot", "files", "record"];
 
 /** Runs `fault` when the operation reaches a step; `reached` reports whether it did. */
