@@ -41,7 +41,7 @@ export class DeclaredPaths {
     this.#file = `${this.#directory}/${application}.json`;
   }
 
-  /** Returns the entries, oldest first. */
+  /** Returns the host paths that were declared for this application, oldest first. */
   list(): DeclaredPath[] {
     try {
       return JSON.parse(Deno.readTextFileSync(this.#file));

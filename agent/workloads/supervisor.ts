@@ -311,8 +311,9 @@ export class Supervisor {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
-      // A microVM is still suspended here after a failed wake, or if an agent died while stopping it. Stop it
-      // gracefully, because the restart would kill it without its stop signal.
+      // A microVM can still be suspended at this point, if waking it has failed or an agent died while
+      // stopping it. Stop it gracefully first, because the restart would kill it without sending its stop
+      // signal.
       if (workload.container?.status === "suspended") {
         await engine.end(workload.id, { graceMs: workload.spec.stopGraceMs, signal });
       }

@@ -89,7 +89,9 @@ export function encodeJoin(message: JoinIntent): Uint8Array {
     .string("Node").string(message.node).finish();
 }
 
-/** Decodes a join or leave intent. The reader must be positioned after the type byte. */
+/**
+ * Decodes a Serf message that announces a join or a leave. The reader must be positioned after the type byte.
+ */
 export function decodeIntent(reader: MsgpackReader): LeaveIntent {
   const message: LeaveIntent = { ltime: 0, node: "", prune: false };
   for (let entries = reader.map(); entries > 0; entries--) {

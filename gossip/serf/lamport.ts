@@ -24,7 +24,7 @@ export class LamportClock {
     return this.#refused;
   }
 
-  /** Returns the current time and increments it. */
+  /** Returns the current value of this Lamport clock, and then increments the clock. */
   tick(): number {
     return this.#time++;
   }

@@ -54,8 +54,8 @@ export interface Fence {
    */
   read(): Promise<Map<string, number>>;
   /**
-   * Replaces all deadlines. Calls must not overlap. Throws `failed`, in which case the previous deadlines may
-   * remain in force.
+   * Replaces all deadlines at which the watchdog kills containers. Calls must not overlap. Throws `failed`,
+   * in which case the previous deadlines may remain in force.
    */
   set(deadlines: Deadlines): Promise<void>;
 }

@@ -245,7 +245,10 @@ export async function updateLabels(
   );
 }
 
-/** Stores the container's phase in its record, and optionally replaces its spec. */
+/**
+ * Stores the container's phase (`creating`, `ready` or `removing`) in containerd's record of the container,
+ * and optionally replaces its OCI spec.
+ */
 export async function setPhase(
   context: Pick<EngineContext, "client">,
   id: string,

@@ -246,8 +246,8 @@ export async function removeUnusedImages(
     Math.max(updatedAt === undefined ? 0 : timestampMs(updatedAt), used.get(target!.digest) ?? 0);
   const removed: string[] = [];
   for (;;) {
-    // Ask again before each deletion, because a deletion can take long, and images can be used or replaced
-    // meanwhile.
+    // Determine again before each deletion which images are unused, because a deletion can take long, and
+    // images can be used or replaced meanwhile.
     const isGarbage = await findGarbage();
     if (isGarbage === undefined) break;
     // Find the images that have not been used recently. Take the absolute value of the age: a time of use far

@@ -54,8 +54,8 @@ export class ManagedDirectoryTransitions {
       if (found !== undefined && !managed.isMountPoint) {
         using oldDirectories = await mounts.openOldDirectories(parent);
         const name = nameWithTime(managed.id.slice(-6), Date.now());
-        // The replaced directory is moved elsewhere, but keeps its base name. tools/launcher.sh uses that
-        // name to recognize where a shell that is still inside it came from.
+        // Move the old directory elsewhere, but keep its base name. If a user's shell is still inside it,
+        // tools/launcher.sh uses that name to work out the directory's former path.
         managed.original = `${await Deno.realPath(oldDirectories.path)}/${name}/${entry.name}`;
         await mounts.store.put(managed);
         using aside = mounts.calls.openOrCreate({ parent: oldDirectories, name });

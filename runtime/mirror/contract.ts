@@ -513,7 +513,10 @@ export interface Peer {
 }
 
 export interface CopyReport extends CopyAge {
-  /** Size of the whole image in bytes, including the trailer. */
+  /**
+   * Size of the whole disk image in bytes, including the trailer after the file system, which holds the
+   * version stamp.
+   */
   sizeBytes: number;
   /**
    * Total number of blocks that the node's agent has hashed, for all copies. A rising number shows that a

@@ -121,7 +121,7 @@ export async function deleteExports(monitor: Monitor, matches: (id: string) => b
 
 interface NodeInfo {
   "node-name": string;
-  /** The node's dirty bitmaps. `count` is the total size of the dirty blocks, in bytes. */
+  /** The dirty bitmaps of this QEMU block node. `count` is the total size of the dirty blocks, in bytes. */
   "dirty-bitmaps"?: { name: string; count: number }[];
   image: { "virtual-size": number };
 }

@@ -23,7 +23,10 @@ export interface HostWatchOptions {
   table: string;
   /** Restores missing firewall rules and IP forwarding; returns whether any rule was missing. */
   ensure: () => Promise<boolean>;
-  /** Restores interfaces, addresses and routes; returns the names of what was damaged. */
+  /**
+   * Restores the containers' network interfaces, addresses and routes. Returns the names of those that were
+   * damaged.
+   */
   restoreLinks: () => Promise<string[]>;
   /** Reports whether an event may have damaged what `restoreLinks` restores. */
   harmsLinks: (event: LinkEvent) => boolean;

@@ -345,8 +345,8 @@ export class ChangedFiles {
    */
   async read(data: AsyncIterator<Uint8Array>, start: PassStart): Promise<Uint8Array | undefined> {
     const [last, former, { sinceMs }] = [this.#last, this.#inodes, this];
-    // Do not trust the list if the sender's clock was set back, because changed files can then have a ctime
-    // before `sinceMs`.
+    // Do not trust the list of changed files if the sending node's clock was set back. A changed file could
+    // then have a ctime before `sinceMs`, and be missing from the list.
     const isComparable = last !== undefined &&
       start.senderMs - last.senderMs > start.askedMs - last.answeredMs - TIME_STEP_MS;
     this.#inodes = new Map();

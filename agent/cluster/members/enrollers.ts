@@ -41,7 +41,10 @@ export class Enrollers {
     this.#options = options;
   }
 
-  /** Loads the enrollers from disk, and from then on records the enrollers of each new member. */
+  /**
+   * Loads the file that says which node has admitted each member to the cluster. From then on, records this
+   * for each new member.
+   */
   static async open(path: string, options: EnrollersOptions): Promise<Enrollers> {
     const own = new Enrollers(path, options);
     const { records, log } = options;

@@ -286,7 +286,10 @@ export class PeerPort implements AsyncDisposable {
 /** Slot that an unauthenticated connection occupies. The number of slots is limited. */
 interface Place {
   isEvicted: boolean;
-  /** Releases the slot after authentication or a close. */
+  /**
+   * Stops counting the connection towards the limit on unauthenticated connections. Called once it is
+   * authenticated or closed.
+   */
   release: () => void;
 }
 

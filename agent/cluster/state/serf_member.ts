@@ -60,8 +60,9 @@ export interface SerfMemberOptions {
   /** Reports whether a participant in gossip is an admitted member of the cluster. */
   isMember: (participant: ClusterMember) => boolean;
   /**
-   * Returns whether another member may have this node's name. If not, a lost vote on a name conflict is
-   * ignored after {@linkcode NAME_DISPUTE_MS}, because anyone with the gossip key can forge such a vote.
+   * Returns whether another member may really have the same name as this node. If not, and this node loses
+   * Serf's vote on a name conflict, it ignores the result after {@linkcode NAME_DISPUTE_MS}, because anyone
+   * with the gossip key can forge such a vote.
    */
   mayShareName: () => boolean;
   /** Returns the ids of all members; undefined if nodes can take part without enrolment. */

@@ -14,7 +14,7 @@ export const BATCH_MS = 600_000;
  */
 const BATCHED = ["copies", "backup"];
 
-/** A finding as the webhook reports it. */
+/** A result of the health check, in the form in which the webhook reports it. */
 export type Problem = Omit<ProblemMessage, "$typeName">;
 
 /** An alert that a problem has started, has worsened or is resolved. */

@@ -30,7 +30,7 @@ export interface TimedWork {
 export class LateWork {
   readonly #tasks = new Set<{ volumes: readonly string[]; abort: AbortController; ended: Promise<void> }>();
 
-  /** Names of the volumes whose work has missed its deadline, and is still running. */
+  /** Names of the volumes whose offsite backup has missed its deadline and continues in the background. */
   get volumes(): Set<string> {
     return new Set(this.#tasks.values().flatMap(({ volumes }) => volumes));
   }

@@ -374,8 +374,8 @@ export class Exchange {
     const reason = this.route.isHttp2
       ? "the workload, which speaks HTTP/2, does not respond to HTTP/1.1"
       : "the workload closed the connection before it responded";
-    // The reason to report if another node has forwarded the request here. For a request without side
-    // effects, it tells that node that it may try another upstream.
+    // If another node's proxy has forwarded this request, it is told this reason for the failure, so that it
+    // can try another upstream. The reason is sent only for a request without side effects.
     const hop = this.upstream.kind === "tcp" ? "dropped" : "unreachable";
     const error = new HttpError(502, reason, {
       cause,

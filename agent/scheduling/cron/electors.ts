@@ -122,8 +122,8 @@ function keyOf(scheduleId: string): string {
 }
 
 /**
- * Maximum tolerated clock skew, in milliseconds. An elector rejects a vote request if, by its own clock, the
- * run is not due within this time.
+ * Maximum tolerated clock skew, in milliseconds. A node refuses to vote on who starts a scheduled run if, by
+ * its own clock, the run is not due within this time.
  */
 export const MAX_CLOCK_AHEAD_MS = 30_000;
 /**

@@ -172,8 +172,8 @@ export class Scheduler implements Disposable {
   }
 
   /**
-   * Stores the decision about a run if a majority agrees. Then starts the run, unless it was missed or would overlap with the
-   * previous one.
+   * Stores the decision about a scheduled run, if a majority of the nodes agrees. Then starts the run, unless
+   * it was missed or would overlap with the previous run.
    */
   async #settle(schedule: Schedule, run: Decided): Promise<void> {
     const { schedules, electors, scheduleClock, log } = this.#options;
@@ -218,8 +218,9 @@ export class Scheduler implements Disposable {
   /** Reports whether the start of a run was interrupted, because the agent that was starting it has failed or restarted. */
   #isLost({ isStarting, nodeId }: LastRun): boolean {
     const { core, nodeId: selfId } = this.#options;
-    // This node handles only one run of a schedule at a time. So an unfinished start by this node means that
-    // its agent has restarted.
+    // If the record says that this node is starting a run, its agent must have restarted in the middle of
+    // that. Otherwise this code would not be running, because the agent handles only one run of a schedule at
+    // a time.
     return isStarting && (nodeId === selfId || core.unreachable([nodeId]).length > 0);
   }
 

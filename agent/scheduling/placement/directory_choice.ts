@@ -135,8 +135,9 @@ function homesOf(
 ): DirectoryUse[] {
   const user = directoryUser(request);
   const all = uses.filter((use) => isSameUser(use, user));
-  // Prefer the predecessor's node if there are several. That happens after the workload was sent to another
-  // node, or was first deployed on both sides of a partition.
+  // The workload may have used its host directories on several nodes, for example after it was sent to
+  // another node, or was first deployed on both sides of a network partition. If the requested node `to` is
+  // one of them, consider only that node.
   const own = all.some(({ nodeId }) => nodeId === to) ? all.filter(({ nodeId }) => nodeId === to) : all;
   if (request.replica === undefined || request.onePerNode) return own;
   const added = pinnedDirectories(request).filter((path) => !own.some(({ paths }) => paths.includes(path)));

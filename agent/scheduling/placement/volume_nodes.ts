@@ -125,7 +125,7 @@ export class VolumeNodes {
     return [...new Set([...requestedVolumes(request), ...ofSlot])];
   }
 
-  /** Returns the existing volumes of a replica's group. */
+  /** Returns the existing volumes of the services that must run on the same node as this replica. */
   #ofGroup({ replica }: VmSpawnRequest): string[] {
     const { apps, volumeRecords } = this.#options;
     const group = replica && apps.groupOf(replica);

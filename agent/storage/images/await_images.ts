@@ -51,8 +51,8 @@ export async function awaitImages(
       ) => !isSingleImage(each)).flatMap(
         copiesOf,
       );
-      // The volumes' copies were read from their registers, because the workload's published state may not
-      // show yet that the volumes are mirrored.
+      // Decide from the volumes' replicated state whether they are mirrored. The workload's published state
+      // may not show that yet.
       const isMirrored = copies.length > 0;
       if (!failoverOf(workload, { isMirrored }).failsOver) return [];
       const isProtected = request.replica !== undefined &&

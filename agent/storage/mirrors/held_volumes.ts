@@ -62,7 +62,10 @@ export class HeldVolumes implements AsyncDisposable {
     });
   }
 
-  /** Begins or ends the supervision of a volume after a change of its register. */
+  /**
+   * Starts or stops supervising a mirrored volume after its replicated state has changed, depending on
+   * whether this node is now its primary.
+   */
   follow({ name, mirroring }: Register): void {
     if (mirroring === undefined || this.find(name) !== undefined) return;
     const known = this.#volumes.get(name);

@@ -216,7 +216,7 @@ export class Takeovers {
     const users = names.flatMap((name) => manager.usersOf(name));
     try {
       await Promise.all(users.map(({ stopping }) => stopping));
-      // The locks keep the volumes from being mounted again.
+      // Lock the volumes, so that nothing can mount them again in the meantime.
       await directories.lockAll(names, async () => {
         const mounts = names.flatMap((name) => this.#held.find(name)?.mount ?? []);
         await allDone(mounts.map((mount) => mount.flush().then(() => mount.close())));

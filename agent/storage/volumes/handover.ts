@@ -119,7 +119,10 @@ export class Handover implements VolumeHandover {
     });
   }
 
-  /** Reports whether this node has accepted all of these volumes. Throws `unavailable` if it cannot tell yet, as after a restart. */
+  /**
+   * Reports whether this node has become the owner of all of these moved volumes. Throws `unavailable` if it
+   * cannot tell yet, as after a restart.
+   */
   async areOwn(names: readonly string[]): Promise<boolean> {
     const { store, copies } = this.#options;
     const volumes = await Promise.all(names.map((name) => store.get(name)));

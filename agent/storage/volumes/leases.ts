@@ -50,7 +50,7 @@ export interface LeasesOptions {
 interface Lease {
   name: string;
   copy: VolumeCopy;
-  /** Whether the register may say that the volume is leased. */
+  /** Whether the volume's replicated state may say that its primary must hold a lease. */
   isLeased: boolean;
   /**
    * End of the lease that a majority has granted, in milliseconds on the clock of the fence (the watchdog
@@ -128,8 +128,9 @@ export class Leases implements AsyncDisposable {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
-    // If only heartbeat writes have renewed the lease, it has no end time from a majority. Set one in the
-    // past, so that the watchdog gets a deadline at all; heartbeats then extend it.
+    // The watchdog needs a deadline for each leased volume. The lease has no end time yet if only heartbeat
+    // writes to the mirrors have renewed it, and no majority of the voters. In that case use a time in the
+    // past, which the heartbeats then extend.
     if (lease.isLeased && !lease.isAdopted) lease.endMs ??= 0;
     await this.#setFence();
   }

@@ -292,13 +292,15 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Reconciles one copy with its register. If the copy is outdated, stops its workloads and sets it aside. An
-   * operation on such a workload must not await this, or it deadlocks.
+   * Compares this node's copy of a volume with the volume's replicated state. If the copy is outdated, stops
+   * the workloads that use it, and keeps its data as a separate volume. An operation on such a workload must
+   * not await this, or it deadlocks.
    */
   async settle(name: string): Promise<void> {
     const { store, evict } = this.#options;
     const seen = await store.get(name);
-    // Skip a copy that a move is bringing here. That move accepts or withdraws it.
+    // Skip a volume that is still being moved to this node. The move itself either accepts or withdraws the
+    // local copy.
     if (seen === undefined || seen.takenFrom !== undefined) return;
     await this.#askOnce(seen.copy);
     if (this.reserved.has(name) || this.stateOf(seen) === "current") return;
@@ -572,9 +574,9 @@ class RegisterMaintenance {
   }
 
   /**
-   * Asks the other voters for any votes that this node may have lost, for example by a rollback to a disk
-   * snapshot. Does so before the votes are needed, because by then the only other voter that has them may be
-   * gone. Never throws.
+   * Asks the other nodes for any Paxos votes on volumes that this node may have forgotten, for example
+   * because its disk was rolled back to a snapshot. This is done early, because by the time a vote is needed,
+   * the only other node that knows it may be gone. Never throws.
    */
   async recoverVotes(signal: AbortSignal): Promise<void> {
     const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;

@@ -221,8 +221,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     }
     const answering = core.nodes().filter(({ id }) => answered.has(id));
     for (const primary of primaries()) {
-      // Detect a volume that has failed over during this call. Its new primary may have sent its list of
-      // volumes before the takeover, while this call was still waiting for the failed node.
+      // Detect a volume that has failed over while this call was waiting for the failed node. The new primary
+      // may have responded before it took over, so its response would lack the volume.
       const hasMoved = (formerNodes.get(primary.id) ?? primary.nodeId) !== primary.nodeId;
       if (answered.has(primary.nodeId) && !hasMoved) continue;
       // During a move, another node may already have listed the volume.

@@ -179,7 +179,10 @@ export class HandshakeIdentity implements IdentityProver {
   }
 }
 
-/** Returns the identity that a proof claims; undefined if the proof is malformed or its signature is invalid. */
+/**
+ * Verifies a peer's signature from the handshake, and returns the identity that the peer claims. Returns
+ * undefined if `proof` is malformed or its signature is invalid.
+ */
 function claimOf(
   nodeId: string,
   { bytes, proof }: { bytes: Uint8Array; proof: Uint8Array },

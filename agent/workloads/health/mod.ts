@@ -222,7 +222,10 @@ class HealthWatch implements AsyncDisposable {
     void this.#begin();
   }
 
-  /** Waits for the semaphores, then runs a check. The wait does not count towards the check's timeout. */
+  /**
+   * Runs a health check as soon as the concurrency limits allow it. The wait does not count towards the
+   * check's timeout.
+   */
   async #begin(): Promise<void> {
     try {
       using turn = await this.#awaitShellTurn();

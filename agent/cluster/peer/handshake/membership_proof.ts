@@ -63,7 +63,10 @@ export class ClientProof {
     return { kind: "read", send: this.#hello };
   }
 
-  /** Handles a message from the server, including its header. Returns the next step. */
+  /**
+   * Handles a handshake message from the server, including its header. Returns what the connection must do
+   * next.
+   */
   receive(bytes: Uint8Array): Step {
     const message = decodeMessage(bytes);
     if (message?.type === "refuse") return this.#fail(message.refusal, "peer");

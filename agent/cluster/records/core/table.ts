@@ -28,8 +28,8 @@ export class RecordTable {
   /** Records and tombstones, in the order of their arrival. */
   readonly #records = new Map<string, SignedRecord>();
   /**
-   * For each hash bucket, a map from the bucket's records and tombstones to the index of the bucket part that
-   * they belong to.
+   * The records and tombstones of each hash bucket. A bucket is subdivided into parts, and each record maps
+   * to the index of its part.
    */
   readonly #inBuckets = Array.from({ length: BUCKETS }, () => new Map<SignedRecord, number>());
   readonly #values = new PrefixIndex<SignedRecord>();

@@ -11,7 +11,7 @@ import { type MachineRoutes, POOLS } from "./ranges.ts";
  */
 export const MAX_FURTHER_SUBNETS = 16;
 
-/** A claim to one subnet. */
+/** A node's claim to use one subnet for its containers. */
 export interface SubnetClaim {
   /** The subnet, in IPv4 CIDR notation. */
   cidr: string;

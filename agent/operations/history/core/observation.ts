@@ -110,7 +110,7 @@ export type Outcome =
   | "recovered"
   /** The replica now runs on another node: without data, with mirrored data, or with data from a backup. */
   | `moved-${"none" | "mirror" | "backup"}`
-  /** Another revision or another replica has taken the replica's place. */
+  /** The replica was replaced by another replica, or by one of a different revision. */
   | "replaced"
   /** The replica was stalled until its node failed. The node's failure is a separate incident. */
   | "node-failed"

@@ -106,9 +106,9 @@ export class IncidentTracker {
     // Record a failed update only if this node saw it fail. A node that did not, such as a new node, gets the
     // incident from other nodes.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
-    // Record an incident for a failed rollout, unless its revision is the one that is already serving. Such a
-    // revision was generated only to adapt the application to a change of the nodes. It inherits the status
-    // "failed" from an earlier update that is being rolled back, and is no new failure.
+    // Record an incident for a failed rollout, unless the rollout's revision is the one that is already
+    // serving. In that case the rollout only adapts the application to a change of the nodes. It has not
+    // failed itself, but has inherited the status "failed" from an earlier update that is being rolled back.
     if (
       rollout?.phase === "failed" && rollout.revision !== rollout.servingRevision && (isPending || isNews)
     ) {

@@ -15,7 +15,9 @@ export interface AnswerInput {
    * as down.
    */
   outage?: Outage;
-  /** The current findings, used to identify the volumes that probes did not find on disk. */
+  /**
+   * The current results of the health check. They tell which volumes the nodes could not find on their disks.
+   */
   findings?: readonly Finding[];
 }
 

@@ -68,8 +68,9 @@ export function allAnswers(knowledge: AnswerInput, includes?: (owner: Owner) => 
 }
 
 /**
- * Returns a function that restricts the cluster data in `knowledge` to the given applications and workloads.
- * It keeps their volumes, and the volumes that preserve older or diverged data of those.
+ * Returns a function that filters the cluster's data down to the given applications and workloads. The
+ * function keeps their volumes, and also the volumes in which old or diverged data of these volumes was set
+ * aside.
  */
 function narrower({ snapshot, outage, findings = [] }: AnswerInput) {
   const missing = findings.filter(({ topic }) => topic === "missing");

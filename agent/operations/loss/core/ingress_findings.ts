@@ -120,7 +120,7 @@ function reachFindings(
   const hasRouter = able.some(({ router }) => router === undefined);
   const problems = able.flatMap(({ name, router, unreached = [] }) => {
     if (router === "silent" || (router === "none" && hasRouter)) return { name, ...ROUTER_PROBLEMS[router] };
-    // Skip failed nodes, which have their own finding.
+    // Ignore nodes that have failed, because the health check reports them separately.
     const missed = unreached.flatMap((id) => nodes.get(id) ?? []).filter(({ life }) => life === "live");
     if (missed.length === 0) return [];
     const reason = `clients would not reach the workloads of ${

@@ -44,8 +44,8 @@ export function chooseOutdated(
 }
 
 /**
- * For a volume that is recovered without using any of its copies, returns a warning for each copy that is not
- * on one of the lost nodes `ids`.
+ * Returns a warning for each surviving copy of a volume that is recovered without using any of its copies. A
+ * copy survives if it is not on one of the lost nodes `ids`.
  */
 export function unusedCopies(
   register: Register,

@@ -4,9 +4,9 @@ import { ownerOf } from "./findings.ts";
 import type { Snapshot } from "./snapshot.ts";
 
 /**
- * Returns a warning for each mount whose source was replaced on the host while its workload was running. This
- * needs the nodes' probe results. Also warns about each service that has tried to change something through
- * the read-only Docker socket.
+ * Returns a warning for each mount whose source was replaced on the host while its workload was running. Such
+ * mounts are known only if the nodes were probed. Also warns about each service that has tried to change
+ * something through the read-only Docker socket.
  */
 export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "workloads">): Finding[] {
   const findings = workloads.flatMap((workload) => {

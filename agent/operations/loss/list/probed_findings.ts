@@ -17,7 +17,7 @@ const TRANSIENT_TOPICS = ["port", "tunnel", "network", "firewall", "clock", "mis
  */
 export class ProbedFindings {
   #findings: readonly Finding[] = [];
-  /** Identities of the findings from the previous round of probes. */
+  /** Keys that identify the problems that the previous round of health probes has found. */
   #earlier = new Set<string>();
   /**
    * Names of the nodes that were probed in the latest health check and have stayed live since. `#answered` is

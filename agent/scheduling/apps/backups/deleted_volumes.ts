@@ -62,9 +62,9 @@ export class DeletedVolumes {
     const formerNodeId = contexts.get(id)?.nodeId;
     const neighbors = replaced.filter(({ sourceId }) => contexts.get(sourceId)?.nodeId === formerNodeId)
       .map(({ nodeId }) => nodeId);
-    // Decide whether the volume should return to the node that it was on at the backup. It should, unless all
-    // other volumes of that node have moved since; it then follows them. This guess is needed because an
-    // application that is down has no services that say which volumes must share a node.
+    // Recreate the volume on the node where it was at the time of the backup. But if all other volumes of
+    // that node have moved since, follow them. This is a guess, because an application that is down has no
+    // services that say which volumes must share a node.
     const hasStayed = neighbors.length === 0 || neighbors.includes(formerNodeId ?? "");
     const preferred = [
       ...group.flatMap((volume) => records.holders(volume)).map(({ nodeId }) => nodeId),

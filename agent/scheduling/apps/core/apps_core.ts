@@ -136,7 +136,10 @@ export class AppsCore {
     return Math.max(this.#waitMs, Math.min(this.#sweepMs, ...this.#dueMs.values()));
   }
 
-  /** Marks applications for evaluation if this node has become their controller. */
+  /**
+   * Finds the applications whose rollouts this node has newly become responsible for, and schedules their
+   * reconciliation.
+   */
   #sweep(nowMs: number): void {
     this.#sweepMs = nowMs + SWEEP_MS;
     for (const application of new Set([...this.#view.names(), ...this.#unrecorded])) {

@@ -103,7 +103,10 @@ export interface EvictionOptions {
   lack: QuotaSpace;
   /** Keys of additional revisions and file contents that must not be deleted. */
   needed: ReadonlySet<string>;
-  /** How many rollback targets older than the serving revision must be kept. */
+  /**
+   * Number of revisions older than the serving revision that must be kept, so that the user can roll back to
+   * them.
+   */
   spared: number;
   nowMs: number;
 }

@@ -202,8 +202,9 @@ export function requireSentFiles({ services, sources, action }: Proposal, presen
 type Change = Proposal & { present: readonly Service[] };
 
 /**
- * Returns the changes of mount sources that the user must confirm. As in Docker, a bind mount or a path in a
- * managed directory may change freely, unless it changes to a volume that is filled from a host path.
+ * Returns the changes to the sources of a service's mounts that the user must confirm. As in Docker, a mount
+ * of a host path may change without confirmation, even inside a managed directory. The exception is a change
+ * to a volume that is filled from a host path.
  */
 function guardedChanges(
   service: Service,

@@ -12,9 +12,9 @@ import { copiesOf } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
 /**
- * Maximum number of copies that a register remembers as disputed (possibly different from the primary's copy
- * because of damage). Copies that were removed from the volume count too, because their nodes may be down and
- * still have the file.
+ * Maximum number of a volume's copies that are remembered as disputed, which means that damage may have made
+ * them differ from the primary's copy. Copies that were removed from the volume count too, because their
+ * nodes may be down and still have the file.
  */
 const MAX_DISPUTED = 32;
 

@@ -86,7 +86,7 @@ export type Effect =
 export interface Result {
   /** The register's current value. Set in the results of the effects `change` and `replace`. */
   value?: Register;
-  /** Id of the mirror that caused the effect to fail. */
+  /** If the requested operation has failed because of a mirror, the id of that mirror. */
   failedId?: string;
   /** Whether all mirrors have all writes. Set in the result of the effect `unmount`. */
   isClean?: boolean;

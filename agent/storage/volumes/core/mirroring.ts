@@ -246,8 +246,8 @@ export function mirrorWarnings(register: Register): string[] {
 }
 
 /**
- * Returns an alert if the volume `name` was created to preserve a mirror with writes that its own volume
- * lacks. The alert lasts until the volume `name` is removed.
+ * Returns an alert if the volume `name` holds a diverged copy of another volume, which may contain writes
+ * that the other volume lacks. The alert lasts until the volume `name` is removed.
  */
 export function divergence(name: string): { text: string; remedy: string } | undefined {
   const origin = divergedFrom(name);

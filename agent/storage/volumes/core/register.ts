@@ -179,8 +179,8 @@ export interface Mirroring {
   /** Number of file system errors since a routine comparison last found the copies equal. */
   errorCount?: number;
   /**
-   * True from when mirrors are turned on until the first one is in sync. This only affects reports, so
-   * version 0.4.0 may drop it.
+   * True from the moment that mirroring is turned on for the volume until the first mirror is in sync. It
+   * only affects status reports, so it does no harm if a node that runs version 0.4.0 drops this field.
    */
   awaitsFirstMirror?: boolean;
   /** The history of the volume's mounts. Absent before the first mount. */

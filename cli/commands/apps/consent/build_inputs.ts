@@ -60,8 +60,8 @@ export class BuildInputs implements AsyncDisposable {
     const result = opening.use(new BuildInputs());
     for (const { image, inputs = [], arguments: words } of builds) {
       if (!writers.isNode || !inputs.some(({ resolved }) => writers.couldWriteInside(resolved))) continue;
-      // Fail if no Dockerfile was found. Otherwise the builder could pick up one that was created after the
-      // check.
+      // Fail if the local build context has no Dockerfile now. Otherwise the builder could pick up a
+      // Dockerfile that was created after the build's inputs were checked.
       const isLocal = inputs.some(({ argument }) => argument === words.at(-1));
       if (isLocal && !words.includes("--file") && !inputs.some(({ role }) => role === "default-dockerfile")) {
         throw new CommandError(

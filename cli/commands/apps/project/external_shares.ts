@@ -59,7 +59,10 @@ export async function mountExternalShares(command: Command): Promise<void> {
   }
 }
 
-/** Returns the stored definitions of external shares, and Docker's for the volumes that the cluster does not know. */
+/**
+ * Returns the definitions of the network shares that the project uses as external volumes. Uses the
+ * definitions that the cluster has stored, and asks Docker about volumes that the cluster does not know.
+ */
 async function findShares({ project: { application }, known, action, api, io, dockerShares }: Command) {
   const stored = known.folders?.claims?.externalShares ?? [];
   const names = application.services.flatMap(({ externalVolumes }) => externalVolumes)

@@ -62,7 +62,10 @@ export type RescheduleAction =
   | { kind: "start"; lost: LostWorkload; generation: bigint }
   /** The workload begins to wait for a dependency. */
   | { kind: "wait"; lost: LostWorkload; wait: DependencyWait }
-  /** This node is responsible, but does not have the complete spawn request. */
+  /**
+   * This node is responsible for starting the workload elsewhere, but cannot, because it does not have the
+   * complete spawn request.
+   */
   | { kind: "cannot"; lost: LostWorkload };
 
 /** The outcome of an attempt to reschedule a workload. */
@@ -440,7 +443,8 @@ export class Evacuations {
     const { nowMs } = this.#context;
     const wait = this.#view.dependencyWait(each.effect.id, each.effect.request.replica);
     if (wait === undefined || nowMs - (each.waitingMs ??= nowMs) >= wait.limitMs) return false;
-    // Restart the timeout, so that time spent waiting for a dependency does not count toward EVACUATION_MS.
+    // Restart the evacuation's timeout, so that time spent waiting for a dependency does not count toward
+    // `EVACUATION_MS`.
     each.askedMs = nowMs;
     return true;
   }

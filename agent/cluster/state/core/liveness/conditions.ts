@@ -29,9 +29,9 @@ export type Condition = keyof typeof CONDITIONS;
 export interface ProbeResults {
   failed: readonly Condition[];
   /**
-   * The components that have failed, are suspected of failing, or have only just recovered. While there are
-   * any, this node does not take over workloads that other nodes have evicted, because it may have the same
-   * problem.
+   * The parts of this node, such as its disk or network, that have failed, are suspected of failing, or have
+   * only just recovered. While there are any, this node does not take over workloads that other nodes have
+   * evicted, because it may have the same problem as those nodes.
    */
   inDoubt: readonly Condition[];
 }
