@@ -153,7 +153,8 @@ export class DiskWatch implements AsyncDisposable {
 
   async #poll(): Promise<void> {
     const { engine, steadyMs } = this.#context.options;
-    // Handle only the measurements that finished before the free space is read.
+    // In this poll, handle only the measurements of workloads' disk usage that finished before the disks'
+    // free space is read below.
     const resultCount = this.#results.length;
     const levels = await engine.diskLevels();
     const workloads = this.#activity();

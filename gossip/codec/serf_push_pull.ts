@@ -17,7 +17,10 @@ export interface EventSlot {
  * already has.
  */
 export interface KnownSlots {
-  /** If this node has the slot at the reader's position, skips it and returns true. Otherwise the reader does not move. */
+  /**
+   * If the reader is positioned at an event slot that this node already has, skips over it and returns true.
+   * Otherwise returns false and leaves the reader unchanged.
+   */
   skip(reader: MsgpackReader): boolean;
   /** Moves the cursor past the slot of this Lamport time. Called after an unknown slot was decoded. */
   passed(ltime: number): void;

@@ -99,7 +99,10 @@ class Stack {
     }
   }
 
-  /** Records that a broadcast of this stack has ended. Compacts the stack if it contains many ended ones. */
+  /**
+   * Counts a broadcast in this stack as ended. Ended broadcasts stay in the stack until there are many, and
+   * are then removed together.
+   */
   remove(): void {
     if (++this.#removed <= (this.#items.length - this.#head) / 2 + SPARE_REMOVED) return;
     this.#items = this.#items.slice(this.#head).filter((broadcast) => !broadcast.ended);

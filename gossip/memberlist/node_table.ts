@@ -40,7 +40,7 @@ export class NodeTable {
     return this.#list;
   }
 
-  /** Returns all records, including those of removed nodes. */
+  /** Returns all nodes that the table remembers, including removed ones. */
   all(): IterableIterator<Node> {
     return this.#byName.values();
   }
@@ -67,8 +67,8 @@ export class NodeTable {
   }
 
   /**
-   * Removes the nodes for which `isOld` is true and shuffles the probe order. The record of a removed node is
-   * kept if `isWanted` is true.
+   * Removes the nodes for which `isOld` is true, and shuffles the probe order. A removed node can still be
+   * looked up by name if `isWanted` is true for it.
    */
   sweep(isOld: (node: Node) => boolean, isWanted: (node: Node) => boolean): void {
     const kept: Node[] = [];

@@ -342,8 +342,8 @@ export class SerfCore {
   }
 
   /**
-   * Marks a failed member as left. With `prune`, also removes it from the member list. Calls `done` after the last transmission of
-   * the leave intent, or at a timeout.
+   * Marks a failed member as left. With `prune`, also removes it from the member list. Calls `done` once the
+   * message that announces this has been gossiped, or after a timeout.
    */
   forceLeave(nowMs: number, node: string, options: { prune: boolean }, done: () => void): void {
     this.memberlist.tick(nowMs);

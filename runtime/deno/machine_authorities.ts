@@ -50,8 +50,8 @@ export function machineAuthorities(): string[] {
 }
 
 /**
- * Points SSL_CERT_FILE at a temporary file with all certificates of {@linkcode machineAuthorities}, until
- * disposal. Has no effect if the disk is full.
+ * Writes all certificates of {@linkcode machineAuthorities} to a temporary file, and sets SSL_CERT_FILE to it
+ * until the result is disposed. Does nothing if the disk is full.
  */
 function completeList(): Disposable {
   const undo = new DisposableStack();

@@ -67,7 +67,7 @@ async function holdNamespace(stack: DisposableStack): Promise<number> {
   }).spawn();
   stack.defer(() => {
     killChild(child);
-    child.stdin.abort().catch(() => {}); // the process has exited
+    child.stdin.abort().catch(() => {}); // Ignore a failure, which means that the process has already exited.
   });
   if (await new Response(child.stdout).text() === "") throw new Error("no mount namespace can be created");
   return child.pid;

@@ -28,7 +28,7 @@ export function workingDirectoryPath(): string | undefined {
   try {
     return Deno.cwd() === FALLBACK_DIRECTORY ? undefined : Deno.cwd();
   } catch {
-    return undefined; // the working directory was deleted or unmounted
+    return undefined; // The working directory was deleted or unmounted.
   }
 }
 

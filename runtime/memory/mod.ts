@@ -37,9 +37,9 @@ const RESIDENT_BYTES = 256 * MIB;
  */
 const MARGIN_BYTES = 32 * MIB;
 /**
- * Programs outside of containers count as large if they use at least this fraction of what the containers
- * use. The containers' shared memory limit is not lowered for large programs. Below this fraction, the
- * containers are to blame for a full machine.
+ * Decides what is to blame when the machine runs out of memory. If programs outside of containers use at
+ * least this fraction of what the containers use, those programs are to blame, and the containers' shared
+ * memory limit is not lowered. Otherwise the containers are to blame.
  */
 const LARGE_SHARE = 0.25;
 /**

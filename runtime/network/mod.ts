@@ -763,8 +763,8 @@ export class ContainerNetworks implements Network {
     });
     if (failure === undefined) return;
     if (signal?.aborted) throw failure.error;
-    // Another program has removed the table. Recreate it from the records, which already include the new
-    // container.
+    // Another program has removed the nft table. Recreate it from the stored records of the containers'
+    // networks, which already include the new container.
     await this.#tableLock.run(async () => this.#isolation.apply(await this.#records.links(), signal));
   }
 

@@ -46,7 +46,10 @@ export class IdRanges {
   readonly #indexes = new Map<string, number>();
   /** Number of containers that use each range of host user ids, by the range's index. */
   readonly #taken = new Map<number, number>();
-  /** Index of each container group's range, by {@linkcode groupKey}. */
+  /**
+   * For each group of containers that share a range of host user ids, the index of that range. Keyed by
+   * {@linkcode groupKey}.
+   */
   readonly #groups = new Map<string, number>();
 
   /**

@@ -60,7 +60,7 @@ async function digFile(
       signal.throwIfAborted();
       // Skip existing holes.
       offset = Number(await libcAsync.lseek(fd, BigInt(offset), SEEK_DATA));
-      if (offset < 0) break; // the rest of the file is a hole
+      if (offset < 0) break; // There is no more data: the rest of the file is a hole.
       const length = checked("read", await libcAsync.read(fd, buffer, BigInt(READ_BYTES)));
       if (length !== Math.min(READ_BYTES, size - offset)) throw new Error("a part of it cannot be read");
       for (const [from, to] of zeroRanges(buffer.subarray(0, length))) {

@@ -55,7 +55,10 @@ export interface Access {
    * OPENED_DIRECTORY}.
    */
   opened?: ForeignFile;
-  /** Whether `opened` is read-only instead. It then includes the file systems that are mounted inside it. */
+  /**
+   * Whether the directory `opened` is mounted read-only. If so, the program also sees the file systems that
+   * are mounted inside it.
+   */
   isOpenedReadOnly?: boolean;
   /**
    * Working directory of the program; `/` by default. It is empty except for the paths that the program is

@@ -70,8 +70,8 @@ export interface NodeKeys {
    */
   enrolment?: Enrolment;
   /**
-   * Whether this node may have been running without cluster keys before an upgrade. That is the case if
-   * version 0.4.0, started with the same flags, would have ignored the stored keys.
+   * Whether this node may have been running without cluster keys before it was upgraded from version 0.4.0.
+   * True if that version would have ignored the stored keys, given the same flags.
    */
   mayHaveRunOpen?: boolean;
 }

@@ -59,8 +59,8 @@ export interface ClusterOptions {
   nodeId: string;
   version: string;
   /**
-   * Time before which this agent had not started any container, in milliseconds since the Unix epoch; see
-   * `NodeContext.startedMs`.
+   * When this agent started, in milliseconds since the Unix epoch. Containers that started earlier were
+   * started by a previous agent. See `NodeContext.startedMs`.
    */
   startedMs: number;
   /** Directory of the cluster's persistent state. */

@@ -61,8 +61,8 @@ function atVirtualAddresses(state: DirectoryState, away: ReadonlySet<string>): M
 }
 
 /**
- * Returns the rules that hold back connections to a member's container on this node, if the container has
- * just started or is stopping.
+ * Returns the rules that delay connections to the local containers of a private network's member, while those
+ * containers are starting up or stopping.
  */
 function atContainers(
   member: NetworkMember,

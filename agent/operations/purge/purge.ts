@@ -276,7 +276,8 @@ function withoutDeployment(stored: AppFolders): AppFolders {
     trustsTokens: false,
     rootMounts: [],
     grants: [],
-    // The nodes still allow an application with this name to mount the host paths.
+    // Remember that host paths were granted, because even after the purge the nodes allow an application with
+    // this name to mount them.
     hasReservedPaths: limitsTokens(stored),
     updatedImages: [],
     mounts: [],

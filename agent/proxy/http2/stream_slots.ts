@@ -36,7 +36,7 @@ export class StreamSlots implements Occupant {
     while (this.#slots.length < count && !this.#isClosed) {
       const slot = streams.take(poolUser, this);
       if (slot === undefined) this.evict();
-      else if (this.#isClosed) slot.release(); // To free the slot, the pool has evicted this very connection, so give the slot back.
+      else if (this.#isClosed) slot.release(); // To make room for the new slot, the pool has evicted and closed this same connection. The slot is no longer needed.
       else this.#slots.push(slot);
     }
   }

@@ -27,7 +27,7 @@ export interface Schedule {
 /** Decision to start a scheduled run, or to record it as not started. Times are in milliseconds since the epoch. */
 export interface Decided {
   dueMs: number;
-  /** Time up to which all runs have been decided: started, or recorded as not started. */
+  /** All scheduled runs that were due up to this time have been either started or recorded as not started. */
   settledMs: number;
   /** Why the run was not started. Empty if it was started. */
   problem: string;

@@ -103,8 +103,8 @@ async function surveyNode(
       : (await network.client(NodeLogService, nodeId).list(wanted, { signal, timeoutMs: LIST_LOGS_MS })).logs;
     const logs = listed.flatMap(({ workloadId: id, createdMs, removedMs, ...owner }) => {
       const isRemoved = removedMs !== 0n;
-      // Fall back to the name in the cluster's state, which can differ from the name in the node's log list
-      // for a current container.
+      // If the log's own name for a container that still exists does not match the selection, use the
+      // container's name from the cluster state, which can differ.
       const name = selection.nameOf({ id, ...owner, isRemoved }) ??
         here.find((each) => each.id === id && !isRemoved)?.name;
       const times = { createdMs: Number(createdMs), removedMs: Number(removedMs) || undefined };

@@ -97,11 +97,12 @@ export class StrandedWorkloads implements AsyncDisposable {
   }
 
   /**
-   * Ends the hold that keeps a workload stopped for a move, if the move's target has become unreachable, or
-   * its agent has restarted and so forgotten the move.
+   * Releases workloads that are kept stopped for a move, if the move's target node has become unreachable, or
+   * its agent has restarted and forgotten the move.
    *
-   * This is done only for mirrored volumes, whose registers admit just one writer at any time. With plain
-   * volumes, only the hold's lease keeps two instances from running at once, so it must expire normally.
+   * This is safe only for workloads with mirrored volumes, which never admit two writers. A workload with
+   * plain volumes must stay stopped until the move's lease expires, because nothing else keeps it from
+   * running on both nodes.
    */
   #endAbandonedHolds(): void {
     const { core, manager, takeovers, log } = this.#options;

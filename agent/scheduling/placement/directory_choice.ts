@@ -79,7 +79,8 @@ export function chooseByDirectories<N extends NodeAttributes>(
     throw refusal(`${reason}, which is unreachable; ${howToLeave(request)}`);
   }
   if (hasChosenNode(request)) return { allowed: free, preferred: [] };
-  // If replicas shared a node before `onePerNode` was set, only the replica with the lowest slot stays there.
+  // Find the nodes that have this replica's host directories. If several replicas shared a node before
+  // `onePerNode` was set, only the one with the lowest slot number stays there.
   const homes = homesOf(request, options).filter(({ nodeId }) =>
     !siblings.some((use) => use.nodeId === nodeId && use.slot < user.slot)
   );

@@ -248,8 +248,8 @@ export class OfferRanking {
   }
 
   /**
-   * Returns the nodes that have not responded yet, and that have far fewer workloads than the best node that
-   * has responded.
+   * Returns the nodes that are worth waiting for: they have not yet offered to run the workload, and run far
+   * fewer workloads than the best node that has.
    */
   silentWithFewerWorkloads(): string[] {
     // Do not wait for nodes that run the upstream Go implementation, which may reject a workload by not

@@ -290,8 +290,8 @@ export class Placer {
       options.signal?.throwIfAborted();
       const isOnce = request.job !== undefined || options.directoryLock !== undefined;
       if (!hasOthers || isOnce || (isFinal(error) && !lacksImage(error))) throw withReason(error, reason);
-      // Try the other nodes if the preferred ones fail. A home node that makes offers but cannot start
-      // anything must not keep a service down.
+      // If the preferred nodes fail, try the other nodes. A service must not stay down because its preferred
+      // node accepts the workload but then cannot start it.
       const exclude = new Set([...options.exclude ?? [], ...nodes.map(({ id }) => id)]);
       return await this.#placeOnCandidates(request, { ...options, exclude }).catch(() => {
         options.signal?.throwIfAborted();

@@ -280,8 +280,9 @@ class Capture {
   }
 
   /**
-   * Takes the snapshots of the volumes that are disk images. Then resumes the paused workloads (`users`),
-   * except those with a plain directory volume, which has yet to be read.
+   * Takes snapshots of the volumes that are disk images, then resumes the paused workloads (`users`).
+   * Workloads that also use a plain directory volume stay paused, because that directory still has to be
+   * read.
    */
   async #takeSnapshots(
     users: readonly string[],

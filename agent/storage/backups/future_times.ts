@@ -40,8 +40,8 @@ export interface TimeCorrections {
   /** The times to correct, oldest first. */
   future: number[];
   /**
-   * The earliest time for the new backup. Future-dated backups get new times between the newest correctly
-   * dated backup and the new one, so there must be a gap for them.
+   * The earliest timestamp that the new backup may get. It leaves room to re-date the backups with timestamps
+   * in the future, so that they fall between the newest correctly dated backup and the new one.
    */
   earliestMs: number;
 }

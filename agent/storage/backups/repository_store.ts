@@ -127,8 +127,9 @@ export class RepositoryStore {
       );
       left.sort((a, b) => Number(a.atMs - b.atMs));
       const reading = catalog.reading ?? firstReading();
-      // If the repository is suspected of damage, verify all files now, unless some were unreadable last
-      // time. A second I/O error counts as damage, and the first one should get a day to clear.
+      // If the repository may be damaged, schedule a check of all its files now. Do not do so if the last
+      // check found unreadable files: a second I/O error counts as damage, so a temporary fault gets a day to
+      // go away first.
       const isAllDue = isSuspect && reading.unreadable.length === 0;
       const contexts = Object.entries({
         ...catalog.contexts,

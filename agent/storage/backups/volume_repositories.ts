@@ -323,7 +323,7 @@ export class VolumeRepositories {
     }
     for (const place of places) {
       if (nodes.get(place.nodeId) === "live") await this.remove(place, key.repository);
-      else await backupRecords.removePlace(place); // the node has left the cluster
+      else await backupRecords.removePlace(place); // The node has left the cluster, so only the record of its backups remains to be removed.
     }
     await backupRecords.removeKey(volume);
   }

@@ -23,8 +23,8 @@ import { echoes, FULL_SIZES, SMALL_SIZES } from "../../cluster/peer/echo.ts";
 /** Maximum number of nodes whose reasons for rejecting a copy are listed in an error message. */
 const MAX_REASONS = 3;
 /**
- * Fraction of a disk's reserved free space that a resync may plan to use. It is half of what a running mirror
- * may use, so that the mirror does not run out of space again right after the resync.
+ * Fraction of a disk's reserved free space that may be counted as available when a resync is planned. An
+ * existing mirror may use twice as much, which leaves it room to grow after the resync.
  */
 const RESYNC_SHARE = (1 - MIRROR_FLOOR) / 2;
 

@@ -22,10 +22,7 @@ const RECHECK_MS = 10_000;
  * only be busy with a job or with another node's drain.
  */
 export const CROWDED_MS = 3_600_000;
-/**
- * Time after which the cached eligibility of nodes for a group of workloads is dropped, if none of the
- * group's volumes has used it, in milliseconds.
- */
+/** How long unused answers on which nodes could run a group of workloads stay cached, in milliseconds. */
 const FORGET_MS = 15_000;
 
 /** A node's answer on whether it could run a group of workloads that share volumes. */

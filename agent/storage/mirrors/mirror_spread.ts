@@ -19,7 +19,8 @@ export class MirrorSpread {
   }
 
   /**
-   * Returns the nodes in the order in which they should get the next mirror. Equal nodes keep their order.
+   * Sorts candidate nodes for a new mirror: the node with the fewest mirrors of this node's volumes comes
+   * first. Ties are broken by the number of mirrors of all volumes, then by the given order.
    */
   emptiestFirst<N extends { id: string }>(nodes: readonly N[]): N[] {
     const registers = this.#records.registers().filter(({ holder }) => holder !== "");

@@ -88,8 +88,8 @@ export interface Mirrors extends Feature {
    */
   failedVolumes(): string[];
   /**
-   * Returns the names of the volumes that this node cannot mount until it has compared the copies, and that a
-   * mirror could serve at once.
+   * Returns the names of the volumes that this node can mount only after comparing its copy with the mirrors,
+   * whereas a mirror's node could mount them immediately.
    */
   outdatedVolumes(): string[];
   groups: VolumeGroups;

@@ -77,7 +77,7 @@ export class StallWatch implements Disposable {
   #mark(cause: string, waitedMs: number): void {
     const reason = `volume "${this.#mount.name}" accepts no writes: ${cause.replace(PREAMBLE, "")}`;
     for (const workload of this.#running()) {
-      // Do not overwrite the workload's stall state if another of its volumes stalled first.
+      // If the workload is already marked as stalled because of another volume, keep that reason.
       if (workload.stall !== undefined && !this.#marked.has(workload)) continue;
       this.#marked.add(workload);
       workload.setStall(

@@ -382,7 +382,10 @@ export class VolumeMount {
     if (stored && isSingle !== Boolean(stored.isSingle)) await store.mark(this.name, "single", isSingle);
   }
 
-  /** Enforces the size in the register on a mounted file system that had grown beyond it. Never throws. */
+  /**
+   * Applies the volume's size limit to the mounted file system, which may have grown larger before the limit
+   * was set. Never throws.
+   */
   async #applyLimit(): Promise<void> {
     const { limitBytes } = this.value.mirroring!;
     if (!this.isOpen || !limitBytes || growsByItself(this.value)) return;
@@ -484,8 +487,8 @@ export class VolumeMount {
    */
   async #continuedMount(): Promise<MountIdentity | undefined> {
     if (!isSoleCopy(this.value)) return undefined;
-    // Ask the reachable voters whether this node has missed a change of the register, as for a plain
-    // directory.
+    // Ask the reachable nodes that store the volume's replicated state whether this node has missed a change
+    // of it. This needs no majority.
     await this.#context.registers.peek(this.value);
     const { value } = this;
     if (!isSoleCopy(value) || !isPrimary(this.primary, value)) return undefined;

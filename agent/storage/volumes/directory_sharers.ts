@@ -55,9 +55,9 @@ export class DirectorySharers implements Disposable {
   }
 
   /**
-   * Interrupts the workloads whose bind mounts still refer to files that a managed directory no longer shows,
-   * and resolves once they have stopped. Also called before a workload starts, so that an earlier change does
-   * not interrupt the new workload.
+   * Stops the workloads whose bind mounts are stale because the mount at a managed directory has changed, and
+   * resolves once they have stopped. Also called before a workload starts, so that an earlier change is not
+   * applied to the new workload.
    */
   async refresh(): Promise<void> {
     const before = this.#shown;

@@ -350,8 +350,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Returns the lease duration to write to the register (zero for no lease), or undefined if no change is
-   * needed.
+   * Returns the lease duration that should be stored in the volume's replicated state, where zero means no
+   * lease. Returns undefined if the stored duration needs no change.
    */
   #wantedMs(lease: Lease, mayFailOver: boolean): number | undefined {
     const value = this.#valueOf(lease);

@@ -31,7 +31,10 @@ import { withImage } from "./core/restore_steps.ts";
 const MAINTENANCE_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
 const MAX_FIRST_READS = 32;
-/** How long a voter's node can be unreachable before another node replaces it, in milliseconds. */
+/**
+ * How long a node that votes on a volume's replicated state can be unreachable before another node replaces
+ * it as a voter, in milliseconds.
+ */
 const REPLACE_VOTER_MS = 600_000;
 /**
  * Time after which any voter republishes a stale record or finishes an interrupted transaction, in

@@ -10,8 +10,8 @@ export type ReputationEvent =
   /** A proof of resource use in the node's signed state is invalid. */
   | "proof-invalid"
   /**
-   * A log of proofs of resource use that was received from the node's address is invalid. Weighs less than
-   * `proof-invalid`, because an impostor could have sent it.
+   * An invalid log of resource use proofs was received from the node's address. This harms the node's
+   * reputation less than `proof-invalid`, because an impostor could have sent the log.
    */
   | "log-invalid"
   | "attested"

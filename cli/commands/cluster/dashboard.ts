@@ -49,8 +49,8 @@ export async function dashboard(options: ClientOptions, io: Io): Promise<number>
 /** Matches the names of the request and response headers that the tunnel forwards. */
 const PASSED = /^(connect-|grpc-|x-grpc-|content-(type|encoding)$|accept$)/;
 /**
- * Path of the RPC that the tunnel blocks. It would give a browser a login at the agent itself, which would
- * outlive the tunnel's session.
+ * Path of the RPC that the local dashboard server refuses to forward. With it, a browser could log in
+ * directly at the remote agent, and stay logged in after the local server has stopped.
  */
 const CREATE_LOGIN = "/hypercore.v1.DashboardService/CreateLogin";
 

@@ -242,8 +242,8 @@ export function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
 }
 
 /**
- * Returns options that make `install` complete the Debian package's installation, instead of shadowing it
- * with a second one.
+ * Returns options that make `install` use the executable and paths of the installed Debian package, instead
+ * of installing a second copy of Hypercore.
  */
 async function forPackage<T extends Layout>(
   options: T,

@@ -85,7 +85,7 @@ export class CopyJob {
     this.#branch = `${name}-branch`;
   }
 
-  /** Adds the job's block nodes to the daemon. */
+  /** Adds the QEMU block nodes that this copy job needs to the storage daemon. */
   create({ source, target, sizeBytes }: JobNodes): Promise<void> {
     const nodes = {
       [this.name]: source,

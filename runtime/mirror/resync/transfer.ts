@@ -84,7 +84,10 @@ export interface Slice {
   limitMs: number;
 }
 
-/** The blocks that a copy lacks, split by whether the source has data or a hole there. */
+/**
+ * The block ranges that a resync must transfer to a volume copy, split by whether the source has data or a
+ * hole there.
+ */
 export interface Extents {
   data: BlockRange[];
   holes: BlockRange[];

@@ -55,8 +55,8 @@ export class Slot {
   }
 
   /**
-   * Creates the copy-before-write filter, without inserting it into the data path yet. `target` describes the
-   * node that receives the old blocks.
+   * Creates QEMU's copy-before-write filter for a snapshot, but does not route writes through it yet.
+   * `target` describes the QEMU block node that receives the old content of overwritten blocks.
    */
   async prepare(monitor: Monitor, target: object): Promise<void> {
     await monitor.execute("blockdev-add", {

@@ -42,7 +42,10 @@ export class WriteBack {
     this.#volume = volume;
   }
 
-  /** Flushes repeatedly until a round is short, or until the rounds no longer get shorter. */
+  /**
+   * Flushes the volume's dirty data repeatedly, until a flush is quick, or is not much quicker than the
+   * previous one.
+   */
   async converge(signal: AbortSignal): Promise<void> {
     for (let formerMs = Infinity;;) {
       const tookMs = await this.#round(signal);

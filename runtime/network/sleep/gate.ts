@@ -36,8 +36,8 @@ export interface SleepGate extends Disposable {
    */
   use(): Promise<ForwardedActivity>;
   /**
-   * Starts holding new connections, and calls `onRequest` when the first one arrives. Returns the activity,
-   * which includes all connections from before this call. Throws like `use`.
+   * Starts holding back new connections to the workload, and calls `onRequest` when the first one arrives.
+   * Returns the workload's network activity up to this call. Throws like `use`.
    */
   hold(onRequest: () => void): Promise<ForwardedActivity>;
   /**

@@ -69,8 +69,8 @@ export interface Tunnel {
    */
   set(plan: TunnelPlan): Promise<void>;
   /**
-   * Schedules an early comparison of the tunnel with the plan. Use this for damage that the kernel does not
-   * report, such as a removed peer.
+   * Schedules an early check and repair of the tunnel's configuration. Use this for damage that the kernel
+   * does not report, such as a removed peer.
    */
   verify(): void;
   /**

@@ -93,8 +93,8 @@ export class WireGuard implements TunnelDriver {
   }
 
   /**
-   * Returns the configuration lines for a peer, or none if the peer's `row` in `wg show dump` is already
-   * correct.
+   * Returns the WireGuard configuration lines for a peer. Returns none if the peer is already configured
+   * correctly, judging by `row`, its line in the output of `wg show dump`.
    */
   #section(peer: TunnelPeer, { row = [], keepalive }: { row?: string[]; keepalive: string }): string[] {
     const [, , endpoint, allowed, handshakeS, , , presentKeepalive] = row;

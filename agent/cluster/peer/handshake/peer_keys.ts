@@ -15,7 +15,10 @@ export class PeerKeys {
   readonly #isEnrolled: () => boolean;
   #derived = new Map<string, Uint8Array>();
 
-  /** `clusterKeys` returns the current cluster keys, the primary first. `isEnrolled` reports whether the cluster has enrolment. */
+  /**
+   * `clusterKeys` returns the current cluster keys, the primary key first. `isEnrolled` reports whether nodes
+   * must be enrolled to be members of this cluster.
+   */
   constructor(clusterKeys: () => readonly Uint8Array[], isEnrolled = () => false) {
     this.#isEnrolled = isEnrolled;
     this.#clusterKeys = clusterKeys;

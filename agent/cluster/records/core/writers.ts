@@ -65,7 +65,10 @@ export class Writers {
   readonly #selfId: string;
   readonly #isEnforced: () => boolean;
 
-  /** `isEnforced` reports whether the cluster has enrolment. Without it, every node that is not revoked may write. */
+  /**
+   * `isEnforced` reports whether nodes must be enrolled to be members. If not, every node that is not revoked
+   * may write records.
+   */
   constructor(table: RecordTable, { selfId, isEnforced }: { selfId: string; isEnforced: () => boolean }) {
     this.#table = table;
     this.#selfId = selfId;

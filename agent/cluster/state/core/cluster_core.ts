@@ -429,7 +429,7 @@ export class ClusterCore {
     return this.#reads.root(nodeId);
   }
 
-  /** Additional queries, used by the incident history. */
+  /** Further read-only queries of the cluster state, which the incident history needs. */
   get reads(): Pick<Reads, "conditions" | "instances" | "presence" | "workloadIds" | "reportedWorkloads"> {
     return this.#reads;
   }

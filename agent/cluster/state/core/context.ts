@@ -152,7 +152,7 @@ export class CoreContext {
     return this.clock.nowMs;
   }
 
-  /** Number of effects emitted so far, by kind. */
+  /** Number of state fetches, reschedules and instance stops that have been requested so far. */
   get counters() {
     const count = (kind: ClusterEffect["kind"]) => this.#counts.get(kind) ?? 0;
     return {

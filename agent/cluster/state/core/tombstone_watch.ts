@@ -51,7 +51,7 @@ export class TombstoneWatch {
     this.#state(create(TombstoneSchema, { id, generation, stoppedAtMs: BigInt(Math.round(wallMs)) }));
   }
 
-  /** Records tombstones that the node `from` has published. */
+  /** Records the tombstones of stopped workloads that the node `from` has published. */
   learn(tombstones: readonly Tombstone[], from: string): void {
     const { wallMs, touched, own } = this.#context;
     let isNew = false;

@@ -3,9 +3,9 @@ import { overlap, tcpPort } from "../../../spec/ports.ts";
 
 const WEB_PORTS = [tcpPort(80), tcpPort(443)];
 /**
- * Weight of each criterion in a node's ingress affinity, the score for how much clients gain by connecting to
- * that node. Each criterion outweighs all later ones together, even though `port` counts once per published
- * port: there are fewer than 2 ** 17 ports.
+ * Weights of the criteria in a node's ingress affinity, the score for how much clients gain by connecting to
+ * that node. Each criterion outweighs all later ones together. This holds although `port` is added once per
+ * published port, because there are fewer than 2 ** 17 ports.
  */
 const WEIGHTS = { webPort: 2 ** 19, homeNodeWithOwnPort: 2 ** 18, port: 2, home: 1 };
 

@@ -53,9 +53,9 @@ export class CommandCore {
     // A node whose link drops large packets counts as having no quorum. It cannot receive election state, so
     // it would not learn that another node has taken over, and would undo that node's `update` calls.
     const hasQuorum = ballot.hasQuorum && !ballot.hasSmallFrames;
-    // After a failed `update` call, this node publishes no affinity, the score with which it could take over
-    // from a working owner. The program's `check` call can succeed on a node where `update` fails, so the
-    // node would otherwise keep taking over from a node on which `update` works.
+    // If the ingress command's `update` has recently failed here, do not try to take the ingress from a
+    // working node: publish no affinity score. Otherwise a node on which `check` succeeds but `update` fails
+    // would take over again and again.
     const affinity = nowMs - this.#failedUpdateMs < CHECK_MS ? undefined : ballot.affinity;
     const own = { fitness, affinity, term: this.#term };
     const role = elect(own, { ...ballot, hasQuorum });

@@ -123,7 +123,7 @@ export class AppMemory {
     this.#wakeMs = Math.min(this.#wakeMs, ms);
   }
 
-  /** Marks a step as running. Returns false if it is running already. */
+  /** Marks a rollout step, such as starting a replica, as running. Returns false if it is running already. */
   take(step: string): boolean {
     if (this.#busy.has(step)) return false;
     this.#busy.add(step);

@@ -141,8 +141,8 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
 }
 
 /**
- * Returns the resources to reserve for a replica. For a job, subtracts the CPU and memory of the replicas
- * that start only after the job has completed.
+ * Returns the resources to reserve for a new replica. If it runs to completion before other replicas start,
+ * subtracts their CPU and memory, because they never run at the same time.
  */
 function lastingNeeds({ service: { name }, needs }: NewReplica, all: readonly NewReplica[]): Usage {
   const heirs = all.filter(({ service }) =>

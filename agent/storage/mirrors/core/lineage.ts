@@ -40,9 +40,9 @@ export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): 
   if (stamp.epoch < lineage.sinceEpoch || stamp.mountId === lineage.mountId) return false;
   const end = lineage.ends.findLast(({ epoch }) => epoch <= stamp.epoch);
   const steps = stamp.counter - (end?.counter ?? 0);
-  // `steps` is how far the copy's version is ahead of the end of the last recorded mount. If the copy was
-  // written during that mount, one step is tolerated. If it was written during a mount that the history does
-  // not list, it is safe only if it has that mount's very first version.
+  // `steps` is how far the copy's version counter is ahead of the end of the last mount in the volume's
+  // history. A copy from that mount has diverged if it is more than one step ahead. A copy from a mount that
+  // the history does not list has diverged unless it has that mount's very first version.
   return stamp.mountId === end?.mountId ? steps > 1 : steps !== 1;
 }
 

@@ -60,7 +60,10 @@ export function isRenewedByWrites(value: Register, own: Pick<Register, "holder" 
 
 /** The latest renewals of one volume's lease. Times are in milliseconds on the primary's clock. */
 export interface Renewals {
-  /** When the lease that a majority last confirmed ends. See {@linkcode leaseEndMs}. */
+  /**
+   * End time of the volume's lease, as of the last renewal that a majority confirmed. See {@linkcode
+   * leaseEndMs}.
+   */
   majorityEndMs: number;
   /**
    * When the latest acknowledged heartbeat of the current mount was sent. Absent if there is none, or if

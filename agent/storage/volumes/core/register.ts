@@ -242,7 +242,10 @@ export interface Transaction {
   id: string;
   /** Ids of all volumes in the transaction. The first volume's register records whether it has committed. */
   volumes: string[];
-  /** Whether the transaction has committed. Set only in the first volume's register. */
+  /**
+   * Whether the transaction has committed. This is set only in the replicated state of the first volume in
+   * `volumes`.
+   */
   isDecided: boolean;
   /** The value that this register gets if the transaction commits. */
   next?: Register;

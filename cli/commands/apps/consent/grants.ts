@@ -22,7 +22,10 @@ export interface Grant {
   readonly services: readonly string[];
 }
 
-/** Returns the missing grants of the deployed services. Returns none unless the user is root on a node. */
+/**
+ * Returns the permissions, such as host network access, that the services being deployed need but have not
+ * been granted yet. Returns an empty list unless the user is root on a node.
+ */
 export function planGrants(mounting: Mounting): Grant[] {
   const { node, nodeId, folders } = mounting.known;
   const root = rootAccess(mounting);

@@ -44,7 +44,10 @@ export interface PathFacts {
 
 /** The inputs of {@linkcode decideMounts}, other than the mounts. */
 export interface MountFacts {
-  /** Whether root deploys on a node, without `--no-in-place`. */
+  /**
+   * Whether the project's paths are mounted in place. True if root deploys on a node, unless `--no-in-place`
+   * is given.
+   */
   readonly isInPlace: boolean;
   /** Facts about each local path, by `PathMount.path`. Paths that refer to other machines are absent. */
   readonly paths: ReadonlyMap<string, PathFacts>;

@@ -28,8 +28,8 @@ export interface DockerPlanner<M extends Migration | undefined> {
   /** Returns the host paths that Docker's other projects and containers use. */
   pathsInUse(): Promise<ForeignPath[]>;
   /**
-   * Decides about the data that Docker has of this project: plans its migration, or asks before the
-   * application starts without it.
+   * Handles the case that Docker has data of this project. Plans the migration of that data, or asks the user
+   * whether to start the application without it.
    */
   planData(): Promise<M>;
 }

@@ -155,7 +155,7 @@ async function keepVolumes({ application, volumes }: StartedMigration, { api, io
   if (stuck.length > 0) {
     await api.client(AppService).markOutdated({ application, volumes: stuck }).catch(fail);
   }
-  // Throw so that the step is retried: an agent that has just started may soon be able to set the volume
-  // aside.
+  // Throw so that this part of the rollback is retried. The error may be temporary, for example because the
+  // agent has only just started.
   if (transient !== undefined) throw transient;
 }

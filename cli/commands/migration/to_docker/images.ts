@@ -38,8 +38,8 @@ export async function planImages(leaving: ReturningProject): Promise<ReturnedIma
   const { project: { application }, known, api, io } = leaving;
   if (DockerEngine.find(io) === undefined) return [];
   const found = await localEngine(io);
-  // Skip the images if an earlier `down --to-docker` has already completed the migration, because the user
-  // may have updated them in Docker since.
+  // Do not touch Docker's images if an earlier `down --to-docker` has already completed the migration back to
+  // Docker, because the user may have updated the images since.
   const hasLeft = !known.isDeployed && Object.keys(known.folders?.outdated ?? {}).length > 0;
   if (hasLeft && !await hasDockerBlock(application.name, io)) return [];
   const { images } = await api.client(AppService).listServiceImages({ application: application.name });

@@ -54,7 +54,10 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
   return { state: bare, ...workloadDigest(bare) };
 }
 
-/** Returns the published request of a workload if another node can start the workload with it; otherwise undefined. */
+/**
+ * Returns the spawn request in a workload's published state, if it is complete enough for another node to
+ * start the workload. Returns undefined if it was truncated or its secrets were omitted.
+ */
 export function completeRequest({ sourceRequest, requestIsCut }: WorkloadState): VmSpawnRequest | undefined {
   return requestIsCut || hasSecrets(sourceRequest) ? undefined : sourceRequest;
 }

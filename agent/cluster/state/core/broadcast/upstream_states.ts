@@ -91,7 +91,7 @@ export class UpstreamStates {
     }
   }
 
-  /** Drops the fragments of a removed member. */
+  /** Drops the partly received state broadcasts of a member that was removed. */
   forget(view: NodeView): void {
     this.#assembler.forget(view.member.name);
   }

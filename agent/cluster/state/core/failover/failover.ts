@@ -296,8 +296,8 @@ export class Failover implements RescheduleView {
     const view = this.#context.table.get(best.nodeId);
     const isEvicted = this.#isEvicted(best);
     const failedMs = isEvicted ? 0 : (absent ?? view)?.deadMs;
-    // Assume that the failed node no longer writes to its mirrors, which gives the earliest possible
-    // failover. `isAllowed` delays the failover while it still does.
+    // Decide as if the failed node had already stopped writing to its mirrors. If it is in fact still
+    // writing, `isAllowed` delays the failover later.
     const failover = this.#decide(best.state, {
       agent: failedMs === undefined ? "stopped" : "failed",
       writes: "ceased",

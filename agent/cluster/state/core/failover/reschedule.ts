@@ -281,9 +281,9 @@ export class Rescheduler {
   }
 
   /**
-   * Returns when {@linkcode due} must handle a lost workload next. While rescheduling is not allowed, this is
-   * the time of the next check. Once it is allowed, this node first gives each node that ranks higher for the
-   * workload a fixed time to reschedule it.
+   * Returns when {@linkcode due} must next handle a workload whose node has failed. Until rescheduling is
+   * allowed, this is the time of the next check. After that, this node waits a fixed time for each
+   * higher-ranked node, so that those nodes can reschedule the workload first.
    */
   #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
     const fromMs = Math.max(settledMs, allowedMs ?? 0);
