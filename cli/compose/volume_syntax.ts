@@ -12,6 +12,8 @@ export interface VolumeText {
 export function splitVolume(value: Value): VolumeText {
   const text = textOf(value);
   const parts = text.split(":");
+  // Compose ignores a third part that is a path, as it does any unknown option.
+  if (parts.length === 3 && parts.slice(1).every((part) => part.startsWith("/"))) parts.pop();
   // The options never begin with a slash, the target always does.
   const options = parts.length > 1 && !parts.at(-1)!.startsWith("/") ? parts.pop()!.split(",") : [];
   const [target, source] = [parts.pop()!, parts.join(":")];

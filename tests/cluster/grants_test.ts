@@ -99,6 +99,13 @@ Deno.test("root's answer grants one application what its file needs", async ({ s
     await cli("scale home/proxy=3");
   });
 
+  await step("grants outlast down, and a purge withdraws those of the cluster", async () => {
+    await cli(`${home} down`);
+    assert.deepEqual(await granted(), ["app:home:device:/dev/full", "app:home:docker-socket"]);
+    await cli("remove --purge --yes home");
+    assert.deepEqual(await granted(), ["app:home:device:/dev/full"]);
+  });
+
   await step("the question covers a read-only mount of /, but not a writable one", async () => {
     const exporter = (mount: string) => project("metrics", { exporter: { volumes: [mount] } });
     assert.match(await cli(`up ${exporter("/:/host")} --yes`, { code: 1 }), /node allow \//);
