@@ -271,7 +271,10 @@ export class ClusterEffects {
     return locks.take(id, lockReason, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 
-  /** Returns whether a workload of the group `key` runs on a node other than the failed one. */
+  /**
+   * Returns whether a replica from the group `key` (services that share volumes) already runs on a node other
+   * than the failed one.
+   */
   #hasFailedOver(key: string, { from, request }: ClusterEffect & { kind: "reschedule" }): boolean {
     const { core, apps } = this.#options;
     return core.replicas(request.replica!.application).some(({ nodeId, isLive, workload }) =>

@@ -225,8 +225,8 @@ export const DEFAULT_LIMITS: Readonly<ProxyLimits> = {
  */
 const FILES_PER_SLOT = 3;
 /**
- * The port for other nodes' proxies accepts one unauthenticated connection for this many file descriptors
- * that the process may open.
+ * Limits the unauthenticated connections on the port for other nodes' proxies: one is allowed for every this
+ * many file descriptors that the process may open.
  */
 const FILES_PER_HOP_OPENING = 16;
 

@@ -401,7 +401,7 @@ export interface ReplaceableProxy extends Proxy {
    * requests, WebSockets and relayed connections continue.
    */
   retire(): Promise<void>;
-  /** Called on the successor, once the old proxy has closed all ports. */
+  /** Called on the new proxy, once the old proxy that it replaces has closed all ports. */
   ownPorts(): void;
   /** Reports whether any connection is open, or any DNS query is unanswered. */
   isBusy(): Promise<boolean>;

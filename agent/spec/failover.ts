@@ -104,7 +104,10 @@ export interface FailoverFacts {
    * reach that replica, because only the agent updates addresses.
    */
   dependencies?: "unmoved" | "moved";
-  /** What is known about the workload's unreachable node. By default, the machine is assumed dead. */
+  /**
+   * How the workload's node has become unreachable, for example whether only its agent has stopped. By
+   * default, the whole machine is assumed dead.
+   */
   absence?: Absence;
   /** Whether workloads outside applications are rescheduled; true by default. */
   respawns?: boolean;

@@ -190,8 +190,8 @@ export class DiskGuard {
       used - origin.used >= Math.max(minGrowth, MIN_BLAME * (origin.free - free));
     const isFilling = this.#isLow && growth > 0 && lost > 0 && isCause && this.#isThreat(rate);
     const blame = isFilling ? Math.min(1, growth / lost) : undefined;
-    // Count the next drop in free space from the start of this measurement, not from its end, because the
-    // measurement may have missed data that was written while it ran.
+    // The next measurement of the workload's disk usage is compared with the free space at the start of this
+    // one, not at its end, because this one may have missed data that was written while it ran.
     this.#accounts.set(id, { since: measuring, used, rate, origin, blame });
   }
 

@@ -339,9 +339,11 @@ export interface Primary {
 }
 
 /**
- * The files of a mounted volume at one instant. A snapshot survives changes of the peers. It breaks when the
- * volume is unmounted or grown, when the disk fills up, or when the agent exits, and none of these waits for
- * readers. Error messages contain only a reason, in which "it" is the volume. Disposal never throws.
+ * The files of a mounted volume at one instant. Adding or removing mirrors does not affect a snapshot. It
+ * becomes invalid, even while it is being read, when the volume is unmounted or enlarged, the disk fills up,
+ * or the agent exits.
+ *
+ * Error messages contain only a reason, in which "it" is the volume. Disposal never throws.
  */
 export interface Snapshot extends AsyncDisposable {
   /**

@@ -61,8 +61,8 @@ export class Enrollers {
       }
     }
     for (const record of records.table.records) {
-      // If the file of enrollers was missing, rebuild it from the member records. For a record that has been
-      // overwritten since, the node that first wrote it is unknown.
+      // The file that lists who enrolled each member may have been missing, so rebuild it from the member
+      // records. If a record has been overwritten since the enrolment, the enrolling node is unknown.
       if (record.key.startsWith(MEMBER_PREFIX)) own.#learn(record, isNew && record.ancestors !== "");
     }
     records.listen(MEMBER_PREFIX, ({ key }) => own.#learn(records.table.get(key)!));

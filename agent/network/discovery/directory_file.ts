@@ -24,7 +24,10 @@ export class DirectoryFile {
     }
   }
 
-  /** Writes a {@linkcode Directory} to the file, unless it is unchanged. Throws on file system errors. */
+  /**
+   * Writes a snapshot of the private networks ({@linkcode Directory}) to the file, unless it is unchanged.
+   * Throws on file system errors.
+   */
   async write({ state }: Directory): Promise<void> {
     const text = JSON.stringify(state);
     if (text !== this.#written) await writeAtomically(this.#path, text, { isVolatile: true });

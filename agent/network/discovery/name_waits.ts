@@ -79,9 +79,9 @@ function atContainers(
       return [{ kind: "start", address, clients: addressesOf(waiters()), awaitsHealth: status !== "ready" }];
     }
     if (!isAway && status !== "stopping") return [];
-    // Other nodes keep routing to this container until they learn that it is stopping, so connections from
-    // their containers are held back. Once those nodes know, they send the client's next connection attempt
-    // to the container's replacement.
+    // Hold back connections to this container from containers on other nodes, which still route to it because
+    // they have not yet learned that it is stopping. Once they know, the client's next connection attempt
+    // goes to the container's replacement.
     const remote = waiters().filter(({ nodeId }) => nodeId !== state.selfId);
     return [{ kind: "address", address, clients: addressesOf(remote) }];
   });

@@ -115,7 +115,7 @@ export class Revocation {
     const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
     return await this.#alone(refuse, async () => {
       const exposed = this.#exposed();
-      // Looked up by id, because another node may have taken the name.
+      // Look the member up by id, because another node may have taken its name.
       const member = membership.participants().get(node.id);
       const workloads = [...requestRecords.ofNode(node.id)?.instances.values() ?? []]
         .flatMap(({ state: { id }, request }) => request.replica === undefined ? request.name || id : []);

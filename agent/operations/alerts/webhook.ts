@@ -11,8 +11,8 @@ import { statementOf } from "../loss/list/sentences.ts";
 
 const TIMEOUT_MS = 10_000;
 /**
- * Maximum number of alert lines in the text of a message, because chat services limit a message's length.
- * Further alerts are only counted.
+ * Maximum number of alerts that are listed in the text of one message, because chat services limit a
+ * message's length. The message gives only the number of any further alerts.
  */
 export const MAX_ALERT_LINES = 8;
 /** Maximum length of the problem description, and of the remedy, in one line of a message, in characters. */

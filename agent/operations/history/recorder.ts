@@ -24,8 +24,8 @@ export const TICKS_PER_TOUCH = 6;
  */
 const SETTLE_MS = 50;
 /**
- * How often an application or workload is observed while it waits for a node's state, in milliseconds; see
- * {@linkcode awaitsState}.
+ * How often the history recorder checks an application or workload again while it waits for a node to report
+ * its current state, in milliseconds; see {@linkcode awaitsState}.
  */
 const CONFIRM_POLL_MS = 250;
 

@@ -228,7 +228,8 @@ export class NodeLoss {
       if (id === selfId) return await listMoves(this.#options, nodeIds, signal);
       const { moves } = await network.client(LossPeerService, id)
         .listMoves({ nodeIds }, { signal, timeoutMs: MOVES_MS });
-      // Refresh the node's state, because a move that has failed in the meantime has removed its workload.
+      // Fetch the receiving node's latest state. If a move has failed in the meantime, that node no longer
+      // has the moved workload.
       await states.catchUp(id);
       return moves;
     };

@@ -35,7 +35,7 @@ export class LocalMetrics implements Disposable {
   readonly #options: LocalMetricsOptions;
   readonly #history = new MetricsHistory();
   readonly #timer: ReturnType<typeof setInterval>;
-  /** Latest history measurement, taken once per minute. */
+  /** The latest of the measurements that are taken once per minute for the metrics history. */
   #minuteStart: Measurement | undefined;
   /** Time of the latest history measurement, in minutes since the epoch. */
   #minute = 0;

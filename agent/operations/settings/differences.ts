@@ -3,7 +3,7 @@ import type { SettingName, SettingValues } from "../../config.ts";
 import { SETTING_NAMES } from "../../settings/definitions.ts";
 import { digestOf } from "../../settings/mod.ts";
 
-/** A member, with the tags of its signed state. */
+/** A cluster member, with the key-value tags that it has published and signed. */
 export interface TaggedNode {
   name: string;
   tags: Readonly<Record<string, string>>;

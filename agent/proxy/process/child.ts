@@ -73,8 +73,8 @@ export class ProxyChild {
     const first = read(`${this.folder}/${STAT_FILE}`);
     const pid = parseInt(first);
     const { state, threads, startedAt } = parseStat(read(`/proc/${pid}/stat`));
-    // Checks the user too, because the directory can survive a reboot, after which pids and start times
-    // repeat.
+    // Check the process's user as well as its start time. The stored pid can date from before a reboot, and
+    // another process may now have the same pid and start time.
     const isSame = startedAt === parseStat(first).startedAt &&
       read(`/proc/${pid}/status`).includes(`\nUid:\t${PROXY_USER}\t`);
     return isSame && (state !== "Z" || threads > 1) ? pid : undefined;

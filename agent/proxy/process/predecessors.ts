@@ -92,7 +92,8 @@ export class Predecessors {
   }
 
   /**
-   * Disconnects from the predecessors, and leaves them to the next agent. With `isFinal`, stops them instead.
+   * Disconnects from the old proxy processes that are still finishing their requests, and leaves them to the
+   * next agent. With `isFinal`, stops them instead.
    */
   async close({ isFinal }: { isFinal: boolean }): Promise<void> {
     clearTimeout(this.#deadline);

@@ -212,8 +212,8 @@ export class Exchange {
     this.#attempts++;
     this.#hasMoved = false;
     if (isTunnel && this.upstream.kind === "tcp") {
-      // If the request asks for a raw connection to the workload (a tunnel), the proxy generates the response
-      // itself. After it, the client receives the workload's data.
+      // For a tunnel (a raw connection to the workload), the proxy generates the HTTP response itself.
+      // Everything that the client receives after that response comes from the workload.
       connection.source.unread(TUNNEL_OPEN);
       this.#delivery = "written";
     } else if (sendBody && this.upstream.kind === "tcp") {

@@ -53,7 +53,8 @@ export class AppWatcher {
   recordsChanged(application: string): void {
     const { store, local } = this.#options;
     this.#route(application);
-    // Republish this node's state, because the state marks workloads that were converted to applications.
+    // If the application was converted from a standalone workload, publish this node's list of workloads
+    // again, so that it shows that workload as a replica.
     if (store.record(application)?.adoptedId) local.changed();
     this.#wake(application);
   }

@@ -257,7 +257,7 @@ export class Preflight {
     });
     const others = core.nodes().filter(({ id, life }) => id !== nodeId && life !== "left");
     const question = { requests, starts: [], replaced: [], ending: [], yielding: [], removed: [], signal };
-    // Assume that a node that is not asked, or does not respond, provides everything.
+    // If a node is not asked or does not respond, assume that it could run all of these services.
     const answers = await Promise.all(
       others.map((node, at) =>
         at < MAX_ASKED && couldTake(node)

@@ -251,7 +251,8 @@ export async function* followRemoval(
   look();
   yield { event: { case: "plan", value: plan } };
   for (let record; (record = sources.store.record(name))?.isRemoving; look()) {
-    // Another client can change whether the volumes are deleted while the removal is in progress.
+    // Read this setting again each time, because another client can change it while the application is being
+    // removed.
     removesVolumes = record.removesVolumes;
     await sources.watcher.next(name, { signal, timeoutMs: POLL_MS });
     signal.throwIfAborted();

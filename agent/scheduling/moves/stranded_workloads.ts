@@ -22,7 +22,10 @@ import { nextRecoveryStep, type RecoveryStep, type StrandedState, TAKE_BACK_MS }
  * How often to look for workloads that an interrupted move has separated from their volumes, in milliseconds.
  */
 const POLL_MS = 1_000;
-/** Timeout for starting such a workload on another node after an interrupted move, in milliseconds. */
+/**
+ * Timeout for starting a workload on another node after an interrupted move has left it stopped, in
+ * milliseconds.
+ */
 const START_MS = 600_000;
 
 export interface StrandedWorkloadsOptions {

@@ -234,8 +234,8 @@ export class OfferRanking {
   }
 
   /**
-   * Returns the nodes that have not responded yet, but would be chosen for a replica because they run fewer
-   * replicas of the same service.
+   * Returns the nodes that have not yet said whether they can run a replica, but that would beat the best
+   * node so far because they run fewer replicas of the same service.
    */
   silentWithFewerSiblings(): string[] {
     const siblings = this.#options.siblings?.();

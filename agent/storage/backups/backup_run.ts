@@ -178,7 +178,8 @@ export class BackupRuns {
       catalog.backups.filter(({ snapshot }) => !replaced[i].includes(snapshot))
     );
     const own = commonTimes(retained.map((backups) => backups.map((each) => Number(each.atMs))));
-    // Wait until all volumes have the new backup before any volume deletes an older one.
+    // Wait until the new backup exists for all volumes, on all participating nodes, before deleting any older
+    // backup.
     const reports = await participant.barrier({ times: own.map(BigInt) });
     // In a backup that spans several nodes, the other nodes now keep their snapshots of this restore point.
     // So stop listing this node's snapshots as incomplete, or a retry would replace them.

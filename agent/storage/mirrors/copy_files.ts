@@ -183,9 +183,9 @@ export class CopyFiles {
   }
 
   /**
-   * Returns the draft disk image in a volume's directory: an image that is being filled, and that no register
-   * lists as a copy yet. The file need not exist. Disposing of the result unmounts the image and stops its
-   * daemons.
+   * Returns the draft disk image in a volume's directory: an image that is still being filled, and does not
+   * count as a copy of the volume yet. The file need not exist. Disposing of the result unmounts the image
+   * and stops its daemons.
    */
   openDraft(dir: string): { copy: BlockCopy } & AsyncDisposable {
     const { blocks } = this.#options;

@@ -562,8 +562,8 @@ export class VolumeMount {
   }
 
   /**
-   * Resyncs a mirror before the mount if that is quick. Otherwise throws {@linkcode PeerError}, and the
-   * mirror is resynced after the mount.
+   * Resyncs a mirror before the volume is mounted, if that is quick. Otherwise throws {@linkcode PeerError},
+   * and the mirror is resynced while the volume is in use.
    */
   async #equalizeBriefly(mirror: MirrorCopy): Promise<void> {
     const { nodes, nodeId, ballast } = this.#context;

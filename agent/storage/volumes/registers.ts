@@ -178,8 +178,8 @@ export class Registers {
   }
 
   /**
-   * Applies `update` to the current value, and returns the value afterwards. Throws `unavailable` without a majority of the voters;
-   * the update may then still take effect later.
+   * Applies `update` to a volume's replicated state, and returns the state afterwards. Throws `unavailable`
+   * if no majority of the voting nodes responds; the update may then still take effect later.
    */
   change(known: Register, update: Update): Promise<Register> {
     return this.#drive(changeAlone({ id: known.id, update }), [known]);

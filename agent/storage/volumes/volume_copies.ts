@@ -514,7 +514,10 @@ interface RegisterMaintenanceOptions {
  */
 class RegisterMaintenance {
   readonly #options: RegisterMaintenanceOptions;
-  /** Since when each voter has been unreachable, by voter id, in monotonic milliseconds. */
+  /**
+   * Since when each node that votes on a volume's state has been unreachable, by voter id, in monotonic
+   * milliseconds.
+   */
   readonly #awayMs = new Map<string, number>();
 
   constructor(options: RegisterMaintenanceOptions) {

@@ -225,7 +225,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       // may have responded before it took over, so its response would lack the volume.
       const hasMoved = (formerNodes.get(primary.id) ?? primary.nodeId) !== primary.nodeId;
       if (answered.has(primary.nodeId) && !hasMoved) continue;
-      // During a move, another node may already have listed the volume.
+      // Skip a volume that is already in the response. During a move, a node other than its primary may have
+      // reported it.
       if (response.volumes.some(({ id }) => id === primary.id)) continue;
       const { id, name, nodeId, nodeName: node } = primary;
       const times = { createdAtMs: BigInt(primary.createdAtMs), restoredAtMs: BigInt(primary.restoredAtMs) };

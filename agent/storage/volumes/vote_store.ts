@@ -113,7 +113,10 @@ export class VoteStore implements AsyncDisposable {
     return vote;
   }
 
-  /** Adopts a chosen value at once, and resolves when it is on disk. Never throws, because the value can be read from the voters again. */
+  /**
+   * Adopts a volume's replicated state that a majority has agreed on, and resolves when it is on disk. Never
+   * throws, because the state can be read from the voting nodes again.
+   */
   async learn(value: Register): Promise<void> {
     await this.vote({ base: value }).catch((error) =>
       this.#options.log.error("cannot store this node's votes on the owners of volumes", {

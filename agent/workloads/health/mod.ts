@@ -46,7 +46,7 @@ export interface HealthChecksOptions {
 /** Runs the health checks of all workloads of this node. */
 export class HealthChecks implements AsyncDisposable {
   readonly #options: HealthChecksOptions;
-  /** Limits the concurrent checks of all workloads. */
+  /** Limits how many health checks run at once, across all workloads. */
   readonly #places = new Semaphore(MAX_CONCURRENT_CHECKS);
   readonly #shellStarts = new Semaphore(MAX_CONCURRENT_SHELL_STARTS);
   readonly #watches = new Map<string, HealthWatch>();

@@ -202,7 +202,10 @@ export class Sleeper implements WorkloadSleeper {
     this.#watches.clear();
   }
 
-  /** Removes a workload's connection gate, because its IP address may be reassigned to another workload. */
+  /**
+   * Stops holding connections to a workload while it sleeps, because its IP address may be reassigned to
+   * another workload.
+   */
   forget(id: string): void {
     this.#gates.get(id)?.[Symbol.dispose]();
     this.#gates.delete(id);

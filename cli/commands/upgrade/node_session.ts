@@ -93,7 +93,10 @@ export class NodeSession implements AsyncDisposable {
     return this.#description = parseLike(example, line);
   }
 
-  /** Uploads the new file, and has the node test it. Changes nothing outside the upload directory. */
+  /**
+   * Uploads the new executable or package to the node, and has the node test it. Changes nothing outside the
+   * upload directory.
+   */
   async prepare({ bytes, sha256 }: Candidate): Promise<Preparation> {
     const { label, io, signal } = this.options;
     const folder = await makeUploadDirectory(this.login, { io, signal, machine: label });

@@ -41,7 +41,10 @@ interface Served extends CallLimits {
   drain(): Promise<boolean>;
 }
 
-/** The primary's side of tracking recent writes: it rotates the dirty bitmaps of the mirrors. */
+/**
+ * Tells a volume's mirrors to start new dirty bitmaps from time to time, so that their bitmaps contain only
+ * recent writes. Runs on the primary.
+ */
 export class WriteTracking {
   #last: { key: string; writtenBytes: number } | undefined;
 

@@ -355,7 +355,7 @@ export interface KnownWorkload {
 
 /** The latest known state of another node, complete and immutable. */
 export interface KnownState extends StateVersion {
-  /** The state without workloads, tombstones and signature. */
+  /** The node's published state, without its workloads, tombstones and signature. */
   header: NodeStateResponse;
   hash: bigint;
   workloads: ReadonlyMap<string, KnownWorkload>;

@@ -40,8 +40,9 @@ export class NodeReach {
     if (nowMs < this.#dueMs) return [];
     this.#dueMs = nowMs + REACH_MS;
     const members = view.members();
-    // The list is truncated, so the nodes that have been unresponsive longest sort first. Otherwise newly
-    // unresponsive nodes could push them out, which would reset their counts of missed rounds.
+    // Only a limited number of unresponsive nodes are probed, so put those that have missed the most probes
+    // first. Otherwise newly unresponsive nodes could push them off the list, which would reset their counts
+    // of missed probes.
     const silent = members.filter((each) => view.isSilent(each.id) && each.workloads > 0).map(({ id }) => id)
       .sort((a, b) => (this.#misses.get(b) ?? 0) - (this.#misses.get(a) ?? 0)).slice(0, MAX_UNREACHED);
     this.#misses = new Map(silent.map((id) => [id, (this.#misses.get(id) ?? 0) + 1]));

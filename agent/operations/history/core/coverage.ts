@@ -79,7 +79,8 @@ function normalized(periods: Coverage): Coverage {
     visibility !== (periods[i - 1]?.visibility ?? Visibility.NONE)
   );
   if (changes.length <= MAX_PERIODS) return changes;
-  // The list of observed periods is too long, so merge the two oldest. Mark the result as fully observed, so
-  // that the history of that time is not fetched from other nodes again and again.
+  // There are too many periods in the list of what this node was able to observe, so merge the oldest ones.
+  // Mark the merged period as fully observed, or its history would be fetched from other nodes again and
+  // again.
   return [{ fromMs: changes[0].fromMs, visibility: Visibility.FULL }, ...changes.slice(1 - MAX_PERIODS)];
 }

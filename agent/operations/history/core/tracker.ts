@@ -202,8 +202,8 @@ function withFault(
 }
 
 /**
- * Returns the provisional incidents of an update that has not failed yet: one for the update, and one for the
- * outage of each service.
+ * Returns the provisional incidents that are recorded when an update begins, in case it fails: one for the
+ * update itself, and one for the outage of each service.
  */
 function beginUpdate(
   { subject, name, applicationIds, services, rollout }: Observation,

@@ -156,8 +156,9 @@ function groupOf(register: Register, { workloads }: Snapshot) {
 }
 
 /**
- * Returns the arguments of the commands that convert a group of volumes to plain directories, and then to new
- * disk images with the current settings.
+ * Returns the arguments of the commands that rebuild the disk images of volumes that are used together. The
+ * commands first convert the volumes to plain directories, and then to new disk images with the same
+ * settings.
  */
 function renewal(register: Register, group: readonly Register[]): string[] {
   const { wanted, snapshots } = register.mirroring!;

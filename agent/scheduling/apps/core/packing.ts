@@ -106,8 +106,9 @@ function search(
 }
 
 /**
- * Returns whether every bundle (a set of replicas that must share a node) will fit no matter where the others
- * are placed, because the others are too small to fill all of its eligible nodes.
+ * Returns whether all bundles (sets of replicas that must share a node) fit in whatever order they are
+ * placed. This is true if, for each bundle, all other bundles together are too small to fill every node that
+ * could take it.
  */
 export function fitInAnyOrder(bundles: readonly Bundle[], freeCapacities: FreeCapacities): boolean {
   const all = total(bundles.map(({ needs }) => needs));

@@ -79,7 +79,10 @@ function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
     !isAwaited(situation, { name: workload.sourceRequest!.replica!.service, condition: "healthy" });
 }
 
-/** Returns the names of the desired services whose replicas serve although none has ever passed its health check. */
+/**
+ * Returns the names of the services in the desired revision that receive requests although none of their
+ * replicas has ever passed its health check.
+ */
 export function neverHealthy({ target, instances, rollout }: Situation): string[] {
   return target.services.filter(({ service, replicaIds }) => {
     const states = replicaIds.flatMap((id) => instances.get(id)?.workload ?? []);
@@ -205,8 +208,8 @@ function isOtherServiceStarting(situation: Situation, service: string): boolean 
 }
 
 /**
- * Returns whether a replica may still be initializing the data of a new service. During this time, a database
- * accepts no connections, and stopping it would leave incomplete data.
+ * Returns whether a replica of a new service may still be initializing its data. A database accepts no
+ * connections during this time, and stopping it would leave incomplete data.
  */
 function mayCreateData(
   { instances, memory, nowMs, rollout }: Situation,

@@ -117,8 +117,8 @@ export class AppHomeNodes {
   }
 
   /**
-   * Returns why a managed directory's files are unavailable on the home node, or "" if they are available.
-   * See `HomeFolderState.absence`.
+   * Returns why a managed directory's files are unavailable on the application's home node, which has the
+   * project directory. Returns "" if they are available. See `HomeFolderState.absence`.
    */
   #absence({ path, volume, problem }: HomeFolder, home: Home): string {
     const { core, volumeRecords } = this.#options;

@@ -54,9 +54,9 @@ export function checkSources(
 }
 
 /**
- * Returns the application's record of host directories after a proposed deployment, rollback or job that has
- * passed the checks. The mounts of the `present` services keep their entries, because the rollout may fail.
- * `AppDirectories.of` later updates them according to the rollout's outcome.
+ * Returns what the application's record of host directories will contain after a deployment, rollback or job
+ * that has passed the checks. The mounts of the currently deployed (`present`) services stay in the record,
+ * because the rollout may fail. `AppDirectories.of` updates them once the outcome is known.
  */
 export function nextRecord(proposal: Proposal, present: readonly Service[]): AppFolders {
   const { application, services, sources, folders } = proposal;

@@ -13,8 +13,8 @@ import type { Register, Span, Update, Voter } from "./register.ts";
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
 /**
- * The fields of a register that record restores: the time of the restored data, and which backups contain
- * changes that a restore has rolled back.
+ * The fields of a volume's replicated state that record restores: the time of the restored data, and which
+ * backups contain changes that a restore has rolled back.
  */
 export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs" | "keptSpans">;
 

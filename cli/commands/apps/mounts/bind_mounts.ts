@@ -118,8 +118,8 @@ export async function useBindMounts(rows: readonly PathRow[], mounting: Mounting
 }
 
 /**
- * Returns the allowlist entries that root must add for the services' final bind mounts. Returns none for
- * other users.
+ * Returns the entries that must be added to the node's allowlist of host paths for the services' bind mounts.
+ * Returns none if the user is not root.
  */
 export async function planAllowances(mounting: Mounting): Promise<Allowance[]> {
   const { project, known } = mounting;

@@ -136,8 +136,8 @@ function typeOf(path: string, { project }: Pick<Mounting, "project">): PathFacts
 }
 
 /**
- * Whether another application, profile or Compose file writes to this path, below it or to a parent
- * directory. A copy would then soon be stale.
+ * Whether another application, profile or Compose file writes to this host path, below it or to a parent
+ * directory. If so, copying the path into a volume would give the service data that soon becomes stale.
  */
 function isWrittenByOthers(path: string, mounting: Mounting): boolean {
   const { known, writtenByOthers = [] } = mounting;

@@ -24,8 +24,9 @@ import { isRootOnNode, rootAccess } from "../deployment/root.ts";
 export type AtHome = Pick<Deployment, "project" | "known" | "services" | "options" | "action" | "io">;
 
 /**
- * Returns `Application.home` for a deployment or job. Throws {@linkcode CommandError} if the application
- * belongs to another home node or project directory.
+ * Returns the home node and project directory (`Application.home`) that a deployment or job ties the
+ * application to. Throws {@linkcode CommandError} if the application is already tied to another node or
+ * directory.
  */
 export function planHome(
   { project, known, services, options, action, io, isJob = false }: AtHome & { isJob?: boolean },

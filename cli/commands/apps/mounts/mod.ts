@@ -114,8 +114,8 @@ export async function planMountsOffline(project: ComposeApplication, action: str
 }
 
 /**
- * Returns `DeployRequest.pending_paths`: the paths that are not yet created. For a dry run, which changes no
- * allowlist, also the paths that are not yet allowed.
+ * Returns the host paths for `DeployRequest.pending_paths`: the paths to mount that have not been created
+ * yet. A dry run does not extend the allowlist, so its result also has the paths that are not allowed yet.
  */
 export function pendingPaths(
   { missing, allowances }: MountPlan,

@@ -40,9 +40,11 @@ export interface StaleMount {
 }
 
 /**
- * Returns the services that must be recreated because a mounted path was replaced, and the matching part of
- * the prompt. Call this once the services have their final mounts. Throws {@linkcode CommandError} if the
- * path's file system was unmounted, so that a service would get the directory beneath it.
+ * Returns the services that must be recreated because a host path that they mount has been replaced, and a
+ * paragraph about them for the confirmation prompt. Call this once the services have their final mounts.
+ *
+ * Throws {@linkcode CommandError} if the path's file system was unmounted, because a recreated service would
+ * get the directory beneath the mount point.
  */
 export async function planReplacedMounts(
   deployment: Deployment,

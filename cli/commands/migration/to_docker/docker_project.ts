@@ -60,8 +60,8 @@ export async function volumeDestinations(
   await io.err("creating Docker's containers and volumes\n");
   const external = [
     ...names.filter((name) => services.some(({ externalVolumes }) => externalVolumes.includes(name))),
-    // Also create the shared volumes whose owning application migrates later in the same command. The owner
-    // comes later if it needs one of this project's networks.
+    // Also create the volumes that this project shares with another application which migrates back in the
+    // same command. That application may be migrated later, if it needs one of this project's networks.
     ...mountsOfOthers(leaving).filter(({ shared }) => leaving.together.includes(shared.application))
       .map(({ mount }) => mount.source),
   ];

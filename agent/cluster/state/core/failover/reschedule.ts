@@ -92,7 +92,10 @@ interface Case {
   isRefused: boolean;
   /** Time at which the workload began to wait for its dependencies; absent if it has not. */
   waitingMs?: number;
-  /** Position of this node in the ranking of the nodes that can reschedule the workload, from 0. */
+  /**
+   * Position of this node among the nodes that can reschedule the workload, in order of priority, starting at
+   * 0.
+   */
   position: number;
   /**
    * Number of the workload's direct and indirect dependencies; see {@linkcode
@@ -104,7 +107,7 @@ interface Case {
   failures: number;
   /** Attempt in progress: its start time, and the generation of the new instance. */
   under?: { sinceMs: number; generation: bigint };
-  /** Whether the local node made the latest known attempt. */
+  /** Whether this node made the latest known attempt to reschedule the workload. */
   isOwn: boolean;
   isReported: boolean;
 }

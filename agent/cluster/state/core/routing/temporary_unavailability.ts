@@ -241,6 +241,7 @@ export class TemporaryUnavailability {
 function isAboutToServe(state: WorkloadState): boolean {
   const { status, health, restartAtMs, changedAtMs } = state;
   if (status !== "backing-off") return status === "starting" || health === "starting";
-  // The two times can be compared, because both come from the clock of the instance's node.
+  // Clock skew does not affect this difference, because both times come from the clock of the instance's
+  // node.
   return !hasReason(state, "stopped-on-request") && restartAtMs - changedAtMs <= BACKOFF_FIRST_MS;
 }
