@@ -282,8 +282,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     coveredFolders: () => apps.coveredFolders(),
     sources: new NodeSources({ dataDir: config.dataDir }),
   }));
-  // Republish this node's state when a register changes, because a workload's state says whether its volumes
-  // were restored.
+  // Republish this node's state when a volume's replicated state changes, because each workload's published
+  // state says whether its volumes were restored from a backup.
   cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));
   return {
     ...disk,

@@ -168,8 +168,8 @@ export function givenLabels(nodeId: string, groupVolumes: readonly string[]): Re
 }
 
 /**
- * Returns the labels that list the volumes which move together with a workload. Each name gets its own label,
- * because the size of a label is limited.
+ * Returns container labels that list the volumes which move together with a workload. Each name gets its own
+ * label, because the size of a label is limited.
  */
 function groupLabels(names: readonly string[]): Record<string, string> {
   return {

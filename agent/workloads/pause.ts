@@ -12,7 +12,10 @@ export type PauseWork = (signal: AbortSignal) => Promise<unknown>;
 /** Resumes some of the paused workloads before the others. Other operations on them still wait for the end of the pause. */
 export type ResumeEarly = (ids: readonly string[]) => Promise<unknown>;
 
-/** A {@linkcode PauseWork} that may need some workloads paused for only a part of its time. */
+/**
+ * Work that runs while workloads are paused, like {@linkcode PauseWork}. It can call `resume` to let some of
+ * the workloads continue before it has finished.
+ */
 export type ResumingWork = (signal: AbortSignal, resume: ResumeEarly) => Promise<unknown>;
 
 /**

@@ -70,7 +70,10 @@ export interface VolumeHandover {
    * volumes that it now owns.
    */
   accept(names: readonly string[], from: string): Promise<string[]>;
-  /** On the new node: makes the copies that it received in a failed move unavailable. */
+  /**
+   * Called on the destination node of a failed move. Makes the volume copies that it has received unavailable
+   * to workloads.
+   */
   withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void>;
   /**
    * Reports whether this node has become the owner of all of these volumes, which a move has sent to it.

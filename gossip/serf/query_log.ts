@@ -12,7 +12,7 @@ export type DedupVerdict = "new" | "known" | "too-many";
 /** Deduplicates recent queries by Lamport time. */
 export class QueryLog {
   readonly clock = new LamportClock();
-  /** Minimum Lamport time. Older queries are ignored. */
+  /** Queries with a Lamport time below this value are ignored. */
   minTime = 0;
   readonly #slots: ({ ltime: number; ids: number[] } | undefined)[];
 

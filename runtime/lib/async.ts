@@ -127,7 +127,8 @@ export class SingleFlight<T, P> {
     const canceled = () =>
       new RuntimeError("canceled", `Cannot wait for "${key}": canceled`, { cause: options.signal?.reason });
     if (options.signal?.aborted) throw canceled();
-    // An operation that is being aborted cannot be joined: wait for its end, then start a new one.
+    // Callers with the same key share one operation. If that operation is being aborted, wait until it has
+    // ended, and then start a new one.
     let flight = this.#flights.get(key);
     while (flight?.abort.signal.aborted) {
       await flight.result.catch(() => undefined);

@@ -24,9 +24,9 @@ const [GRACE_MS, POLL_MS] = [90_000, 200];
 /** Services whose jobs keep running when the service stops. */
 const JOB_RUNNERS = ["cron", "crond", "atd", "ssh", "sshd"].map((name) => `${name}.service`);
 /**
- * At boot, the systemd units that must wait until the managed directories on a late file system are blocked.
- * A file system is late if it depends on the network or on other services. The whole boot cannot wait for it,
- * so only these units do, which start jobs, containers and logins.
+ * The systemd units that start jobs, containers and logins. Some file systems are mounted late in the boot,
+ * because they depend on the network or on other services. These units must wait until access to the managed
+ * directories on such file systems is blocked. The rest of the boot cannot wait for that.
  */
 const LATE_UNITS = [...JOB_RUNNERS, "docker.service", "remote-fs.target", "systemd-user-sessions.service"];
 const AFTER_NETWORK = /^After=.*remote-fs-pre\.target/m;

@@ -124,9 +124,10 @@ export class Stamper {
   }
 
   /**
-   * Returns the blocks in which an outdated mirror may differ, in addition to the blocks in its dirty bitmap.
-   * The bitmap is usable only if the mirror has the version stamp at which the bitmap starts. Otherwise,
-   * starts a new bitmap and calls `compare` to find the differences. Does not modify the mirror's copy.
+   * Returns the blocks that a resync must send to an outdated mirror, in addition to those in the mirror's
+   * dirty bitmap. The bitmap is usable only if the mirror's data has the version at which the bitmap was
+   * started. Otherwise, starts a new bitmap and calls `compare` to find the differing blocks. Does not modify
+   * the mirror's copy.
    */
   async beginResync(
     peer: Peer,
@@ -143,9 +144,9 @@ export class Stamper {
   }
 
   /**
-   * Marks a mirror's copy as incomplete at the start of a resync. Records that mark as the starting point of
-   * the mirror's dirty bitmap, together with the `pending` blocks that are still to be sent. An interrupted
-   * resync continues from this record.
+   * Marks a mirror's copy as incomplete at the start of a resync. Stores this version of the copy together
+   * with the `pending` blocks that are still to be sent. If the resync is interrupted, it continues with
+   * these blocks and the mirror's dirty bitmap.
    */
   async markIncomplete(
     peerId: string,

@@ -147,7 +147,10 @@ export class ChangeWatch implements Disposable {
     }
   }
 
-  /** Resolves the file handles of the events to current paths. Throws {@linkcode UnknownChanges}. */
+  /**
+   * Converts the file handles in the collected fanotify events to current paths. Throws {@linkcode
+   * UnknownChanges}.
+   */
   async #resolve(rootFd: number): Promise<Changes> {
     const changes: Changes = { replaced: new Map(), files: new Set(), directories: new Set() };
     const root = this.#pathOf(rootFd);

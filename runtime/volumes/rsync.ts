@@ -454,7 +454,7 @@ class Entries {
     return this.#buffer;
   }
 
-  /** Returns the next entry; undefined at the end of the data. */
+  /** Returns the next NUL-terminated entry of the file list, or undefined at the end of the data. */
   async next(): Promise<string | undefined> {
     let end;
     while ((end = this.#buffer.subarray(0, MAX_ENTRY_BYTES + 1).indexOf(0)) < 0) {

@@ -24,8 +24,8 @@ export class SourceDisks {
     const managed = managedMounts(table);
     for (const path of paths) {
       const mountPoint = mountsAt(path, table)[0]?.path ?? "/";
-      // Store nothing for paths on the root file system, or in managed directories, which the agent itself
-      // mounts and unmounts.
+      // Do not remember a mount point for a path on the root file system. Do not remember one for a path in a
+      // managed directory either, because the agent itself mounts and unmounts those.
       if (mountPoint === "/" || managed.some((each) => isWithin(path, each.path))) delete mountPoints[path];
       else mountPoints[path] = mountPoint;
     }

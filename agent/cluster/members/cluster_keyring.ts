@@ -15,7 +15,7 @@ export interface GossipKeyring {
 /** Version and digest of a member's cluster keys. The pair identifies the keys without revealing them. */
 export interface KeysId {
   version: bigint;
-  /** First eight bytes of the SHA-256 of the current secret. */
+  /** First eight bytes of the SHA-256 hash of the cluster's current secret key. */
   digest: bigint;
 }
 

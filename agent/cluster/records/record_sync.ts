@@ -18,7 +18,10 @@ import type { RecordStore } from "./records.ts";
 import { type SealingKeys, sealMessage, unsealMessage } from "./sealing.ts";
 import { toWire } from "./wire.ts";
 
-/** Timeout of a transfer, in milliseconds. The next transfer fetches only the records that are still missing. */
+/**
+ * Timeout for fetching another member's records during a sync, in milliseconds. After a timeout, the next
+ * attempt fetches only the records that are still missing.
+ */
 const PULL_TIMEOUT_MS = 60_000;
 /** Timeout for fetching recently written records directly from a member, in milliseconds. */
 const CATCH_UP_MS = 2_000;

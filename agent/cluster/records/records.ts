@@ -46,8 +46,8 @@ export interface PutOptions {
    */
   replaces?: RecordVersion;
   /**
-   * If the value is derived from an unconfirmed record that a revoked node wrote, the id of that node. The
-   * new record is then unconfirmed too.
+   * Set if the value is derived from a record that a revoked node wrote and that no operator has confirmed.
+   * It is the id of that node. The new record then needs confirmation too.
    */
   revokedWriter?: string;
   /**

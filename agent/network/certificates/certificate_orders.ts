@@ -41,9 +41,9 @@ const ORDER_MS = 1_800_000;
  */
 const MAX_SLEEP_MS = 10_000;
 /**
- * Delay between a change of the stored orders and the next check for due orders, in milliseconds. After a
- * partition, the removal of a completed order can arrive before the new certificate, and an immediate check
- * would order a duplicate.
+ * Delay between a change of the stored certificate orders and the next check for due orders, in milliseconds.
+ * After a partition, the removal of a completed order can arrive before the new certificate, and an immediate
+ * check would order a duplicate.
  */
 const SETTLE_MS = 2_000;
 /** Maximum number of node addresses that an error message suggests for a domain's DNS records. */

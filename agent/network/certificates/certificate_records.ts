@@ -119,8 +119,8 @@ export class CertificateRecords {
    * failures.
    */
   async requestOrder(name: string, nowMs: number): Promise<void> {
-    // The request is stored in a separate record, so that a concurrent change of the order cannot overwrite
-    // it, for example after a partition. The request's time is always later than the previous request's time,
+    // Store the request in a record of its own, so that a concurrent update of the domain's certificate order
+    // cannot overwrite it, for example after a partition. Give it a later time than the previous request,
     // even if this node's clock is behind.
     const previousMs = Number(this.order(name)?.requestedMs ?? 0n);
     await this.#putOrder(REQUEST_PREFIX, name, { requestedMs: BigInt(Math.max(nowMs, previousMs + 1)) });

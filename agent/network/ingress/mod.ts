@@ -145,7 +145,10 @@ export class Ingress implements Feature {
     await acceptIngress(entry, dataDir);
   }
 
-  /** Begins to take part in the elections. Call it once the proxy and the published ports serve clients. */
+  /**
+   * Begins to take part in electing the nodes that receive external traffic (ingress). Call it once the proxy
+   * and the published ports serve clients.
+   */
   async serve(): Promise<void> {
     if (this.#elections.size === 0) return;
     this.#phase = "serving";

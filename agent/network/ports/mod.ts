@@ -320,8 +320,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   }
 
   /**
-   * Returns the host addresses on which every port of a published range belongs to the workload. Returns
-   * undefined if that holds for all addresses.
+   * Returns the host addresses on which the whole published port range is forwarded to the workload. Returns
+   * undefined if it is forwarded on all addresses.
    */
   #ownHosts(port: PublishedMapping): string[] | undefined {
     const { bindHosts, agentPorts } = this.#options;

@@ -23,8 +23,8 @@ export interface Alert extends Problem {
 }
 
 /**
- * Compares the current findings with the problems that were already reported, and decides which differences
- * have lasted long enough for an alert.
+ * Compares the current results of the health check with the problems that were already reported, and decides
+ * which differences have lasted long enough for an alert.
  */
 export class AlertPlan {
   #sinceMs = new Map<string, number>();

@@ -41,7 +41,7 @@ export interface ProbeReport {
   failure?: string;
 }
 
-/** What a check already knows about the nodes before the probes start. */
+/** What the cluster's health check already knows about the nodes before it probes them. */
 export interface ProbePreconditions {
   hasAnswered(id: string): boolean;
   /** Reports whether the tunnel works from one node to another. */

@@ -181,7 +181,10 @@ export function expiredSnapshots(
   }).map(({ id }) => id);
 }
 
-/** Orders the labels of backups, oldest first. */
+/**
+ * Compares the labels that identify offsite backups, for sorting with the oldest first. A label is two
+ * numbers separated by a dot.
+ */
 export function compareLabels(a: string, b: string): number {
   const [left, right] = [a, b].map((label) => label.split(".").map(Number));
   return left[0] - right[0] || left[1] - right[1];

@@ -135,8 +135,8 @@ export class Settings implements Feature {
     const values = await Promise.try(() => parseValues(name, given)).catch((cause) => {
       throw new RuntimeError("invalid", `${action}: ${reasonOf(cause)}`, { cause });
     });
-    // Sync the records first. Otherwise, an earlier value that this node has not received yet could win over
-    // the new value.
+    // Sync the cluster's records with the other members first. Otherwise, an earlier value that this node has
+    // not received yet could win over the new value.
     await recordSync.catchUpIfBehind();
     const [base] = name === "cluster-base-url" ? values : [];
     const taken = base &&

@@ -334,7 +334,7 @@ class Counts {
     return this.#counts.size === 0;
   }
 
-  /** Reports whether the count of a container has reached the limit. */
+  /** Reports whether the container `key` has reached its limit on concurrent operations in the DNS server. */
   isFull(key: string): boolean {
     return (this.#counts.get(key) ?? 0) >= this.max;
   }

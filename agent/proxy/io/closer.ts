@@ -110,8 +110,8 @@ export class Closer implements Watched {
   #cutSoon(conn: WriteHalf<NetConn>): void {
     this.#doomed.set(endpointsOf(conn), conn);
     if (this.deadlineMs !== Infinity) return;
-    // Move this object to the end of the deadline list. Each periodic check then handles it last, so the
-    // connections that time out in a check are closed in that same check.
+    // Make this object the last one in each periodic check of deadlines. It can then close the connections
+    // that have just timed out, without waiting for the next check.
     this.options.deadlines.remove(this);
     this.options.deadlines.add(this);
     this.deadlineMs = -Infinity;

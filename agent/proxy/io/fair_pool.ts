@@ -1,6 +1,9 @@
 import { networkOf } from "../../../gossip/net/unauthenticated_connections.ts";
 
-/** The client and the workload to which a pool slot is charged. */
+/**
+ * The client and the workload that use a unit of one of the proxy's limited resources, such as a connection.
+ * Used to share the resource fairly.
+ */
 export interface PoolUser {
   /** IP address of the client. All addresses of an IPv6 /64 count as one. */
   readonly client: string;

@@ -8,7 +8,7 @@ export function destinationsOf({ routes, outages = [], services = [] }: RouteGro
   return [...routes, ...outages, ...services];
 }
 
-/** Returns the host ports on which a group needs a listener. */
+/** Returns the host ports on which the proxy must listen for a group of routes. */
 export function hostPortsOf({ routes, outages = [] }: RouteGroup): number[] {
   return [...routes, ...outages].map(({ hostPort }) => hostPort);
 }

@@ -333,8 +333,8 @@ export class ClusterMoves {
   }
 
   /**
-   * Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The other
-   * group members that run next to it are stopped too.
+   * Moves a workload with its volumes back to the node `workload.nodeId`, even if that node is cordoned. Also
+   * stops the workloads that must move together with it and that run on the node it is leaving.
    */
   async putBack(
     request: VmSpawnRequest,

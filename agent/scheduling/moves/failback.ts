@@ -62,8 +62,8 @@ interface Away {
 }
 
 /**
- * A scheduled failback of a group of replicas and volumes. All conditions are met, and only the delay
- * remains.
+ * A scheduled move of a group of replicas and volumes back to their home node (a failback). All conditions
+ * are met, and the move only waits for its due time.
  */
 interface Return {
   /**

@@ -458,8 +458,8 @@ class GroupMove {
       by,
     });
     this.nodeId = nodeId;
-    // Remove the members' instances on the new node first. A permanently failed instance would still be
-    // listed there, and count as the replica.
+    // First remove the group's other workloads from the node to which they were being moved. An instance that
+    // has permanently failed there would otherwise stay listed, and count as the replica.
     await Promise.all(others.map((each) => this.#evict(each, node.id)));
     const failure = await this.#follow(others, nodeId);
     if (failure !== undefined) throw new Error(failure);

@@ -38,7 +38,10 @@ export interface SourceHoldOptions extends ReceiveOptions {
   beforeEnd(): Promise<void> | undefined;
 }
 
-/** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
+/**
+ * During a move, keeps a workload stopped on the node that it is leaving, by renewing a lease on that node
+ * until disposal.
+ */
 export class SourceHold implements SourceLease {
   generation: number;
   readonly #source: Source;

@@ -119,8 +119,8 @@ export class VolumeReceiver implements IncomingVolumes {
   }
 
   /**
-   * Returns whether a replica must stop on the old node before it starts here. Services that share a network
-   * namespace all use the same order.
+   * Returns whether a moving replica must stop on the old node before it starts here. If this is true for one
+   * service, it is true for all services that must run on the same node with it.
    */
   #stopsFirst({ replica }: VmSpawnRequest): boolean {
     if (replica === undefined) return false;

@@ -77,8 +77,8 @@ export interface ConsistentBackup {
   /** The backup of each volume, in the order of the requests. */
   backups: VolumeBackup[];
   /**
-   * The backup metadata of each volume, by name. It is captured during the pause, because the application can
-   * be updated while the data is being read.
+   * The metadata to store with each volume's backup, by volume name. It is captured while the workloads are
+   * paused, because the application can be updated later, while the data is being read.
    */
   contexts: ReadonlyMap<string, BackupContext>;
   /** Warnings about data that the backups may lack. */

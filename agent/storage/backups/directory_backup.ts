@@ -121,8 +121,9 @@ async function draftUntilShort(
   while (isUsed && durationOf(drafts) > SHORT_PASS_MS) {
     const before = drafts;
     for (const { dir, beganMs } of before) await markChanged(dir, { sinceMs: beganMs, signal, isLive: true });
-    // Wait for the file timestamps to advance. Otherwise the files whose ctime was just updated would count
-    // as changed during the next preliminary backup too.
+    // Wait until the clock for file timestamps has advanced. Otherwise the ctimes that were just updated
+    // could equal the start time of the next preliminary backup, and those files would count as changed
+    // during it.
     await sleep(TIME_STEP_MS, signal);
     drafts = await draftAll(before, options);
     for (const draft of before) await removeDraft(draft, signal);

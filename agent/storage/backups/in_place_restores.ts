@@ -103,7 +103,8 @@ export class InPlaceRestores implements AsyncDisposable {
     this.#loaded.resolve();
     return () => {
       for (const replacement of found) {
-        // Stop the volumes' users again, because a sleeping workload may have mounted the old data.
+        // Resume each interrupted restore. First stop the workloads that use its volumes again, because a
+        // sleeping workload may have mounted the old data.
         this.#track(this.#retry(() => this.#suspend(replacement)).then(() => this.#finish(replacement)));
       }
     };

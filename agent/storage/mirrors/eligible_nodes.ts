@@ -58,8 +58,8 @@ interface Answer {
 }
 
 /**
- * A group of this node's workloads that share mirrored volumes, with other nodes' answers on whether they
- * could run the group.
+ * A group of this node's workloads that share mirrored volumes. Includes what the other nodes have answered
+ * when asked whether they could run the group.
  */
 export interface MirroredGroup {
   readonly key: string;

@@ -51,7 +51,8 @@ async function settle(
   { file, value }: { file: VolumeCopy; value: Register },
 ): Promise<void> {
   const { files, nodes, directories } = context;
-  // Leave the primary's own file alone, because it may belong to a conversion in progress.
+  // Do not touch the disk image of the volume's primary copy, because a conversion of the volume may be using
+  // it right now.
   if (value.copyId === file.id) return;
   // Leave the files alone while the volume is reserved for an operation. A restore may be about to set aside
   // the disk image that it has replaced.

@@ -252,8 +252,8 @@ export class RestoredImages implements ImageRestores {
 }
 
 /**
- * Returns `mirrors` if there are enough of them for `min_copies`. Otherwise throws `precondition` with the
- * other nodes' `reasons`.
+ * Returns `mirrors` if there are enough of them for `min_copies`. Otherwise throws `precondition`, with the
+ * `reasons` why other nodes cannot store a mirror.
  */
 function requireEnough(
   mirrors: MirrorCopy[],

@@ -38,9 +38,8 @@ export class DirectorySharers implements Disposable {
   readonly #interruptions = new Map<Workload, Promise<void>>();
 
   /**
-   * Must be called before this agent mounts any managed directory. It has to see the state that the running
-   * workloads were left with, because the watchdog may have unmounted a directory since the previous agent
-   * ran.
+   * Create this object before the agent mounts any managed directory. It must record which files the running
+   * workloads currently see, because the watchdog may have unmounted a directory while no agent was running.
    */
   constructor(options: DirectorySharersOptions) {
     this.#options = options;
@@ -110,8 +109,9 @@ export function boundPaths(mounts: readonly ContainerMount[]): string[] {
 }
 
 /**
- * Returns the device and inode that each managed directory currently shows. Mount ids would not work, because
- * they are reused at once. An inode number is not reused while a container has the directory mounted.
+ * Returns the device and inode number of the directory that is currently mounted at each managed path, to
+ * detect when it is replaced. Mount ids are unsuitable for this, because the kernel reuses them at once. An
+ * inode number is not reused while a container has the directory mounted.
  */
 function shownNow(): Map<string, string> {
   return new Map(

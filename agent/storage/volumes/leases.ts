@@ -73,7 +73,7 @@ export class Leases implements AsyncDisposable {
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #joined = Promise.withResolvers<void>();
-  /** Ids of the voters that did not respond to the last renewal. */
+  /** Ids of the voters that did not respond when this node last renewed the leases on its volumes. */
   readonly #silent = new Set<string>();
   readonly #interrupted = new Set<string>();
   /**
@@ -376,8 +376,9 @@ export class Leases implements AsyncDisposable {
           await this.#renewOne(lease);
         }
         if (lease.endMs === undefined) return;
-        // Record the lease on disk and in the watchdog before any voter learns of it. Once the register shows
-        // a lease, other nodes may take over when it expires.
+        // Record on disk and in the watchdog that the volume needs a lease, before telling the other nodes.
+        // Once the volume's replicated state shows a lease, they may take the volume over when the lease
+        // expires.
         lease.isLeased = true;
         await store.mark(name, "leased", true);
         await this.#setFence();

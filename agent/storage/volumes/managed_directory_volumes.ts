@@ -33,8 +33,8 @@ export interface ManagedDirectoryVolumes {
    */
   seal(names: readonly string[]): Promise<Disposable>;
   /**
-   * Like {@linkcode seal}, but only for volumes that are plain directories. Unmounting a disk image already
-   * stops all writes.
+   * Blocks writes from the host like {@linkcode seal}, but only to volumes that are plain directories. A disk
+   * image does not need this, because unmounting it stops all writes.
    */
   sealPlain(names: readonly string[]): Promise<Disposable>;
   /**

@@ -346,7 +346,7 @@ export class Registers {
       await Promise.race([settled, majority.promise]);
       if (isEnough(votes)) break;
       using scope = new AbortScope([], { timeoutMs: STRAGGLER_MS });
-      await untilAborted(settled, scope.signal).catch(() => {}); // Ignore the timeout. The next Paxos round asks the slow voters again.
+      await untilAborted(settled, scope.signal).catch(() => {}); // Stop waiting for slow voters after the timeout, which is no error. The next Paxos round asks them again.
       if (isEnough(votes) || hasMajority()) break;
     }
     return [...votes];

@@ -201,9 +201,10 @@ export class Replacements {
   }
 
   /**
-   * Finishes a restore. If it was committed, puts the restored copies in place, sets the old data aside, and
-   * adds its new names to `keptAs` by volume name. Otherwise makes sure that it can no longer commit. Throws
-   * `unavailable` without a majority of the voters, and must then be retried.
+   * Finishes a restore. If the restore was committed, puts the restored copies in place, keeps the old data
+   * as new volumes, and adds their names to `keptAs` by volume name. Otherwise makes sure that the restore
+   * can no longer commit. Throws `unavailable` if no majority of a volume's voters responds, and must then be
+   * retried.
    */
   async finish(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
     const { store, copies, copies: { cluster, cluster: { registers } } } = this.#options;

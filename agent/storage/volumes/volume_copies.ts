@@ -532,8 +532,8 @@ class RegisterMaintenance {
     for (const { id } of live) this.#awayMs.delete(id);
     const leaving = cluster.leaving();
     return {
-      // A voter whose node is being removed is not chosen again, but still counts as live until it is
-      // replaced.
+      // Do not choose a node that is being removed as a new voter for a volume. Where it already is a voter,
+      // it counts as live until it is replaced.
       live: live.filter(({ nodeId }) => !leaving.includes(nodeId)),
       stateOf: ({ id, nodeId }) => {
         if (id === live[0].id || ids.get(nodeId) === id) return "live";

@@ -66,9 +66,9 @@ export class WriteTracking {
         ),
       );
     await tell(false);
-    // Wait for the writes in flight. Any write that the mirrors' new dirty bitmaps do not cover began before
-    // the bitmaps were started. After this wait, all copies have those writes, so the mirrors can drop their
-    // old bitmaps.
+    // Wait for the writes in flight, which may have begun before the mirrors started their new dirty bitmaps.
+    // Afterwards, all copies have every write that is missing from the new bitmaps, so the mirrors can drop
+    // the old bitmaps.
     if (!await drain()) return;
     await tell(true);
     this.#last = { key, writtenBytes };

@@ -70,7 +70,7 @@ done
  * copies nothing, because the quorum below it reports all blocks as allocated.
  */
 export class SnapshotDisk {
-  /** Path of the FUSE file. Do not read it before the snapshot is taken. */
+  /** Path of the FUSE file that exposes the snapshot's data. Do not read it before the snapshot is taken. */
   readonly device: string;
   readonly #name: string;
   readonly #daemon: Daemon;

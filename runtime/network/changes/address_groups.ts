@@ -34,8 +34,8 @@ export interface GroupLookup {
  */
 export class AddressGroups {
   /**
-   * The numbers by which nft identifies the address groups, as assigned by the last call of `lookup`. Entry N
-   * maps each destination address to the number of its Nth group.
+   * The numbers that identify groups of addresses in the nft rules, as assigned by the last call of `lookup`.
+   * An address can be in several groups. The map at index N gives the number of each address's Nth group.
    */
   #numbers: ReadonlyMap<string, string>[] = [];
   #lastNumber = 0;

@@ -126,8 +126,8 @@ export class SyncPlan {
     if (member === undefined) return;
     if (digest !== undefined) {
       member.fetched = digest;
-      // If the member announced a new digest during the transfer, the fetched records may already be outdated. The next transfer
-      // then stays pending.
+      // The records are up to date only if the member's digest has not changed while they were being fetched.
+      // Otherwise another fetch stays pending.
       if (member.digest === digest) member.isPending = false;
       member.failures = 0;
     } else if (++member.failures >= PULL_ATTEMPTS) this.#differing.delete(nodeId);

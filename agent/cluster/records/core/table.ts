@@ -120,7 +120,10 @@ export class RecordTable {
     }
   }
 
-  /** Returns the range tombstones that apply to a kind of records. */
+  /**
+   * Returns the range tombstones for one kind of record. A range tombstone replaces many old deletion markers
+   * with a single record.
+   */
   rangeTombstonesOf(kind: string): RangeTombstone[] {
     return [...this.#rangeTombstones.values()].filter((each) => each.kind === kind);
   }

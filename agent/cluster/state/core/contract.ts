@@ -265,7 +265,10 @@ export interface StoredNode {
 
 /** The records on which failover depends. They are on the disks of all members. Implemented by `RequestRecords`. */
 export interface StoredRequests {
-  /** Returns the ids of all nodes that have stored requests, and possibly of some that no longer have any. */
+  /**
+   * Returns the ids of all nodes whose workloads' spawn requests are stored. May include nodes that no longer
+   * have any.
+   */
   nodeIds(): Iterable<string>;
   /** Returns the workloads for which a node has stored spawn requests; undefined if there are none. */
   ofNode(nodeId: string): StoredNode | undefined;

@@ -18,7 +18,7 @@ export class NameWatch {
   readonly #instances: InstanceIndex;
   readonly #idsOf = new Map<string, Set<string>>();
   readonly #nameOf = new Map<string, string>();
-  /** Workloads of this node that must lose their name. */
+  /** Workloads of this node that must give up their names, because another workload has the same name. */
   readonly #lost = new Map<string, LostName>();
   readonly #deadline = new NextDeadline(() => this.#nextMs());
 

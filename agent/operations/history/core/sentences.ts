@@ -89,7 +89,10 @@ function describe(unordered: readonly StoredIncident[], { stored, nowMs }: Conte
   };
 }
 
-/** Returns whether a crash or failed health check was already ongoing when an agent first observed it. */
+/**
+ * Returns whether a crash or failed health check may have begun earlier than recorded, because it was already
+ * ongoing when an agent first observed it.
+ */
 function mayBeOlder(part: StoredIncident): boolean {
   return part.visibility === Visibility.NONE && !isAboutNode(part);
 }

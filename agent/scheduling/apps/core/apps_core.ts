@@ -95,7 +95,7 @@ export class AppsCore {
     this.#view = view;
   }
 
-  /** Marks an application for evaluation after a change of its records or replicas. */
+  /** Schedules the reconciliation of an application after a change of its records or replicas. */
   changed(application: string): void {
     this.#dueMs.set(application, 0);
   }

@@ -263,8 +263,8 @@ export class StartPlan {
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
-    // The rollout's `halted` list says on which node the old replica was stopped, and outlives a failed
-    // rollout. If the replica has run again since, its volumes may have moved, so that node is outdated.
+    // `halted` records the node on which a rollout stopped the old replica, and is kept even if that rollout
+    // fails. Ignore the recorded node if the replica has run again since, because its volumes may have moved.
     const hasRunAgain = halt !== undefined &&
       (instances.get(before)?.workload.generation ?? 0n) > halt.generation;
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;

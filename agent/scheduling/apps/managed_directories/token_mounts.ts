@@ -39,8 +39,8 @@ interface Asking {
 }
 
 /**
- * Throws `denied` if a service that root did not define mounts more than the service of the same name in
- * root's latest deployment.
+ * Throws `denied` if a client with an API token gives a service access to protected host paths that the same
+ * service did not mount in root's latest deployment.
  */
 export function checkMounts(
   services: readonly Service[],

@@ -74,7 +74,7 @@ export function matchesCleanUnmount(stamp: Stamp | undefined, { mirroring }: Reg
   return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
 }
 
-/** Returns whether a copy that is listed as in sync certainly has all acknowledged writes. */
+/** Returns whether a volume's copy that is recorded as in sync certainly has all acknowledged writes. */
 export function hasAllWrites({ stamp, isUninterrupted }: CopyAge, value: Register): boolean {
   return matchesCleanUnmount(stamp, value) || (isUninterrupted && !isOutdated(stamp, value));
 }

@@ -211,7 +211,10 @@ export function recordError(primary: Primary): Update {
   return (current) => amend(primary, afterError(current))(current);
 }
 
-/** Records whether a comparison of all data has found a mirror equal. */
+/**
+ * Returns an update of a volume's replicated state that records whether a full comparison has found a
+ * mirror's data equal to the primary's.
+ */
 export function recordComparison(primary: Primary, mirror: { id: string; isEqual: boolean }): Update {
   return (current) => amend(primary, afterComparison(current, mirror))(current);
 }

@@ -101,8 +101,8 @@ async function firstUnusable({ path, isReadOnly, idMaps }: Tree): Promise<string
     isReadOnly ? ` ${UNREADABLE}` : ""
   }`;
   const args = ["-H", path, ...tests.split(" "), "-printf", "%p, which belongs to %U:%G\\0", "-quit"];
-  // Check ACLs too, because a program could not preserve an out-of-range ACL entry when it replaces or copies
-  // the file.
+  // Also look for ACL entries with user or group ids that are too high for the workload's user namespace. A
+  // program could not preserve such an entry when it replaces or copies the file.
   const ranges = (["uid", "gid"] as const).map((kind) => unusableIds(kind, idMaps).join(" "));
   if (!isReadOnly) args.push("-o", "-exec", "perl", "-e", ACL_SCRIPT, "--", ...ranges, "{}", "+");
   // Ignore the exit code. Files that vanish during the scan make find fail, but it continues with the rest.

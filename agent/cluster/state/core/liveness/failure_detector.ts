@@ -360,8 +360,8 @@ export class FailureDetector {
   }
 
   /**
-   * Tells all nodes by gossip that a node's heartbeats are missing, if the local node is one of those that
-   * regularly monitor it, and no node has done so during this silence.
+   * Gossips that a node's heartbeats are missing. Does nothing if this node is not one of that node's regular
+   * monitors, or if the missing heartbeats were already reported.
    */
   #report(watch: Watch): void {
     if (watch.role !== "watcher" || watch.isDoubted) return;

@@ -63,8 +63,8 @@ export class TemporaryUnavailability {
   readonly #deadlines = new Map<Service, number>();
   readonly #touched = new Set<Service>();
   /**
-   * The services for which it is not yet known whether they served before this agent started. Cleared after
-   * the startup period.
+   * The services of which this agent does not know yet whether they were serving requests before it started.
+   * The set is cleared shortly after startup.
    */
   readonly #unknown = new Set<Service>();
   #caughtUpMs?: number;
