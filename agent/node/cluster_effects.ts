@@ -252,9 +252,8 @@ export class ClusterEffects {
   }
 
   /**
-   * Takes the lock that prevents two nodes from rescheduling a workload at once. The next node in line steps
-   * in after a fixed delay, and an attempt can take longer than that on busy nodes, or while volume copies
-   * are compared.
+   * Takes the lock that prevents two nodes from rescheduling a workload at once. The lock is needed because
+   * another node takes over the rescheduling after a fixed delay, even if this node's attempt is merely slow.
    */
   #lockAttempt(
     { id, from }: { id: string; from: string },

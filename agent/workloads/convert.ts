@@ -15,8 +15,8 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     id,
     sourceRequest: redactRequest(record.request),
     proof: workload.proof,
-    // While a workload moves here with its volumes, the source node owns it until it hands the volumes over.
-    // Until then, report this instance as starting.
+    // While a workload moves to this node with its volumes, the source node still owns the workload. Report
+    // it as starting until the volumes have been handed over.
     status: record.takenFrom === undefined || phase === "stopping" ? phase : "starting",
     generation: BigInt(record.generation),
     restarts: record.restarts,

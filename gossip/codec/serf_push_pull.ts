@@ -8,7 +8,7 @@ import { SerfType } from "./serf_messages.ts";
 export interface EventSlot {
   ltime: number;
   events: { name: string; payload: Uint8Array | undefined }[];
-  /** The encoded slot, if cached. */
+  /** The cached encoding of these events, if there is one. */
   encoded?: Uint8Array;
 }
 

@@ -130,7 +130,10 @@ export class Members {
     if (member.status !== MemberStatus.none) this.#emit("member-update", member);
   }
 
-  /** Handles a join intent. Returns true if it is new and must be forwarded. */
+  /**
+   * Handles a join intent, the gossip message which announces that a member has joined the cluster. Returns
+   * true if the message is new and must be forwarded.
+   */
   joinIntent(intent: JoinIntent, nowMs: number): boolean {
     if (!this.clock.witness(intent.ltime)) return false;
     const member = this.get(intent.node);

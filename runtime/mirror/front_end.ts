@@ -90,10 +90,12 @@ export class FrontEnd {
   }
 
   /**
-   * Starts the front-end daemon. The back end, which replicates the writes, must already be running. If
-   * `obstacle` is absent, the daemon is set up so that a commit takes one network round trip; otherwise two.
-   * `isParallel` says whether QEMU may get several writes at a time. Returns whether the loop device may use
-   * direct I/O.
+   * Starts the front end, the QEMU daemon behind the volume's loop device. The back end, which replicates the
+   * writes, must already be running.
+   *
+   * If `obstacle` is absent, the daemon is set up so that a durable write takes one network round trip;
+   * otherwise it takes two. `isParallel` says whether QEMU may get several writes at a time. Returns whether
+   * the loop device may use direct I/O.
    */
   async start(
     { obstacle, isParallel }: { obstacle?: Blocker; isParallel: boolean },

@@ -107,8 +107,8 @@ function isAffected(
 ): boolean {
   const volumes = volumeNames(spec.mounts);
   if (volumes.some((name) => failedVolumes.includes(name))) return true;
-  // A healthy read-only workload survives a failure of the data disk. Volumes may be on another disk, and
-  // report their failures separately.
+  // A healthy workload with a read-only file system is not affected by a failure of the data disk. Workloads
+  // with volumes were handled above, because their volumes may be on another disk.
   const needsNoDisk = spec.security?.isReadOnly && health?.status === "healthy";
   if (conditions.includes("disk") && volumes.length === 0 && !needsNoDisk) return true;
   const needsStart = phase !== "running" || (health?.status === "unhealthy" && spec.health.restarts);

@@ -246,8 +246,9 @@ export class HistoryStore implements AsyncDisposable {
   }
 
   /**
-   * Shifts the history's times by `stepMs` after the clock was set. Applies to the observed periods from
-   * `fromMs` on, and to the incidents that had not ended by then.
+   * Shifts the times in the history by `stepMs` after the system clock has jumped. Applies to the periods
+   * from `fromMs` on during which this node observed the cluster, and to the incidents that had not ended by
+   * then.
    */
   #shift(stepMs: number, fromMs: number): void {
     // Select the incidents whose times must not be shifted. These are the incidents that ended before

@@ -87,8 +87,9 @@ export class Observer {
       return services.some(({ replicas }) => replicas.some(({ instance }) => !instance)) && !isInformed();
     }
     const record = apps.record(subject);
-    // If the application has replicas but no record, the record has not reached this node yet. It cannot have
-    // been removed, because a removal stops the replicas before it deletes the record.
+    // If this node sees replicas of the application but has no record of it, the record has not arrived yet.
+    // The application cannot have been removed, because a removal stops the replicas before it deletes the
+    // record.
     if (record === undefined) return !isInformed() || core.replicas(subject).length > 0;
     const serving = apps.rollout(subject)?.value.serving;
     return !record.isRemoving && serving !== "" && apps.revision(subject, serving ?? "") === undefined;

@@ -97,8 +97,8 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
       const { signal } = context;
       const other = coordinator.nodeId;
       if (other === nodeId) return summaryOf(await coordinator.backUp(signal));
-      // Forward the call to the coordinator, then fetch its records, so that the status on this node includes
-      // the result.
+      // Forward the call to the node that coordinates the offsite backups. Then fetch that node's records, so
+      // that the backup status shown on this node includes the result.
       return await network.client(OffsiteNodeService, other).coordinate(request, forwarded(context))
         .finally(() => recordSync.catchUpAll(other));
     },

@@ -47,8 +47,8 @@ export interface ChosenImages {
   services: Service[];
   warnings: string[];
   /**
-   * Stores the versions that were pulled. Call it after the change has been stored. Returns whether it wrote
-   * a record.
+   * Records which image versions were pulled. Call it after the application's new revision has been stored.
+   * Returns whether it wrote a record.
    */
   commit(): Promise<boolean>;
 }

@@ -320,8 +320,8 @@ export class Preflight {
           ? before.nodeId
           : replica.node?.id,
         ...moving && { dataFrom: moving.from, to: moving.to },
-        // Placement policies ignore the workload with this id. Use the old replica's id if it stops before
-        // the new one starts.
+        // Placement policies do not count the workload with this id. Pass the old replica's id if the old
+        // replica stops before the new one starts, so that the two are not counted together.
         id: before && (ending.has(before) || pace?.stopFirst) ? before.workload.id : replica.id,
         signal,
       }).catch((error) => {
@@ -358,7 +358,10 @@ export class Preflight {
     return Object.fromEntries(pinned.map(({ id }) => [id, nodeId]));
   }
 
-  /** Returns the replaced replicas whose capacity the nodes still count as used. */
+  /**
+   * Returns the old replicas that a rollout will replace and that are still running, so that their nodes
+   * still count their resources as used.
+   */
   #predecessors(
     application: string,
     { replaced, ending, usedMib }: RolloutChanges & Measured,

@@ -297,7 +297,8 @@ export class Mover {
           if (running.size === 0 && waiting.length === 0) look();
           continue;
         }
-        // Advance before yielding, so that the move continues while the caller processes the step.
+        // Request the move's next step before yielding this one, so that the move continues while the caller
+        // is busy.
         advance(move);
         yield result.value;
       }

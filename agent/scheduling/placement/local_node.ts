@@ -83,7 +83,7 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   maxWorkloads?: number;
   /** In a move: whether the workload belongs to a stateful set. */
   isSetMember?: boolean;
-  /** In a move: the other workloads in the moved workload's group. */
+  /** If the workload is being moved: the other workloads that must move together with it. */
   companions?: readonly Companion[];
 }
 
@@ -336,9 +336,9 @@ export class LocalNode {
   }
 
   /**
-   * Checks that a replica on this node can safely be stopped for its successor `request`. Throws
-   * `precondition` if the node could start neither of them afterwards. Passes if the successor is meant for
-   * another node.
+   * Checks that a replica on this node can safely be stopped to make way for its replacement, `request`.
+   * Throws `precondition` if the node could then start neither the replacement nor the old replica. Checks
+   * nothing if the replacement is meant for another node.
    *
    * Also fetches the image signatures that the start will need, so that the service is not down while a
    * registry is queried. Throws `unavailable` if that fails.

@@ -55,8 +55,8 @@ export interface OfferRankingOptions {
   /** A lower bound on each node's number of workloads, by node id. See `KnownCounts.least`. */
   least?: ReadonlyMap<string, number>;
   /**
-   * Ids of the nodes whose offer is already known without a query. They are preferred over otherwise equal
-   * nodes.
+   * Ids of the nodes that are already known to accept the workload, and so need not be asked. They are
+   * preferred over otherwise equal nodes.
    */
   answered?: { has(nodeId: string): boolean };
   random: Random;

@@ -102,8 +102,9 @@ export class Round {
   #timesAgain = 0;
   #timesCrowded = 0;
   /**
-   * Id of a node on which to retry the start. That node rejected the start for having too many workloads, but
-   * only because placements that began later on this node got there first.
+   * Id of a node on which to retry starting the workload. That node rejected the start because it had too
+   * many workloads, but only because it had just accepted workloads whose placement began later than this
+   * one's.
    */
   #overtakenOn: string | undefined;
 

@@ -216,8 +216,8 @@ export class VolumeRepositories {
       return catalogs.find((each) => each.repository === repository);
     };
     for (const place of others) {
-      // Check again that mirroring would not overwrite backups that only this node has. A node that has just
-      // come back may not have sent its catalog when the backup nodes were chosen.
+      // Check again that copying the repository to this node would not overwrite backups that exist nowhere
+      // else. If the node has just come back, its list of backups may have been missing when it was chosen.
       const own = await catalogOn(place.nodeId);
       if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
         throw new RuntimeError(

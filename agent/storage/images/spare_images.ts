@@ -22,8 +22,8 @@ export const IMAGE_HOLDERS = 3;
 /** How often a node looks for spare images that it must keep, in milliseconds. */
 export const SPARE_INTERVAL_MS = 3_000;
 /**
- * How often a node checks that it still has a spare image, in milliseconds. Also the maximum backoff after
- * failed downloads.
+ * How often a node checks that it still has each image that it keeps ready for a failover, in milliseconds.
+ * Also the maximum backoff after failed downloads.
  */
 export const SPARE_AGAIN_MS = 300_000;
 

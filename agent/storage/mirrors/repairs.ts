@@ -94,8 +94,8 @@ export class Repairs {
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
   /**
-   * Since when each copy has been out of sync, by copy id. All times in this class are monotonic, in
-   * milliseconds.
+   * Since when each copy of the volume has been out of sync, by copy id. All times in this class are
+   * monotonic, in milliseconds.
    */
   readonly #behindMs = new Map<string, number>();
   /** Ids of the copies whose nodes have lost the file. */

@@ -476,7 +476,8 @@ export class SettingsManager {
     const value = groups.own(name);
     const countsFiles = isForDirectory && this.#held.find(name)?.mount.isOpen;
     if (hasImage(value) && !countsFiles) return (await files.get(value!.copyId).usage()).allocatedBytes;
-    // A new volume, or a directory that stays a directory, needs no additional space.
+    // No additional space is needed for a new volume, or for a volume that is a plain directory and remains
+    // one.
     if (await this.#isNew(name) || (isForDirectory && !hasImage(value))) return 0;
     return await volumeSize(store.dataPath(name), deadline ?? signal).catch((error) => {
       if (!deadline?.aborted) throw error;

@@ -94,8 +94,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Takes over the leases of running workloads. Until this is called, their deadlines stay as the previous
-   * agent set them.
+   * Starts renewing the leases of the volumes that running workloads use. Until this is called, the leases
+   * expire at the times that the previous agent set.
    */
   async join(): Promise<void> {
     const { store, fence } = this.#options;

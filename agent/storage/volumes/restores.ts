@@ -164,7 +164,8 @@ export class Restores {
 
   /** Clears the notice that a volume was restored, for `volume acknowledge`. */
   async acknowledge(register: Register): Promise<void> {
-    // Do not clear the notice of a later restore, which the operator has not seen.
+    // Clear the notice only if it is still about the restore that the operator has seen, and not about a
+    // later one.
     await this.#options.copies.cluster.registers.change(
       register,
       (current) =>

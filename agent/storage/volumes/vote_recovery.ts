@@ -6,7 +6,10 @@ import type { VoteStore } from "./vote_store.ts";
 
 /** How long a voter that did not respond is not asked again, so that it delays few votes, in milliseconds. */
 const RETRY_MS = 10_000;
-/** Maximum time for which a vote waits for this node to join its cluster, in milliseconds. */
+/**
+ * Maximum time for which a request to vote on a volume's state waits for this node to join its cluster, in
+ * milliseconds.
+ */
 const JOIN_MS = 10_000;
 
 export interface VoteRecoveryOptions {

@@ -499,8 +499,8 @@ export class Sleeper implements WorkloadSleeper {
   }
 
   /**
-   * Makes the kernel hold new connections to a workload, if it forwards any. Returns the activity of the
-   * existing connections.
+   * Makes the kernel hold back new connections to a workload that is going to sleep, if the kernel forwards
+   * connections to it directly. Returns the activity of the existing connections.
    */
   #holdForwarded(id: string): Promise<WorkloadActivity> | undefined {
     return this.#gates.get(id)?.hold(() => this.#requested(id));

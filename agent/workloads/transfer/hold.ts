@@ -102,8 +102,8 @@ export function renewHold(
 }
 
 /**
- * Abandons a move on the source node, so that the workload and those that share its volumes start again. Does
- * nothing unless they were stopped for a move to this `successor`.
+ * Cancels a move on the source node, and restarts the workload and the workloads that share its volumes. Does
+ * nothing unless they were stopped for a move to the new instance `successor`.
  */
 export function releaseHold(context: WorkloadContext, leaderId: string, successor: Successor): void {
   for (const workload of heldFor(context, leaderId, successor)) {

@@ -67,8 +67,8 @@ function requestJson(
 }
 
 /**
- * Returns the reasons why the project needs the CLI and cannot be deployed with a single request, each with a
- * remedy.
+ * Returns the reasons why the project cannot be deployed with a single API request and needs the CLI, for
+ * example to build an image. Each reason includes a remedy.
  */
 function blockersOf(
   { application, builds }: ComposeApplication,

@@ -222,8 +222,8 @@ function requireUsable({ declared, resolved: { realPath } }: Relink, { action }:
 async function requireConsent(relinks: readonly Relink[], context: Context): Promise<void> {
   const { application, folders, root } = context;
   const writers = await Writers.of(relinks.map(({ resolved }) => resolved), context);
-  // Always ask about links inside the project, because root's `git pull` can bring in a link from any author
-  // of the repository.
+  // Always ask for consent to a changed symbolic link inside the project, even if only root can write there.
+  // Root's `git pull` can bring in a link from any author of the repository.
   const doubted = relinks.filter(({ declared, resolved }) =>
     !writers.isControlledOnlyByRoot(resolved) ||
     resolved.links.some((link) => isWithin(link, declared.folder))

@@ -163,8 +163,8 @@ export async function removeTargets(
         ? apps.scale({ application, replicas }, call)
         : apps.remove({ application, removeVolumes: options.volumes }, call);
       for await (const message of messages) {
-        // Leave the anonymous volumes that will be replaced by fresh ones out of the agent's list of kept
-        // volumes, because they are about to be renamed.
+        // Do not report the anonymous volumes that are about to be replaced with fresh ones as kept. They are
+        // renamed in a moment, so the reported names would be wrong.
         if (message.event.case === "outcome") {
           const { value } = message.event;
           value.volumes = value.volumes.filter(({ name }) => !renewed.includes(name));

@@ -75,7 +75,10 @@ export class Variables {
     return new Variables(this.#environment, new Map([...this.#values, ["COMPOSE_PROJECT_NAME", name]]));
   }
 
-  /** Names of Hypercore's own variables that the files have asked for. */
+  /**
+   * Names of Hypercore's own environment variables that the Compose files refer to, and whose values are
+   * withheld from them.
+   */
   get withheld(): string[] {
     return [...this.#environment.withheld];
   }

@@ -230,8 +230,9 @@ function toMain(cidr: string): ListedRule {
 }
 
 /**
- * Assigns a mark to each source address in other programs' rules. Sources with identical rules share a mark.
- * Returns the uplinks, and duplicates of the rules that match the marks instead of the sources.
+ * Assigns a packet mark to each source address in the policy routing rules that other programs have added.
+ * Sources with identical rules share a mark. Returns each source with its mark (`uplinks`), and copies of the
+ * rules that match the marks instead of the sources.
  */
 function copySourceRules(foreign: readonly ListedRule[]): { uplinks: Uplink[]; copies: ListedRule[] } {
   const rules = foreign.filter((rule) =>

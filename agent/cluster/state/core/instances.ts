@@ -139,7 +139,10 @@ export class InstanceIndex {
     else instances[at] = { nodeId, state };
   }
 
-  /** Returns a node's instance of a workload, even if it is hidden. */
+  /**
+   * Returns a node's instance of a workload. Unlike {@linkcode of}, also returns it if the workload has been
+   * removed.
+   */
   instanceOf(id: string, nodeId: string): Instance | undefined {
     return this.#instances.get(id)?.find((instance) => instance.nodeId === nodeId);
   }

@@ -564,8 +564,9 @@ function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string
     !copies.some(({ nodeId }) => nodeId === holder)
   );
   if (kept === undefined) return undefined;
-  // The last option to offer. With fewer than its minimum number of copies, the volume is not mounted, so the
-  // operator could not check its data before deleting the diverged copy. Offer to lower the minimum instead.
+  // Choose the last option of the advice. Normally it is to check the volume's data and delete the diverged
+  // copy. But a volume with fewer than its minimum number of copies is not mounted and cannot be checked, so
+  // suggest lowering the minimum instead.
   const last = copies.length < minCopiesOf(register)
     ? `continue with fewer copies by running "hypercore volume set ${register.name} --min-copies ${copies.length}"`
     : `check the data and delete the diverged copy with "hypercore volume remove ${kept.name}"`;

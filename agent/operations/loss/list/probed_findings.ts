@@ -90,8 +90,9 @@ export class ProbedFindings {
   }
 
   /**
-   * Returns whether the latest probes would have detected an earlier finding if it still applied. If
-   * detecting it needs test containers and the latest probes started none, requests them for the next round.
+   * Returns whether the latest health probes would have detected a problem that was reported earlier, if it
+   * still existed. Some problems show only with test containers. If the latest probes started none, returns
+   * false and makes the next probes start them.
    */
   hasSeen(earlier: Identity, { nodes, volumes }: Snapshot): boolean {
     if (needsTrial(earlier) && !this.#hadTrials) {

@@ -82,8 +82,9 @@ export class AppsCore {
   /** Applications that have replicas but no record. */
   readonly #unrecorded = new Set<string>();
   /**
-   * For each application, the change whose rollout has not been begun yet by the node that stored it, and
-   * when this node first noticed that. After a while, another node takes the rollout over.
+   * For each application, the change whose rollout has not begun yet, and when this node first noticed that.
+   * The node that stored the change should begin the rollout. If it does not, another node takes over after a
+   * while.
    */
   readonly #awaited = new Map<string, { counter: number; sinceMs: number }>();
   #sweepMs = 0;

@@ -110,9 +110,9 @@ export function partialRevision(
 }
 
 /**
- * Detects whether this rollout would spread a broken image. Returns a replica that was kept from a failed
- * update and is still unhealthy, if the target revision would give its image to another serving replica with
- * data. Without this check, each retry of a failed update would break one more member of a stateful set.
+ * Detects whether this rollout would spread a broken image. Looks for a replica that a failed update has left
+ * unhealthy, and returns it if the rollout would give the same image to another working replica with data.
+ * Without this check, each retry of the update would break one more replica of a clustered database.
  */
 export function spreadingFailure(situation: Situation): DesiredReplica | undefined {
   const { application, target, serving, rollout, instances } = situation;

@@ -254,8 +254,8 @@ export class StartPlan {
   }
 
   /**
-   * Returns the id of the node on which a replica, or its predecessor, last used its data. Returns undefined
-   * if the replica has no data, or if the placer must find the node.
+   * Returns the id of the node on which a replica, or the replica that it replaces, last used its data.
+   * Returns undefined if the replica has no data, or if finding the node is left to the placement.
    */
   #nodeWithData(replica: DesiredReplica): string | undefined {
     const template = replica.release.service!.template!;

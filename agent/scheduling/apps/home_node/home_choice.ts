@@ -40,7 +40,10 @@ export function homeNodeAfter(before: HomeNode | undefined, change: HomeNodeChan
   return { ...home, replicas: Object.fromEntries(counts) };
 }
 
-/** Returns the home node record `before`, updated to name this node. */
+/**
+ * Returns `before`, the record of the node to which an application's services fail back (its home node),
+ * updated to name the given node.
+ */
 export function homeNodeAt(
   before: HomeNode | undefined,
   { node, nodeId, nowMs }: Pick<HomeNodeChange, "node" | "nodeId" | "nowMs">,

@@ -22,7 +22,10 @@ export interface StrandedState {
    * - `down`: it is unreachable, perhaps only because the old node has just started
    */
   holder: "answers" | "silent" | "failed" | "down";
-  /** The state of the workload's instance on the new primary, according to that node's latest known state. */
+  /**
+   * How far the workload has started on the node that has taken over its volumes, according to that node's
+   * latest known state.
+   */
   successor: "none" | "starting" | "started";
   /**
    * The state of the other workloads on the new primary that are in the same group or mount the same volumes.

@@ -64,7 +64,7 @@ export class TakeoverQueue {
     return true;
   }
 
-  /** Removes a takeover that has succeeded, has failed or was canceled. */
+  /** Removes a takeover of volumes from the queue after it has succeeded, failed or been canceled. */
   end(takeover: Takeover, { isMounted, nowMs }: { isMounted: boolean; nowMs: number }): void {
     this.#waiting = this.#waiting.filter((each) => each !== takeover);
     this.#running.delete(takeover);

@@ -368,7 +368,10 @@ export interface Outcome {
   isCurrent: boolean;
 }
 
-/** An operation on a register, as a state machine. */
+/**
+ * A read or change of a volume's replicated state (its register), as a state machine that yields requests to
+ * the voting nodes.
+ */
 export type Operation = Generator<Poll, Outcome, readonly Vote[]>;
 
 /**
@@ -426,7 +429,11 @@ export function* changeRegister(
   return { value: base, isCurrent: false };
 }
 
-/** Sends a request. Returns all answers, those that agree, and the latest value that is newer than the request's base. */
+/**
+ * Sends a request to the nodes that vote on a volume's replicated state. Returns all answers, the answers
+ * that agree with the request, and the newest reported state if it is newer than the one on which the request
+ * is based.
+ */
 function* poll(
   request: VoteRequest,
   { agrees, conflicts }: { agrees: (vote: Vote) => boolean; conflicts: number },

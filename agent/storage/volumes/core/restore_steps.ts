@@ -42,8 +42,8 @@ export interface Offer {
 
 /**
  * Commits an in-place restore: replaces all copies of a volume with the restored ones, so that no former
- * mirror can take over. Rejected if the epoch has changed since the primary's offer, or if the offer has
- * fewer than `minCopies` copies.
+ * mirror can take over. Rejected if the volume's epoch has changed since its primary prepared the restore, or
+ * if there are fewer than `minCopies` restored copies.
  */
 export function acceptOffer({ register: known, copyId, image, ...times }: Offer): Update {
   return (current) => {

@@ -74,8 +74,8 @@ export async function reviewConsent(
 ): Promise<Consent> {
   const stored = await readConsent(project, inquiry.io);
   const given = new Set(stored.allowed);
-  // A grant, such as access to the host network, appears here only if the application lacks it now. So it
-  // always needs new consent, even if root gave it before and withdrew it.
+  // A permission (grant), such as access to the host network, is in this list only if the application lacks
+  // it now. Always ask for it, because root may have withdrawn it since the stored consent.
   const isNew = (reach: ExternalAccess) =>
     reach.kind === "grant" || keysOf(reach).some((key) => !given.has(key));
   const ownIfNew = await mayHaveForgedName(project, { ...inquiry, stored })

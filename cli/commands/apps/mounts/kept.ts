@@ -28,7 +28,10 @@ export interface KeptMounts {
   /** The project's services, with the kept mounts pointing to their existing volumes. */
   readonly services: readonly Service[];
   readonly sources: MountSources;
-  /** One message for each project path that is ignored because its mount keeps a volume. */
+  /**
+   * One message for each path in the project that is not mounted, because the service keeps using its
+   * existing volume instead.
+   */
   readonly lines: readonly string[];
 }
 

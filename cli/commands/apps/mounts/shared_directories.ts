@@ -60,8 +60,8 @@ function isMeant(
   const named = namedNode(service.template!);
   if (named !== undefined) return named === directory.node;
   const used = known.homes.filter(({ paths }) => paths.includes(path)).map(({ node }) => node);
-  // If the service's mount was entirely inside the other application's managed directory, the service follows
-  // that directory when it moves to a new home node.
+  // If the service has mounted a path inside the other application's managed directory, the service moves
+  // along when that directory moves to another node.
   const follows = path.length >= directory.path.length &&
     directory.mounts.some(({ mount }) => mount!.source === path);
   return used.length === 0 || used.includes(directory.node) || follows;

@@ -210,8 +210,9 @@ async function createPlaceholders(
 }
 
 /**
- * Lets Docker use the project's container and network names while `create` has Compose create the containers,
- * and then blocks the project again. After a failure, undoing the journal restores the block.
+ * Lets Docker use a migrated project's container and network names again while `create` has Compose create
+ * the containers. Then blocks the names again, so that the project cannot be started in Docker by accident.
+ * If this fails midway, the rollback restores the block.
  */
 export async function withoutDockerBlock(
   create: () => Promise<unknown>,

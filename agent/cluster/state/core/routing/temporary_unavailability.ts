@@ -45,7 +45,10 @@ interface Service {
   served: readonly Instance[];
 }
 
-/** The availability queries that the route plan and the network plan use. */
+/**
+ * The methods with which the code that plans routes and private networks asks whether a service is only
+ * temporarily unavailable.
+ */
 export type UnavailabilityView = Pick<TemporaryUnavailability, "availabilityOf" | "lastServed">;
 
 /**

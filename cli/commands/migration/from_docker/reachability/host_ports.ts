@@ -87,7 +87,7 @@ export interface HostLosses {
   blocks: Block[];
   /** TCP ports that will become unreachable, but that no service appears to use. */
   unused: HostPort[];
-  /** Settings that mention this machine, but not a port on which anything listens. */
+  /** Service settings that contain an address of this machine, but no port on which anything listens. */
   unclear: (Use & { service: string })[];
   /** Uses of addresses that will no longer exist after the migration. */
   vanishing: (Use & { service: string })[];
