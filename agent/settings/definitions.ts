@@ -7,8 +7,8 @@ import { parseNetwork } from "../proxy/routing/forwarded.ts";
 /** Default base domain. It is a reserved domain (RFC 2606), which no cluster can own. */
 export const DEFAULT_BASE_URL = "example.com";
 /**
- * Base domain that `hypercore install` configures on each node. Unlike any other flag value, this one does
- * not override the cluster's setting.
+ * Base domain that `hypercore install` passes as a flag to each node. Flags normally override the
+ * cluster-wide setting, but a flag with this value does not.
  */
 export const INSTALLED_BASE_URL = "localhost";
 /** Maximum value of the setting `hsts`: two years, in seconds. */

@@ -195,8 +195,9 @@ export class DiskWatch implements AsyncDisposable {
     const activity = new Map<string, boolean>();
     for (const { id, phase, version, record } of this.#context.workloads.values()) {
       if (phase === "stopping") continue;
-      // On the first poll after the agent's start, record each workload's change counter (`version`). A
-      // workload that had already exited then counts as inactive, and is not measured unless it runs again.
+      // On the first poll after the agent's start, record each workload's change counter (`version`). This
+      // keeps workloads that had already exited from counting as changed, so their disk usage is not measured
+      // unless they run again.
       if (!this.#measured.has(id)) this.#measured.set(id, this.#watched === undefined ? { version } : {});
       const measured = this.#measured.get(id)!;
       activity.set(

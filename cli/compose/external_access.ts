@@ -120,7 +120,10 @@ export class AccessCollector {
     if (isLinked || (this.#isProject && isWithin(path, this.#given))) this.file(path, user);
   }
 
-  /** Reads a file that {@linkcode file} or {@linkcode chosenFile} has checked, at most once. Throws an Error with the reason. */
+  /**
+   * Returns the content of a file that {@linkcode file} or {@linkcode chosenFile} has already checked. The
+   * file is read only once, and then cached. Throws an Error with the reason.
+   */
   read(path: string, maxBytes: number): ReadFile {
     if (!this.readFiles.has(path)) {
       using file = openPath(this.sourcePaths.get(path)!);

@@ -140,8 +140,8 @@ export class Members {
     if (member === undefined) return this.#remember("join", intent, nowMs);
     if (intent.ltime <= member.statusLTime) return false;
     if (this.#concernsThisNode(intent)) {
-      // Announce this node's join again. A peer's full state has a newer Lamport time for this node, which
-      // may belong to an earlier join or an earlier leave. The new announcement supersedes either.
+      // A peer has a newer Lamport time for this node than the node itself, left over from an earlier join or
+      // leave. Announce this node's join again, which supersedes that entry.
       this.#options.contradict();
       return false;
     }

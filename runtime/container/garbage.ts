@@ -49,8 +49,8 @@ export async function collectGarbage(
   using busy = mutex.watch();
   const live = busy.seen;
   live.add(PROBE_ID);
-  // Runs `work` under the lock of a container id. This never has to wait, because ids with an operation in
-  // progress are skipped.
+  // Runs `work` while holding a container's lock. Skips containers with an operation in progress, so it never
+  // has to wait for the lock.
   const exclusively = async (id: string, work: () => Promise<void>) => {
     if (!live.has(id)) await attempt(id, () => mutex.run(id, work, { unseenBy: busy }));
   };

@@ -191,7 +191,7 @@ function unifiedUsage(path: string): CgroupUsage {
   const read = (file: string) => Deno.readTextFileSync(`${path}/${file}`);
   const readOptional = (file: string) => existsSync(`${path}/${file}`) ? read(file) : "";
   const cpu = read("cpu.stat");
-  const disk = readOptional("io.stat"); // the file is missing if the io controller is disabled
+  const disk = readOptional("io.stat"); // The file is missing if the cgroup's io controller is disabled.
   return {
     cgroupVersion: 2,
     cpuUs: valueOf(cpu, "usage_usec"),

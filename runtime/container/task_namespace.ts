@@ -137,9 +137,9 @@ export class TaskNamespace implements AsyncDisposable {
     this.#rootfs = snapshot;
     this.#hasSetuid = !runtime.vm && (original as Spec).process?.noNewPrivileges === false;
     const { userNamespaces, folders, vms } = this.#context;
-    // Whether the container's range of host user ids requires the seccomp filter that forbids creating setuid
-    // files. All containers that share a range must agree on this filter. A VMM has a range to itself, so
-    // this is undefined for a VMM, and its mounts decide whether it gets the filter.
+    // Whether the container needs the seccomp filter that forbids creating setuid files, judging by its range
+    // of host user ids. Containers that share a range must all have the filter or all lack it. Undefined for
+    // a virtual machine, which shares its range with no one; its mounts decide instead.
     const byRange = firstHostId === undefined || runtime.vm ? undefined : isFilteredRange(firstHostId);
     const isFiltered = FILTER_LABEL in labels || byRange;
     const application = applicationByLabels(labels);

@@ -345,7 +345,10 @@ export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log 
  */
 export const MAX_LOG_MARKS = 65_536;
 
-/** Size of a mark in the file: offset and time as 64-bit floating point numbers. */
+/**
+ * Size of a stored {@linkcode LogMark}, in bytes: a log offset and a time, both as 64-bit floating point
+ * numbers.
+ */
 const MARK_BYTES = 16;
 
 /** A time mark of a log: all bytes before `offset` were written at or before `atMs`, milliseconds since the epoch. */

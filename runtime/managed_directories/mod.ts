@@ -101,7 +101,7 @@ export class ManagedMounts {
     return frozen;
   }
 
-  /** Undoes {@linkcode freeze}. */
+  /** Makes the disk below a managed directory writable again, which undoes {@linkcode freeze}. */
   thaw(managed: ManagedDirectory, below: ForeignFile): void {
     if (managed.isFrozen && hasDiskAt(locationOf(managed))) this.calls.makeWritable(below);
   }

@@ -74,8 +74,9 @@ export class ManagedDirectoryTransitions {
   }
 
   /**
-   * Returns the stored state of a managed directory, after undoing an interrupted {@linkcode take} or
-   * completing an interrupted {@linkcode release}.
+   * Recovers a managed directory after an interruption, and returns its stored state. An interrupted
+   * conversion ({@linkcode take}) is undone. An interrupted conversion back to an ordinary directory
+   * ({@linkcode release}) is completed.
    */
   async recover(id: string): Promise<ManagedDirectory | undefined> {
     const { store } = this.#mounts;

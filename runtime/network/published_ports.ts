@@ -345,8 +345,8 @@ export class PortForwarding {
    */
   async #forgetAttempts(former: ReadonlySet<string>): Promise<void> {
     const { run, interfaces } = this.options;
-    // Only former targets on other nodes matter. The conntrack entries of a container on this node are
-    // deleted when it is removed, so no connection attempt can get stuck on it.
+    // Consider only former targets on other nodes. When a container on this node is removed, its conntrack
+    // entries are deleted anyway.
     const remote = former.difference(interfaces());
     if (remote.size === 0) return;
     const attempts = `-p tcp --state SYN_SENT --mark ${PUBLISHED_BIT}/${PUBLISHED_BIT}`.split(" ");

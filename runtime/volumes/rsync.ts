@@ -378,12 +378,12 @@ export class ChangedFiles {
   }
 
   /**
-   * Makes the next rsync pass compare the content of all files in the copy `path` that may differ. Also
-   * removes all but one hard link of each such file: rsync creates hard links but never breaks them, and
-   * would write one file's content into another.
+   * Makes the next rsync pass compare by content all files in the destination directory `path` that may
+   * differ from the sender's. Also removes all but one hard link of each such file: rsync never breaks hard
+   * links, so it would write one file's content into another.
    *
-   * The sender's paths are only looked up, never opened, because they could lead through symbolic links in
-   * the copy. Symbolic links in `path` itself cannot lead outside `root`.
+   * Paths from the sender are never opened, because they could lead through symbolic links in the
+   * destination. Symbolic links in `path` itself cannot lead outside `root`.
    */
   async markForComparison(
     path: string,

@@ -33,7 +33,10 @@ export class SourceDisks {
     if (text !== before) await writeAtomically(this.#file, text);
   }
 
-  /** Returns the stored mount point of a path if nothing is mounted there now; undefined otherwise. */
+  /**
+   * Detects that the disk of a host path is not mounted. Returns the mount point that was recorded for the
+   * path if nothing is mounted there now, and otherwise undefined.
+   */
   async unmountedAt(path: string): Promise<string | undefined> {
     const mountPoint: string | undefined = (await this.#read())[path];
     if (mountPoint === undefined) return undefined;

@@ -178,7 +178,7 @@ export class CallBackPorts implements Disposable {
     const socket = Deno.listenDatagram({ transport: "udp", hostname, port });
     this.#stack.defer(() => socket.close());
     this.#ports.set(purpose, (socket.addr as Deno.NetAddr).port);
-    // If the echo fails, the member reports the port as closed.
+    // Ignore errors. If the UDP echo fails, the member that probes this port simply reports it as closed.
     this.#echo(socket).catch(() => {});
   }
 

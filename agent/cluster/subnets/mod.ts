@@ -253,7 +253,8 @@ export class Subnets {
     stack.defer(cluster.membership.listen({
       memberEvent: (_member, what) => {
         if (what === "reaped") this.#freeForgotten(cluster.membership);
-        // If this node has additional subnets, check the claims again after each membership change.
+        // If this node has more than one subnet, recheck all nodes' subnet claims after each membership
+        // change.
         if (this.#ownSubnets.length > 1) this.#reviewSoon();
       },
     }));

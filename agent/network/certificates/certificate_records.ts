@@ -127,8 +127,8 @@ export class CertificateRecords {
   }
 
   /**
-   * Removes a domain's completed order and the client's request for it. A request that is newer than `requestedMs` is kept, because
-   * it is for another certificate.
+   * Removes the record of a domain's completed certificate order, and the record that a client requested it.
+   * A request that is newer than `requestedMs` is kept, because it asks for another certificate.
    */
   async removeOrder(name: string, requestedMs: bigint): Promise<void> {
     await this.#records.remove(keyOf(ORDER_PREFIX, name));

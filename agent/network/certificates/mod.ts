@@ -185,7 +185,10 @@ export class Certificates implements Feature {
     return this.#proxy.start();
   }
 
-  /** Returns changed routes with HTTPS added for the domains that have a certificate. Orders the missing certificates. */
+  /**
+   * Returns the route changes with HTTPS routes added for the domains that have a certificate. Also requests
+   * certificates for the domains that lack one.
+   */
   complete(changes: RouteChanges, served: readonly ServedPort[]): RouteChanges {
     const { names, has } = this.#proxy;
     const { baseDomain, suspendedBaseDomain } = this.#options.settings.current;

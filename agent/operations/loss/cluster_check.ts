@@ -206,8 +206,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Like {@linkcode look}, but also predicts reliably what a node's failure would do to each application and
-   * workload, as far as that is possible without probing the nodes.
+   * Checks the cluster like {@linkcode look}, and also predicts how each node's failure would affect the
+   * applications and workloads. Makes only the predictions that are reliable without probing the nodes.
    */
   async risks(signal: AbortSignal): Promise<CheckResult> {
     const { snapshots, config } = this.#options;
@@ -283,7 +283,8 @@ export class ClusterCheck {
       this.#probe(
         live.length <= MAX_PROBED ? live : [...new Set([...mounting, ...spareNodesOf(workloads, snapshot)])],
         {
-          // Include the other workloads of these nodes, because they compete for capacity.
+          // Include all workloads on the affected nodes, not just this application's, because they compete
+          // for capacity.
           workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
           triesPorts: false,
           signal,

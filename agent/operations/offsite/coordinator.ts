@@ -372,7 +372,7 @@ export interface ClusterBackupOptions {
 export interface WrittenBackup {
   label: string;
   saved: SavedCluster;
-  /** Damage in the target that could not be repaired. */
+  /** Damage in the offsite repository that could not be repaired. */
   damage?: Damage;
 }
 

@@ -97,7 +97,10 @@ export class Settings implements Feature {
     if (!this.#isComplete) void this.#awaitRecords();
   }
 
-  /** Returns, for each setting, the names of the nodes whose own flag differs from it. */
+  /**
+   * Returns, for each cluster-wide setting, the names of the nodes that override it with a different value in
+   * a command-line flag.
+   */
   differing(): Map<SettingName, string[]> {
     const nodes = this.#members().flatMap(({ name, header }) => header ? { name, tags: header.tags } : []);
     return differingNodes(nodes, readSettings(this.options.cluster.records).inForce);

@@ -13,9 +13,8 @@ import type { MuxStream } from "./mux/stream.ts";
 import type { WindowBudget } from "./mux/windows.ts";
 
 /**
- * Decides when to open an additional session with a node. That happens when the least busy session has this
- * many streams, multiplied by the number of existing sessions. The threshold is at most {@linkcode
- * MAX_STREAMS} - 1.
+ * Threshold for opening an additional session with a node. One is opened when the least busy session has this
+ * many streams times the number of open sessions, or {@linkcode MAX_STREAMS} - 1 streams if that is less.
  */
 export const STREAMS_BEFORE_NEXT = 64;
 

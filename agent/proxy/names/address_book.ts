@@ -53,7 +53,7 @@ export class AddressBook {
   /** First address of the network, as a number. */
   readonly #base: number;
   readonly #slots: Map<string, Slot>;
-  /** The virtual address that DNS currently returns for each slot, by slot key. */
+  /** The virtual IP address that DNS currently returns for each replica slot, by the slot's key. */
   readonly #current = new Map<string, string>();
 
   /** Assigns addresses to `slots`. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new slots get none. */

@@ -267,8 +267,8 @@ export class ProxyClient implements Proxy {
   }
 
   /**
-   * Reports whether an older proxy process, which is being replaced, still serves a port. If the new process
-   * opened the port, it would receive requests before it has routes.
+   * Reports whether a port is still served by an older proxy process that is being replaced. The new process
+   * must not open that port yet, because it would receive requests before it has its routes.
    */
   #isWithPredecessor(port: number): boolean {
     return !this.#isRestored && this.#keeper.predecessors.ports.includes(port);

@@ -58,9 +58,9 @@ export class Balancer {
   }
 
   /**
-   * Must be called before a request or connection is sent to a chosen replica. If the replica is ejected,
-   * only this request retries it. The replica stays ejected for all other requests, so that they do not wait
-   * for a timeout.
+   * Must be called before a request or connection is sent to the chosen replica. If the replica was ejected
+   * after failures, this request serves as its only retry. Other requests keep avoiding the replica, so that
+   * they do not all wait for a timeout.
    */
   use(load: Load): void {
     if (load.failures > 0) this.failed(load);

@@ -266,8 +266,8 @@ function activityOf(services: readonly ServiceState[], observed: Observed): stri
 }
 
 /**
- * Returns the status that follows from an application's records alone, or undefined if the status depends on
- * the replicas.
+ * Returns an application's status if its cluster records alone determine it, as for "removing". Returns
+ * undefined if the status depends on the state of the replicas.
  */
 function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
   if (record.isRemoving) return "removing";
@@ -277,8 +277,8 @@ function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | 
 }
 
 /**
- * Returns the keys of the desired revision and its predecessors. Revisions outside this lineage were usually deployed on the other
- * side of a network partition.
+ * Returns the keys of an application's desired revision and of the chain of revisions that it was based on.
+ * Revisions outside this chain were usually deployed on the other side of a network partition.
  */
 function lineageOf(revisions: readonly StoredRevision[], desired: string): Set<string> {
   const lineage = new Set<string>();

@@ -243,7 +243,10 @@ export class ClusterMoves {
     };
   }
 
-  /** Returns the generation of a workload's instance on its node; undefined if that instance has ended or is being stopped. */
+  /**
+   * Returns the generation number of a workload on the given node. Returns undefined if the workload has
+   * ended there or is being stopped.
+   */
   generation({ id, nodeId }: Pick<Movable, "id" | "nodeId">): number | undefined {
     const workload = this.#instance(id, nodeId)?.workload;
     return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);

@@ -165,7 +165,8 @@ async function movedVolumes(
   { manager, apps }: TransferServiceOptions,
   { id, companionIds }: { id: string; companionIds: readonly string[] },
 ): Promise<string[]> {
-  // Skip group members that no longer exist, because the caller may not know yet that they have stopped.
+  // Skip the accompanying workloads that no longer exist on this node. The caller may not know yet that they
+  // have stopped.
   const members = [manager.get(id), ...companionIds.flatMap((each) => manager.find(each) ?? [])];
   const mounted = await Promise.all(members.map((each) => manager.volumesOf(each)));
   const { replica } = members[0].spec;

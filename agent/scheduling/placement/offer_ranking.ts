@@ -330,8 +330,8 @@ export class OfferRanking {
    */
   reconsider(nodeId: string): void {
     this.#tried.delete(nodeId);
-    // Shuffle the order of equal nodes. Otherwise the concurrent placers would collide again on the next
-    // node.
+    // Shuffle the order of equally ranked nodes. Otherwise, concurrent placements would all pick the same
+    // next node and collide again.
     for (const offered of this.#offers.values()) offered.turn = this.#options.random.float();
   }
 

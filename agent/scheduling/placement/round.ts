@@ -72,9 +72,9 @@ export class Round {
   readonly #shared: SharedOffers;
   readonly #counts: KnownCounts | undefined;
   /**
-   * How many times to ask again a node that has sent no offer, but has fewer workloads than the nodes that
-   * have. Replicas and workloads with data use all retries for the sake of balance, unless they are moving or
-   * failing over.
+   * How many more times to request an offer from a node that has not responded, if it has fewer workloads
+   * than the nodes that have responded. Retrying keeps the cluster balanced. Replicas and workloads with data
+   * get the most retries, unless they are moving or failing over.
    */
   readonly #timesForBalance: number;
   readonly #context: RoundContext;

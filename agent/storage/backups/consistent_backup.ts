@@ -369,7 +369,10 @@ function mountOf({ id }: NodeVolume, records: BackupNode["volumeRecords"]): stri
   return [bootId(), register?.copyId, register?.mirroring?.lineage?.mountId].join("/");
 }
 
-/** Waits for the other participants to pause their workloads. Throws `timeout` after {@linkcode MAX_PAUSED_WAIT_MS}. */
+/**
+ * Waits for the other nodes in a backup to pause their workloads. Throws `timeout` after {@linkcode
+ * MAX_PAUSED_WAIT_MS}.
+ */
 async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> {
   using scope = new AbortScope([pause], { timeoutMs: MAX_PAUSED_WAIT_MS, ignoresStalls: true });
   return await untilAborted(allPaused, scope.signal).catch((cause) => {

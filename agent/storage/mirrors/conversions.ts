@@ -327,7 +327,7 @@ export class Conversions {
     } finally {
       reserved.delete(name);
       directories.settleSoon(name);
-      // Workloads that a move has stopped must stay stopped.
+      // Restart the volume's workloads, unless a move to another node is keeping any of them stopped.
       if (manager.usersOf(name).every(({ hold }) => hold === undefined)) await manager.resumeUsers([name]);
     }
   }

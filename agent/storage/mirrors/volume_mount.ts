@@ -95,8 +95,8 @@ export class VolumeMount {
   /** Set while the volume is mounted. The unmount aborts it. */
   #mounted: AbortController | undefined;
   /**
-   * Whether a change of the mount or its mirrors failed halfway, so that writes may be blocked until another
-   * such change completes.
+   * Whether mounting the volume or changing its set of mirrors has failed halfway. Writes may then be blocked
+   * until a later attempt succeeds.
    */
   #isUnfinished = false;
   /**

@@ -135,7 +135,10 @@ export class Witness {
     return { holder, mirrors };
   }
 
-  /** Returns whether this node knows that its own copy cannot acknowledge writes. */
+  /**
+   * Returns whether this node's copy of a volume is known to be unable to accept writes, because it is
+   * missing, has failed or is shut down.
+   */
   async #hasFailed(copyId: string): Promise<boolean> {
     const { files } = this.#context;
     return files.isShutDown || !await files.has(copyId) ||

@@ -215,8 +215,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * For applications that no longer have a home node, deletes this node's failback records, and the records
-   * that say that an operator has moved replicas off the home node.
+   * Cleans up after applications that no longer have a home node to fail back to. Deletes this node's
+   * failback records for them, and the records of replicas that an operator moved away from the home node.
    */
   async forgetGroups(homes: readonly Home[]): Promise<void> {
     const { nodeId, records } = this.#options;

@@ -54,8 +54,8 @@ export class VolumeRecords {
   }
 
   /**
-   * Returns the registers of the volumes with this name, or of all volumes. Includes removed volumes that
-   * have backups or may still have copies.
+   * Returns the replicated state (register) of each volume with this name, or of all volumes. Includes
+   * removed volumes that have backups or may still have copies.
    */
   registers(name?: string): Register[] {
     const { nodeId, records, votes } = this.#options;

@@ -163,7 +163,7 @@ export class PolicyGate {
 
   #evaluateHere(policy: Policy, request: PlacementRequest): Evaluation {
     const { nodeId } = this.#options;
-    // Ignores this node's capacity and cordon, because the caller checks them.
+    // Evaluate the policy without this node's capacity and cordon, because the caller checks both itself.
     const nodes = this.#options.candidates().map((node) =>
       node.id === nodeId ? { ...node, capacity: undefined, cordoned: false } : node
     );

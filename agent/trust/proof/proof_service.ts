@@ -114,7 +114,10 @@ export interface ClusterProofsOptions {
    * a newer key, that key is accepted only if a chain of key rotations leads to it from the pinned key.
    */
   claimOf: (nodeId: string) => IdentityClaim | undefined;
-  /** Returns the proof that a workload's node has announced in the published state. */
+  /**
+   * Returns the latest proof (a signed report of resource use) that a workload's node has published for the
+   * workload.
+   */
   announced: (workloadId: string) => AnnouncedProof | undefined;
   observe: (observation: ProofObservation) => void;
   /** Called with the result of verifying the proofs of another node's workload. */

@@ -367,7 +367,10 @@ function isCurrent({ kind, workload, run }: ProofEvent): boolean {
   return isAlive && workload.record.generation === run?.generation;
 }
 
-/** Returns the kind of proof to write for an event, or undefined if the log already records the event. */
+/**
+ * Returns the kind of proof (a signed report of resource use) to append to a workload's proof log for an
+ * event. Returns undefined if the log already records the event.
+ */
 function kindOf({ kind, run }: ProofEvent, tail: ProofTail | undefined): ProofKind | undefined {
   const isOver = tail !== undefined && hasEnded(tail);
   if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;

@@ -105,8 +105,9 @@ async function resolvedVolumes(options: RunOptions & ClientOptions, io: Io): Pro
 }
 
 /**
- * Returns the project's service with this name, or undefined if `word` is an image. Throws for an unknown
- * plain name in a project, so that a mistyped service does not run an image from Docker Hub.
+ * Interprets the first argument of `run`. Returns the Compose service that `word` names, or undefined if
+ * `word` is an image. In a project, throws for an unknown name without a tag or slash, so that a mistyped
+ * service name does not run an image from Docker Hub.
  */
 async function findService(word: string, lookup: Lookup): Promise<string | undefined> {
   const project = /[/:@]/.test(word) ? undefined : await findProject(lookup);

@@ -132,8 +132,8 @@ function withRules(
 }
 
 /**
- * Returns a routing entry without replicas for each port of a service. The entry keeps the service's paths
- * from falling through to other services, unless a rollout has selected another service for the same path.
+ * Returns placeholder routes for a service that has no replicas, one per port. They keep requests for the
+ * service's paths from reaching another service, unless a rollout has assigned the same path to that service.
  */
 function withoutReplicas({ id, aliases, domains, rules, hostPorts }: StoredService): Service[] {
   const service = { id, aliases, rules, domains: rules ? domainsOf(rules) : domains };

@@ -134,8 +134,9 @@ export function spreadingFailure(situation: Situation): DesiredReplica | undefin
 }
 
 /**
- * Returns whether an old replica without data must keep receiving requests after a failed update. It must if
- * its successors were not rolled back, to protect their data, but are not serving.
+ * Returns whether an old replica that has no persistent data must keep receiving requests after a failed
+ * update. This is the case if its replacements have data and were therefore not rolled back, but none of them
+ * is serving.
  */
 export function awaitsSuccessor({ serving, instances }: Situation, { workload }: ListedInstance): boolean {
   const request = workload.sourceRequest;
@@ -151,8 +152,8 @@ export function awaitsSuccessor({ serving, instances }: Situation, { workload }:
 }
 
 /**
- * Returns the key of the last complete (not partial) revision that served, given the serving revision and its
- * key.
+ * Given the serving revision and its key, returns the key of the last revision that was rolled out
+ * completely. That is the previous revision if the serving one is the partial result of a failed update.
  */
 export function lastComplete(key: string, serving: AppRevision | undefined): string {
   return isPartial(key) && serving !== undefined ? serving.previous : key;

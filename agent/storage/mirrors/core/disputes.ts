@@ -58,9 +58,9 @@ export function afterError(value: Register): Fields {
 }
 
 /**
- * Returns the register fields to update once the volume continues with a mirror's data. `ids` are the copies
- * that have this data, including the new primary's. If one of them was disputed (suspected to differ through
- * damage), all other copies become the disputed ones instead.
+ * Returns the changes to a volume's replicated state after the volume has switched to a mirror's data. `ids`
+ * are the copies that have this data. If one of them was suspected of being damaged ("disputed"), its data
+ * now counts as correct, and all other copies become disputed.
  */
 export function afterSwitch(value: Register, ids: readonly string[]): Fields {
   return ids.some((id) => isDisputed(value, id)) ? { ...disputeAllBut(value, ids), hasError: false } : {};

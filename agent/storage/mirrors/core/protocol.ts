@@ -274,8 +274,9 @@ function* replenish(
 }
 
 /**
- * Overwrites an outdated or blank mirror with the primary's unmounted copy, or removes a disputed mirror.
- * Returns whether the mirror now equals the primary's copy.
+ * Repairs a mirror while the volume is unmounted. An outdated or blank mirror is overwritten with the
+ * primary's copy. A mirror that is suspected of being damaged is removed. Returns whether the mirror now
+ * equals the primary's copy.
  */
 function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
   const [age] = (yield { kind: "inspect-mirrors", mirrors: [mirror], shouldRetry: false }).ages!;

@@ -16,8 +16,8 @@ export const MAX_TAKEOVERS = 4;
  */
 export const TURN_MS = 30_000;
 /**
- * How long the queue still counts as busy after a takeover, in milliseconds. During this time, the workload
- * starts and the next takeover arrives.
+ * How long the queue of volume takeovers still counts as busy after one has finished, in milliseconds. This
+ * bridges the gap while the workload starts and before the next takeover is queued.
  */
 export const LINGER_MS = 2_000;
 /**

@@ -212,8 +212,9 @@ export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "h
 }
 
 /**
- * Removes a volume. `by` is the id of the proposing node. If that is not the primary, the primary may still
- * have its copy and its lease.
+ * Returns the update of a volume's replicated state that removes the volume. `by` is the id of the node that
+ * proposes it. If that node is not the volume's primary, the primary may still have its copy and a valid
+ * lease.
  */
 export function remove(after: Epoch, by: string): Update {
   return (current) => {

@@ -1,8 +1,10 @@
 import { conditionsOf, missesRecords } from "../../../cluster/state/core/liveness/conditions.ts";
 
 /**
- * Returns a node's reachability: `well`, `ailing` if it responds but the records about its copies may be
- * stale, or `away` if it is unreachable.
+ * Classifies a node:
+ * - `well`: it responds.
+ * - `ailing`: it responds, but the cluster records about its volume copies may be stale.
+ * - `away`: it is unreachable.
  */
 export type NodeReach = (nodeId: string) => "well" | "ailing" | "away";
 

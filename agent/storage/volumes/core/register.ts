@@ -95,7 +95,10 @@ export interface Register {
   priorLeaseMs: number;
   /** Id of the latest transaction that has committed. Empty if there was none. */
   stepId: string;
-  /** The transaction in progress, which also changes other volumes. See `transactions.ts`. */
+  /**
+   * The transaction in progress that changes this volume's state together with that of other volumes. See
+   * `transactions.ts`.
+   */
   joint?: Transaction;
   /** The volume's mirror settings and copies. Absent if it was never configured to have copies. */
   mirroring?: Mirroring;
@@ -186,8 +189,8 @@ export interface Mirroring {
   /** The history of the volume's mounts. Absent before the first mount. */
   lineage?: Lineage;
   /**
-   * The nodes that took over this volume and then could not start its workloads. Kept until the workloads
-   * run. Among volumes that fail over together, only the first has this field.
+   * The nodes that took over this volume and then could not start its workloads. Cleared once the workloads
+   * run. If several volumes fail over together, this is set only on the first of them.
    */
   failedStart?: FailedStart;
 }
@@ -204,9 +207,7 @@ export interface FailedStart {
 
 /** The mounts that have led to the current data of a mirrored volume. */
 export interface Lineage {
-  /**
-   * The first epoch that the history of mounts covers. Nothing is known about the mounts of earlier epochs.
-   */
+  /** The volume's epoch at which this history of its mounts begins. Nothing is known about earlier mounts. */
   sinceEpoch: number;
   /** Id of the latest mount. Empty after a clean unmount. */
   mountId: string;

@@ -43,7 +43,7 @@ export interface Changes {
 export interface StoppedServices {
   application: string;
   services: string[];
-  /** Set once the request to stop the services is no longer in progress. */
+  /** Set once the call that stops the services has returned or failed. */
   isSettled?: boolean;
 }
 

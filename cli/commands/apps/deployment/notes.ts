@@ -40,7 +40,7 @@ export class NotePrinter {
     try {
       this.#before = options.memoryFile === undefined ? "[]" : options.io.readTextFile(options.memoryFile);
     } catch {
-      this.#before = "[]"; // without a readable file, all notes count as new
+      this.#before = "[]"; // If the file of previously printed notes cannot be read, treat all notes as new.
     }
   }
 

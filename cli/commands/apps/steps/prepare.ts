@@ -20,7 +20,10 @@ import { giveGrants } from "../consent/grants.ts";
 
 type Checked = Awaited<ReturnType<typeof checkAndBuild>>[number];
 
-/** The points at which a migration from Docker adds its own work to the seeding of volumes. */
+/**
+ * Callbacks with which a migration from Docker adds its own steps while data is copied into the cluster's
+ * volumes.
+ */
 interface CopyHooks {
   /** Runs once the volumes are locked, before anything else is changed. */
   afterLocking(): Promise<void>;

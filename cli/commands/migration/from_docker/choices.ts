@@ -120,7 +120,7 @@ export function hostnamesOf(
 export function portsOf({ containers }: Pick<DockerProject, "containers">): number[] {
   const bindings = containers.filter(({ State }) => State.Running)
     .flatMap(({ HostConfig }) => Object.values(HostConfig.PortBindings ?? {}).flatMap((each) => each ?? []));
-  // For a port range, Docker and Hypercore both use the first port.
+  // If a binding gives a range of host ports, take the first port, as both Docker and Hypercore do.
   return [...new Set(bindings.map(({ HostPort }) => parseInt(HostPort)).filter((port) => port > 0))];
 }
 

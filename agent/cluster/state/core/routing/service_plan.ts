@@ -243,12 +243,11 @@ export class Serving {
   }
 
   /**
-   * Returns the replicas that receive a service's requests: the healthy replicas; if there are none, the
-   * running replicas; otherwise all replicas. If the rollout has selected any of these candidates, returns
-   * only the selected replicas.
+   * Chooses the replicas that receive a service's requests. Takes the healthy replicas, or else the running
+   * ones, or else all. If the rollout has switched traffic to some of these, narrows the choice to those.
    *
-   * Returns an empty list while the application is not exposed yet, or if the service was removed or scaled
-   * to zero, even while its old replicas are running.
+   * Returns an empty list while the application is still hidden from clients. Also does so if the service was
+   * removed or scaled to zero, even while its old replicas are running.
    */
   choose<T extends ServiceReplica>(application: string, replicas: readonly T[]): readonly T[] {
     if (this.#selections.get(application)?.isWithheld) return [];
