@@ -95,7 +95,8 @@ function verdictOf({ result, hasBegun, error }: Report): { status: number; code:
   const code = codeName(error.code);
   if (!hasBegun) return { status, code, message: error.rawMessage };
   const message = `${error.rawMessage}. The change has begun, and may continue; see AppService/List`;
-  // Use a special status for a rollout that has begun and failed. The status must not suggest that nothing
-  // has changed. Clients must not retry it either, because repeating a rollback would undo the first one.
+  // Use a special HTTP status for a rollout that has begun and then failed. The usual statuses would suggest
+  // that nothing has changed, or that the client may retry. A retry is unsafe, because a second rollback
+  // would undo the first.
   return { status: ROLLOUT_FAILED, code, message };
 }

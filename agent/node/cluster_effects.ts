@@ -264,9 +264,9 @@ export class ClusterEffects {
     // A mirror can take over before the primary's node is declared failed, so that dead node may still count
     // as the manager of this lock. Use the short default timeout, after which the next lock manager is asked.
     if (hasVolumes) return locks.take(`takeover/${id}`, lockReason);
-    // The lock manager and the first node in line for rescheduling are both chosen by hashing a key. With the
-    // workload id as the lock key, they are the same node. That node then needs no remote call, and the lock
-    // disappears if it dies.
+    // Use the workload id as the lock's key. Both the lock manager and the first node to attempt the failover
+    // are chosen by hashing their key, so they are then the same node. That node needs no remote call to get
+    // the lock, and the lock disappears if the node dies.
     return locks.take(id, lockReason, { timeoutMs: BUSY_CANDIDATE_MS, without: from });
   }
 

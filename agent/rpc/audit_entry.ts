@@ -57,8 +57,8 @@ export const REFUSED = {
 export const STARTED = "started";
 
 /**
- * Value of {@linkcode AuditEntry.result} for an entry that records a name given to an image. One call can
- * produce many such entries.
+ * Value of {@linkcode AuditEntry.result} for an audit entry that records the naming of an image. One API call
+ * can name many images, and gets one entry for each.
  */
 export const NAMED = "named";
 

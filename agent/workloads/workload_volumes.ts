@@ -37,8 +37,9 @@ export function usersOfAny({ workloads }: WorkloadContext, names: readonly strin
  */
 export function requireVolumesNotMoving({ workloads }: WorkloadContext, names: readonly string[]): void {
   for (const { hold, record, stopFailures } of names.length > 0 ? workloads.values() : []) {
-    // The volumes of a workload that was handed over to another node are blocked until its local instance is
-    // removed. If that removal has failed, the new node may be dead, so stop blocking them.
+    // After a workload was handed over to another node, new workloads may not use its volumes until its local
+    // instance is removed. Lift this restriction if the removal has failed, because the other node may be
+    // dead.
     const given = record.givenTo !== undefined && stopFailures === 0 ? record.groupVolumes : undefined;
     const name = (hold?.volumes ?? given)?.find((each) => names.includes(each));
     if (name === undefined) continue;

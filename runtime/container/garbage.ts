@@ -54,8 +54,8 @@ export async function collectGarbage(
   const exclusively = async (id: string, work: () => Promise<void>) => {
     if (!live.has(id)) await attempt(id, () => mutex.run(id, work, { unseenBy: busy }));
   };
-  // Delete the containerd leases of all containers that have no operation in progress, because only
-  // operations need leases. Ids in `live` are skipped, so this must run before `unfinished` adds the fully
+  // A container needs containerd leases only during an operation, so delete those of all idle containers.
+  // This skips the ids in `live`. It must therefore run before the step `unfinished`, which adds the fully
   // created containers to `live`.
   await attempt("leases", async () => {
     for (const { id, leaseId } of await leaseOwners(context)) {

@@ -143,8 +143,9 @@ export class ManagedDirectoryStore {
   }
 
   /**
-   * Returns the absolute paths of two files that list what changed in a replaced directory after it was
-   * copied into its volume. `earlier` has the result of the first search, and `list` has the final result.
+   * Returns the absolute paths of two lists of files that changed in a host directory after it was copied
+   * into its volume. `earlier` has the result of the first search for such files, and `list` has the final
+   * result.
    */
   editLists(id: string): { list: string; earlier: string } {
     const list = resolve(this.#dir, `${id}.edits`);

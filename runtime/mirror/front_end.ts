@@ -120,9 +120,9 @@ export class FrontEnd {
         driver: "blkdebug",
         "node-name": FILTER,
         discard: "unmap",
-        // Without `no-flush`, this filter would pass each flush on twice. The option cannot be used if
-        // commits take a single round trip, because it also drops the FUA (force unit access) flag, which
-        // makes each write durable in that mode.
+        // Set `no-flush` if possible, because this QEMU filter would otherwise pass each flush on twice. The
+        // option also drops the FUA (force unit access) flag. So it cannot be used on the fast path, which
+        // relies on that flag to make a write durable in a single round trip.
         cache: { "no-flush": !isFastPath },
         image: SLOTS[0].name,
         "inject-error": refusals.map((rule) => ({ ...rule, event: "none", errno: ENOSYS })),

@@ -38,8 +38,8 @@ export async function takeOver(
   await Promise.all(
     [...records.table.records].filter(isAffected).filter(isReadable).map((record) => {
       const isKept = record.value === undefined || records.writers.treatmentOf(record) === "kept";
-      // Even a record from a trusted writer may originally come from a revoked node, and merely have been
-      // re-signed. So keep its existing `revokedWriter`.
+      // Keep the existing `revokedWriter` even if the record's writer is trusted. That writer may merely have
+      // re-signed a record that originally came from a revoked node.
       const suspect = isTrusted(record) ? record.revokedWriter : record.version.writer;
       return records.signAgain(record, { revokedWriter: isKept ? "" : suspect });
     }),

@@ -492,8 +492,8 @@ export function retryDelay(
 }
 
 /**
- * Returns the delay before a node begins a due certificate order, in milliseconds. The delay increases with
- * the node's rank, and is longer without a majority.
+ * Returns how long a node waits before it orders a certificate that is due, in milliseconds. The nodes take
+ * turns in the order of their `rank`. A node that cannot reach a majority waits longer.
  */
 export function turnDelay(
   { rank, hasMajority, hasCertificate }: { rank: number; hasMajority: boolean; hasCertificate: boolean },

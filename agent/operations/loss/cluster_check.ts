@@ -223,8 +223,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Refreshes the findings that only network probes can reveal. Connects to the workloads' ports only if that
-   * is needed to recheck an earlier finding, because some servers log or ban a client that keeps
+   * Refreshes the results of the health check that need network probes. Connects to the workloads' ports only
+   * if that is needed to recheck an earlier problem, because some servers log or ban a client that keeps
    * disconnecting.
    */
   async probe(signal: AbortSignal): Promise<void> {

@@ -307,7 +307,7 @@ export class Http1Connection implements Connection, Watched {
       throw error;
     } finally {
       exchange.drop();
-      // The buffer must not be reused while a write of the head may be pending.
+      // Return the buffer to the pool only if no write of the request's headers can still be using it.
       if (exchange.isHeadFree) buffers.give(pooled);
     }
   }

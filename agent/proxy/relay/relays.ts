@@ -307,7 +307,10 @@ class Relay implements Occupant {
   connecting?: AbortController;
   #workload?: Closable;
 
-  /** Counters of the workload; absent if it runs on another node. */
+  /**
+   * Usage counters of the workload to which this connection is relayed. Absent if the workload runs on
+   * another node.
+   */
   #used?: LocalWorkload;
 
   constructor(

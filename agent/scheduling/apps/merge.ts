@@ -15,7 +15,7 @@ import { isStoppedInPlace, type Observed } from "./core/problems.ts";
 /** The services of an application after a merge. */
 export interface Merged {
   services: Service[];
-  /** Names of the services that get their settings from the Compose files. */
+  /** Names of the services whose settings this merge takes from the Compose files. */
   updated: string[];
   /** Names of the deployed services that are kept although the Compose files do not define them. */
   orphans: string[];

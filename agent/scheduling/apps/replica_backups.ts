@@ -39,8 +39,8 @@ export class ReplicaBackups {
 
   /**
    * Returns two sets of volumes for a workload's backups. `group` has the volumes that must stay on one node
-   * with the workload. `joint` is what a periodic backup includes: the group, plus the application's other
-   * volumes that are on reachable nodes and are backed up at least as often.
+   * with the workload. `joint` has the volumes that a periodic backup includes. These are `group`, plus the
+   * application's other volumes that are on reachable nodes and are backed up at least as often.
    */
   scopesOf(workload: Workload): { group: BackupScope; joint: BackupScope } {
     const { nodeId, store, appVolumes, manager, core } = this.#options;

@@ -114,8 +114,8 @@ export const SPAWN_FIELDS: FieldRules = [
     record: ({ record }, scope) => scope.requireResource("secret", record.split("/")[1] ?? ""),
     ...all("free", "target uid gid mode isDirectory isEmpty"),
   }),
-  // Reject the schedule fields, because a job with a schedule's id would count as one of that schedule's
-  // runs.
+  // A scoped token may not set the fields that link a job to a schedule. A job with a schedule's id would
+  // count as one of that schedule's runs.
   rules(api.JobSchema, {
     ...all("refused", "scheduleId dueMs application"),
     ...all("free", "attached temporary"),

@@ -169,8 +169,9 @@ export class Selection {
     if (!this.#matches(name)) return undefined;
     const ids = this.#applications.get(application)!;
     if (ids.includes(applicationId)) return name;
-    // A log without a known application id may belong to an earlier application with this name and another
-    // owner. So if its container was removed, hide it from tokens that are restricted to some applications.
+    // If the log's application id is unknown, the log may come from an earlier application that had the same
+    // name but another owner. Hide such a log from tokens that are restricted to some applications, unless
+    // its container still exists.
     const isUnknown = applicationId === "" || ids.length === 0;
     return isUnknown && (scope === undefined || !isRemoved) ? name : undefined;
   }

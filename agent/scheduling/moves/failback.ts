@@ -168,8 +168,8 @@ export class Failback implements AsyncDisposable {
           volumes: before.volumes.flatMap((name) => elsewhere.get(name) ?? []),
           replicas: before.slotIds.flatMap((id) => replicas.get(id) ?? []),
         });
-        // If the group is on its home node again, clear the record that an operator has moved it away. It can
-        // get back without an operator, for example if the node to which it was moved has failed.
+        // If the services are on their home node again, forget that an operator had moved them away. They can
+        // return without an operator, for example if the node to which they were moved has failed.
         if (before.isAway && !group.isAway) await homes.setMovedAway({ home, group }, false);
         groups.push(group);
         keys.add(keyOf(group, home));

@@ -50,8 +50,8 @@ export class PlannedShutdowns {
   }
 
   /**
-   * Records a planned shutdown, with the keys of the groups that may fail back immediately after the next
-   * boot. Never throws.
+   * Records that the machine is shutting down on purpose. `groups` are the keys of the groups of services
+   * that may move back to this node immediately after the next boot. Never throws.
    */
   async save(groups: string[]): Promise<void> {
     const timesMs = recentShutdowns(this.#timesMs, Date.now());

@@ -148,8 +148,8 @@ export class StrandedWorkloads implements AsyncDisposable {
     const [{ holder, holderName }] = volumes;
     const state = await this.#stateOf(holder, workload);
     if (state === "failed") {
-      // Read the volumes' registers from their voters. The new primary may have failed before it published
-      // its latest change, or in the middle of a transaction.
+      // Ask the voting nodes for the volumes' current state. The new primary may have failed before it
+      // published its latest change of that state, or in the middle of a transaction.
       await takeovers.readRegisters(request);
       volumes = takeovers.heldElsewhere(request);
       if (volumes.some((value) => value.holder !== holder)) return "wait";

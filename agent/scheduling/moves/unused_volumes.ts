@@ -51,8 +51,8 @@ export async function sendUnused(names: readonly string[], options: SendOptions)
 }
 
 /**
- * Completes volume moves from the node `from` that were interrupted by an exit of this agent, after the
- * registers had already made this node the primary.
+ * Completes the moves of volumes from the node `from` that were interrupted when this agent exited. Applies
+ * only to volumes whose replicated state already names this node as the primary.
  */
 export async function acceptDecided({ store, copies, handover }: NodeVolumes, from: string): Promise<void> {
   for (const volume of await store.list()) {

@@ -40,7 +40,8 @@ export interface DirectoryChoice<N> {
 
 export interface DirectoryChoiceOptions<N> {
   /**
-   * All records of which services and workloads have bind-mounted host directories with data on which nodes.
+   * Records that say, for each service or workload, on which nodes it has bind-mounted host directories with
+   * data.
    */
   uses: readonly DirectoryUse[];
   /** The reachable nodes to choose from. */

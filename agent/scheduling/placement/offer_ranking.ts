@@ -325,8 +325,8 @@ export class OfferRanking {
   }
 
   /**
-   * Lets {@linkcode next} return a node again, after the start there was rejected because a concurrent
-   * placement got there first.
+   * Allows {@linkcode next} to choose a node again. Used when the node has rejected the start only because a
+   * concurrent placement had started another workload there first.
    */
   reconsider(nodeId: string): void {
     this.#tried.delete(nodeId);

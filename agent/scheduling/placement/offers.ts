@@ -50,7 +50,10 @@ export interface AskForOffers {
   /** How long to wait for the responses, in milliseconds. */
   timeoutMs: number;
   signal?: AbortSignal;
-  /** Calls one Hypercore agent to request an offer. Used if the request does not fit into a gossip query. */
+  /**
+   * Asks one Hypercore agent directly for its offer to run the workload. Used if the request does not fit
+   * into a gossip query.
+   */
   call(member: ClusterMember, request: VmSpawnRequest, signal: AbortSignal): Promise<VmSpawnResponse>;
   /**
    * Called with each node's answer to whether it can run the workload. Returns whether to wait for further

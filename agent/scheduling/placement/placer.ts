@@ -314,8 +314,8 @@ export class Placer {
       const use = directoryLock === undefined
         ? undefined
         : await this.#options.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
-      // Release the lock now, because the start can take minutes and other placements can already find the
-      // node in the record.
+      // The node that was chosen for the host directories is now stored, so concurrent placements will choose
+      // the same node. Release the lock before starting the workload, which can take minutes.
       await directoryLock?.[Symbol.asyncDispose]();
       let response: VmSpawnResponse;
       try {

@@ -307,8 +307,9 @@ export async function mirrorRepository(
   const { repository } = catalog;
   const own = store.files(repository);
   const isPruned = catalog.prunedAtMs !== (await store.catalog(repository)).prunedAtMs;
-  // Keep the data files that the source node lacks, unless it has pruned its repository. If it has not, it
-  // may have lost those files, and will need this node's copies for a repair.
+  // Keep the local data files that the source node's repository lacks, unless that repository was pruned.
+  // Without a prune, the source node may have lost those files, and will need this node's copies for a
+  // repair.
   const isNeeded = ({ type, name }: FileName) =>
     type === "data"
       ? !isPruned

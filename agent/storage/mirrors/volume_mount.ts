@@ -397,9 +397,9 @@ export class VolumeMount {
   }
 
   /**
-   * Makes writes go to exactly the mirrors that the register lists as in sync, and drops those that have
-   * failed. If dropping unresponsive mirrors needs a witness's verdict, returns the pending change as `drop`
-   * instead.
+   * Ensures that writes go to exactly those mirrors that the volume's replicated state lists as in sync, and
+   * drops mirrors that have failed. If a witness node must first agree to dropping unresponsive mirrors,
+   * returns that pending change as `drop`.
    */
   async #checkMirrors(): Promise<{ state?: PrimaryState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};

@@ -262,9 +262,10 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the groups of replicas and volumes that fail back together to an application's home node. A new
-   * home node inherits the groups with managed directories from the former one, because the application's
-   * services may no longer say which volumes belong together.
+   * Returns the groups of replicas and volumes that fail back together to an application's home node (the
+   * node that it normally runs on). If the home node has changed, the groups with managed directories are
+   * taken from the former home node's record. The application's services may no longer say which volumes
+   * belong together.
    */
   #groupsOf(application: string, { nodeId, askedAtMs }: Pick<Home, "nodeId" | "askedAtMs">): HomeGroup[] {
     const { records } = this.#options;

@@ -40,7 +40,10 @@ const ANSWER_MS = 4_000;
  * milliseconds. It is half the normal timeout, because a proposer may be waiting for that voter's response.
  */
 const RECOVERY_MS = ANSWER_MS / 2;
-/** Maximum random delay of the next round, per round already lost to another proposer, in milliseconds. */
+/**
+ * Maximum random delay before the next Paxos round, in milliseconds. It is multiplied by the number of rounds
+ * that were already lost to another proposer.
+ */
 const CONFLICT_MS = 50;
 /**
  * How long a round waits for further voters if a majority has responded but disagrees, in milliseconds. A

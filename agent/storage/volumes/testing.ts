@@ -68,7 +68,10 @@ export async function volumeScene() {
   const nodes = new Map<string, VolumeNode>();
   const disks = new Map<string, MemoryRecordDisk>();
   const away = new Set<string>();
-  /** Nodes about which gossip is wrong: it lists them as alive exactly while they are away. */
+  /**
+   * Nodes whose status the simulated gossip reports wrongly: as alive while they are unreachable, and the
+   * other way round.
+   */
   const misjudged = new Set<string>();
   /** Nodes for which calls neither fail nor return, as for a machine that has just died. */
   const silent = new Set<string>();

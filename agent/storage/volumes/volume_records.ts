@@ -120,8 +120,8 @@ export class VolumeRecords {
 }
 
 /**
- * Returns whether a register value from another node is well-formed. This matters because its id and name
- * become parts of paths.
+ * Returns whether a volume's replicated state, as received from another node, is well-formed. This matters
+ * because the volume's id and name become parts of paths.
  */
 export function isRegister(value: Register | undefined): value is Register {
   return value !== undefined && ID.test(value.id) && isVolumeName(value.name) &&

@@ -39,7 +39,10 @@ export interface ProofRecorderOptions {
   /** Returns the monotonic time, milliseconds. */
   monotonicMs: () => number;
   setTimer: (callback: () => void, delayMs: number) => () => void;
-  /** Publishes new proofs. Called {@linkcode TELL_DELAY_MS} after the first unpublished proof was written. */
+  /**
+   * Publishes the workloads' new proofs (signed reports of resource use). Called {@linkcode TELL_DELAY_MS}
+   * after the first unpublished proof was written.
+   */
   onProofs?: () => void;
   /** Receives events for the metrics. */
   observe?: (observation: ProofObservation) => void;

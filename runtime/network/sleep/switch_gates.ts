@@ -77,8 +77,8 @@ export interface SwitchGatesOptions {
 }
 
 /**
- * Holds connections to temporarily unavailable services, with one gate for each {@linkcode Wait}. Disposal
- * drops the held packets.
+ * Holds new connections to temporarily unavailable services until the services respond again. The connections
+ * are grouped by {@linkcode Wait}. Disposal drops the held packets.
  */
 export class SwitchGates implements Disposable {
   readonly #entries = new Map<string, Entry>();

@@ -42,8 +42,9 @@ const POLL_MS = 500, MAX_REPAIR_PAUSE_MS = 4_000;
 const IDLE_CHECK_MS = 300_000;
 const ETHERNET_MTU = 1_500;
 /**
- * A peer's tunnel port is blocked for containers only if it is at least this number. Otherwise, a peer could
- * announce port 53 and block the containers' DNS.
+ * The firewall keeps containers from sending to the port that a peer announces for its tunnel, but only if
+ * the port is at least this number. Otherwise, a peer could announce port 53 and so cut off the containers'
+ * DNS.
  */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
 

@@ -36,8 +36,8 @@ export const TOMBSTONE_SHARE = 1 / 8;
 /** Number of hash buckets that records are divided into. Members compare the buckets' digests to find differing records. */
 export const BUCKETS = 256;
 /**
- * Number of parts into which each hash bucket is divided. If a bucket has more records than this, members
- * compare the digests of the parts before they list any versions.
+ * Number of parts into which each hash bucket of records is divided. When two members sync a bucket with more
+ * records than this, they first compare the digests of its parts, and only then list the records' versions.
  */
 export const PARTS = 32;
 /** Maximum number of tracked members whose records differ from this node's. The oldest entry is evicted. */

@@ -81,7 +81,7 @@ export class RecordTable {
     return this.#usage;
   }
 
-  /** Highest Lamport counter of all known revisions. */
+  /** Highest Lamport counter that this node has seen in any version of a record. */
   get counter(): number {
     return this.#counter;
   }

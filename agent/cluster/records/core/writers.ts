@@ -28,8 +28,8 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     "pool/subnets",
   ]
     .map((kind) => [kind, "listed"] as const),
-  // These kinds need no confirmation, because agents write them automatically to describe things that already
-  // exist.
+  // Records of these kinds stay in force if their writer is revoked, without an operator's confirmation.
+  // Agents write them automatically, to describe things that already exist.
   ...["member", "denied", "volume", "backup", "backup-key", "folder", "app-rollout", "schedule-run"]
     .map((kind) => [kind, "kept"] as const),
   ...[

@@ -37,7 +37,10 @@ export interface StateVersion {
 export interface RequestPlan {
   /** Published states of the workloads whose spawn requests must be written or updated. */
   wanted: readonly WorkloadState[];
-  /** Ids of workloads that cannot fail over yet. Their stored requests, if any, are left as they are. */
+  /**
+   * Ids of workloads that cannot fail over yet. If their spawn requests are already stored, these are left
+   * unchanged.
+   */
   kept: readonly string[];
 }
 

@@ -392,7 +392,9 @@ export class ReplicaIndex {
     return this.#applications.size;
   }
 
-  /** Re-evaluates a workload after a change of its instances or their nodes. */
+  /**
+   * Updates the index of replicas by application after a workload's instances or their nodes have changed.
+   */
   touch(id: string): void {
     const before = this.#applications.get(id);
     const [instance] = this.#instances.of(id);

@@ -410,7 +410,8 @@ export class Forecast {
   }
 
   /**
-   * Returns a blocker if the other live nodes cannot hold the copies that a volume's `min_copies` requires.
+   * Checks whether a volume could still have the copies that its `min_copies` requires if the node `nodeId`
+   * failed. If not, returns the reason why the volume could not fail over.
    */
   #shortageWithout(nodeId: string, register: Register): Blocker | undefined {
     const count = minCopiesOf(register);
@@ -580,7 +581,10 @@ export function nodeCheck(
   };
 }
 
-/** Returns the blocker for workloads that need these resources and fit on no other node. */
+/**
+ * Returns the reason and the remedy for workloads that cannot fail over because no other node has these
+ * resources free.
+ */
 export function noCapacity({ milliCpus, memoryMib }: Resources): Blocker {
   const cpus = milliCpus === 0 ? "" : `${milliCpus / 1000} vCPUs and `;
   return {

@@ -9,7 +9,10 @@ export interface ReportFilter {
   hasAllNodes: boolean;
 }
 
-/** Topics whose subject is an application, and that reveal no more than `hypercore apps` does. */
+/**
+ * Topics of the health check's results that are about one application, and that reveal no more than
+ * `hypercore apps` does.
+ */
 const OF_APPLICATIONS = ["application", "replicas", "rollout"];
 
 /**

@@ -8,7 +8,7 @@ export const PROBE_EVERY_MS = 3_600_000;
  * be starting too.
  */
 export const FIRST_PROBE_MS = 60_000;
-/** Topics of findings that packet loss or a busy node can cause briefly. */
+/** Topics of the health check's results that can appear briefly because of packet loss or a busy node. */
 const TRANSIENT_TOPICS = ["port", "tunnel", "network", "firewall", "clock", "missing"];
 
 /**

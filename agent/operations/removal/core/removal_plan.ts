@@ -27,7 +27,10 @@ const FAILOVER_NODES = 3;
 export interface User extends Pick<WorkloadInfo, "name" | "request" | "judge"> {
   /** Whether there is a running or sleeping workload to move. */
   isActive: boolean;
-  /** Names of the volumes on the node that the workload or its group uses. */
+  /**
+   * Names of the volumes on this node that the workload uses, or that workloads which must move together with
+   * it use.
+   */
   volumes: readonly string[];
   /** A host directory that the workload mounts on this node, and that ties the workload to the node. */
   folder?: string;

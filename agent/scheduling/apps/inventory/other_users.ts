@@ -28,7 +28,7 @@ export interface UserSources {
 
 /** The volumes, secrets and host paths that one application, workload or schedule uses. */
 interface Use {
-  /** Description of the user for messages, such as `application "wiki"`. */
+  /** Describes the application, workload or schedule in messages, such as `application "wiki"`. */
   user: string;
   /** The application that the workload or schedule belongs to, if any. */
   owner?: string;

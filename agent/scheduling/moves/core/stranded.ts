@@ -49,13 +49,14 @@ export function nextRecoveryStep(
   { holder, successor, group, canTakeBack, strandedMs }: StrandedState,
 ): RecoveryStep {
   if (holder === "silent") return "wait";
-  // Once the new instance has started, a failure of its node is handled by the ordinary failover.
+  // Remove the old instance once the new instance has started. If the new instance's node fails later, the
+  // ordinary failover handles that.
   if (successor === "started") return "remove";
   const failbackMethod = canTakeBack ? "take-back" : "fail-over";
   if (holder === "failed") return failbackMethod;
-  // If the volumes' new primary is down and the rest of the group had started there, that part fails over
-  // without this workload. The application's controller then starts this workload next to it, so the old
-  // instance can go.
+  // Remove the old instance if the other workloads of its group had started on the move's destination, and
+  // that node is now down. They fail over without this workload, and the application's controller then starts
+  // it on the same node as them.
   if (holder === "down" && group === "started") return "remove";
   const isLate = strandedMs >= TAKE_BACK_MS;
   if (holder === "down") return isLate ? failbackMethod : "wait";

@@ -69,9 +69,9 @@ export class DuplicateStopGuard {
   }
 
   /**
-   * Asks the node of the remaining instance whether it keeps that instance. If so, calls `stop`, which must
-   * make the local instance `absent` before it returns. Otherwise returns why the local instance must keep
-   * running.
+   * Stops the local one of two instances of a workload, if that is safe. Asks the other instance's node
+   * whether it keeps its instance. If so, calls `stop`, which must make the local instance `absent` before it
+   * returns. Otherwise returns why the local instance must keep running.
    */
   *depart(
     id: string,

@@ -46,7 +46,8 @@ interface Memory {
    */
   checkedReadingMs?: bigint;
   /**
-   * When all files were last read for a repair that has not finished yet, in milliseconds since the epoch.
+   * When an unfinished repair of the backup repository last read all of its files, in milliseconds since the
+   * epoch.
    */
   fullReadingMs?: number;
   /**

@@ -47,7 +47,7 @@ export function isErrorOnRecord(value: Register): boolean {
   return hasError || (errorCount > 0 && mirrors.every(({ id }) => isDisputed(value, id)));
 }
 
-/** Returns the register fields that record an error in the primary's file system. */
+/** Returns the fields of a volume's replicated state that record an error in the primary's file system. */
 export function afterError(value: Register): Fields {
   const { hasError, errorCount = 0 } = value.mirroring!;
   return {

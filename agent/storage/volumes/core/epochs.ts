@@ -139,8 +139,8 @@ export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Hol
 }
 
 /**
- * Aborts a move or a restore. The primary can use its copy again, and a later {@linkcode handOver} or
- * `acceptOffer` is rejected.
+ * Returns the update of a volume's replicated state that aborts a move or a restore. The primary can then use
+ * its copy again, and a later {@linkcode handOver} or `acceptOffer` is rejected.
  */
 export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">): Update {
   return (current) =>

@@ -42,13 +42,13 @@ export interface Register {
    */
   generation: number;
   /**
-   * Random tie-breaker in case two nodes force a reconfiguration of the voters at the same time, and so
-   * arrive at the same `generation`. Empty for the first generation.
+   * Random tie-breaker for the case that two nodes replace a volume's lost voters at the same time, which
+   * gives both results the same `generation`. Empty if the voters were never replaced by force.
    */
   founder: string;
   /** Increases by one with each change of this register, the volume's replicated state. */
   version: number;
-  /** The voters that choose the register's next value. */
+  /** The nodes that vote on the next change of the volume's replicated state. */
   voters: Voter[];
   /** A fencing token that increases whenever the volume may pass to another node or copy. */
   epoch: number;
@@ -139,8 +139,8 @@ export interface Mirroring {
    */
   limitBytes?: number;
   /**
-   * All copies of the volume. The primary's copy has the register's `copyId`. Empty while the data is a plain
-   * directory.
+   * All copies of the volume. The primary's copy is the one whose id is the volume's `copyId`. Empty while
+   * the data is a plain directory.
    */
   copies: MirrorCopy[];
   /**

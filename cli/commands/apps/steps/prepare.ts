@@ -55,8 +55,8 @@ export async function prepareImagesAndData(
 }
 
 /**
- * Has the agent validate the applications, and builds the images. Returns the deployments that have data to
- * prepare.
+ * Asks the agent to validate the applications, and builds their images. Returns the deployments whose data
+ * must still be prepared.
  */
 export async function checkAll(plans: readonly Attempt[]): Promise<Checked[]> {
   const [{ api, io }] = plans;

@@ -12,7 +12,10 @@ export interface WitnessQuestion {
 }
 
 interface Case {
-  /** Time when the failure was detected. Responses about an earlier failure are discarded. */
+  /**
+   * Time when the node's failure was detected. Witnesses' responses about an earlier failure of the same node
+   * are discarded.
+   */
   deadMs: number;
   askedMs: number;
   /** Responses by witness id: true if the witness cannot reach the node either. */
