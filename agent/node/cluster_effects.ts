@@ -261,8 +261,9 @@ export class ClusterEffects {
   ): Promise<Lock | LockConflict> {
     const { locks } = this.#options;
     const lockReason = "it is already failing over";
-    // A mirror can take over before the primary's node is declared failed, so that dead node may still count
-    // as the manager of this lock. Use the short default timeout, after which the next lock manager is asked.
+    // The dead primary's node may be the one that manages this lock, because a mirror can take over before
+    // that node is declared failed. Use the short default timeout, after which the next lock manager is
+    // asked.
     if (hasVolumes) return locks.take(`takeover/${id}`, lockReason);
     // Use the workload id as the lock's key. Both the lock manager and the first node to attempt the failover
     // are chosen by hashing their key, so they are then the same node. That node needs no remote call to get

@@ -39,9 +39,9 @@ export const [LIMITED_INTERVAL_MS, IDLE_INTERVAL_MS] = [60_000, 3_600_000];
  */
 const [FAST_FACTOR, SLOW_FACTOR] = [10, 50];
 /**
- * Duration from which measuring a workload's disk usage counts as long, in milliseconds. The pauses between
- * long measurements are stretched so that all of them together on a node take only the share of time that
- * {@linkcode SLOW_FACTOR} allows for one.
+ * A measurement of a workload's disk usage counts as long if it takes at least this many milliseconds. All
+ * long measurements on a node together get only the share of time that {@linkcode SLOW_FACTOR} allows for a
+ * single one, so the pauses between them are stretched.
  */
 const LONG_MS = 1_000;
 /** Minimum delay before retrying a failed measurement, in milliseconds. */

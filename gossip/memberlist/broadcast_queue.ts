@@ -29,7 +29,7 @@ export class Broadcast {
 
 export interface QueueOptions {
   subject?: Subject;
-  /** Maximum number of transmissions; the queue's limit by default. */
+  /** Maximum number of times that the broadcast is sent. Defaults to the queue's limit. */
   sends?: number;
   /**
    * Whether the broadcast starts with one transmission already counted, so that it is not sent immediately

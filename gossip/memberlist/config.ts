@@ -74,7 +74,7 @@ export const PROFILES: Readonly<Record<Profile, MemberlistTiming>> = {
  * rate of these immediate rounds.
  */
 export interface EagerOptions {
-  /** Number of nodes that receive the broadcasts of an immediate round. */
+  /** Number of nodes to which a new broadcast is sent immediately. */
   fanout: number;
   /** Capacity of the token bucket: maximum number of rounds in a burst. */
   burst: number;

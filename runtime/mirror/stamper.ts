@@ -175,8 +175,8 @@ export class Stamper {
 
   async #advance(signal: AbortSignal): Promise<Stamp | undefined> {
     this.#written = undefined;
-    // Read the current version stamp before the flush. An earlier agent may have left a stamp write in
-    // flight, and the flush then ensures that whatever was read here has reached all copies.
+    // Read the local copy's version stamp before the flush. An earlier agent may have left a write of that
+    // stamp in flight, and the flush ensures that it has reached all copies.
     const last = await this.#image.stamp();
     const sizeBytes = await this.#image.sizeBytes();
     await this.#front.flush(signal);

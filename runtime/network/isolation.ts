@@ -94,8 +94,8 @@ export class Isolation {
     this.#routed = routed;
     const listing = await this.#nft.list({ signal });
     const { rules, chains } = parseListing(listing ?? "");
-    // The listing is undefined if another program has already removed the table. The next check then restores
-    // it.
+    // The listing is undefined if another program has already removed the nft table. The next periodic check
+    // then restores the table.
     this.#rules = listing === undefined ? undefined : rules;
     this.#chains = chains;
   }

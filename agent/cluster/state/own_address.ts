@@ -67,7 +67,7 @@ export class OwnAddress {
     return this.#proven;
   }
 
-  /** Adopts an address at which another node has reached this node. */
+  /** Makes `address` this node's advertised address, because another node has reached this node at it. */
   prove(address: InterfaceAddress): void {
     this.#take(this.#proven = address, false);
   }

@@ -55,8 +55,8 @@ export function openHistory(
     store,
     respawns: respawn,
     wasProxyAdopted,
-    // A node with a failed disk cannot store records and misses other nodes' rollouts, so it does not fully
-    // see the cluster.
+    // A node with a failed disk cannot store records, and so misses the rollouts on other nodes. Its history
+    // is then incomplete, as if it were cut off.
     seesCluster: () =>
       core.hasMajority && !core.hasBadLink &&
       (core.headcount.alive > 1 ? !core.barringConditions.includes("disk") : !isAwaiting()),

@@ -431,8 +431,8 @@ export class NodeLoss {
   }
 
   /**
-   * Makes the receiving node complete or roll back a workload's unfinished move. The volumes must already
-   * have been taken away from the lost node.
+   * Makes the receiving node complete or roll back a workload's unfinished move from a node that was declared
+   * lost. The lost node must no longer be the primary of the workload's volumes.
    */
   async #endMove(
     { workload: { move, nodeId }, isMoved = false }: GroupPlan["workloads"][number],

@@ -68,9 +68,9 @@ export function savedRecords(
 }
 
 /**
- * Returns the name of an application that root has given access to host paths in this cluster, even if the
- * application is down. Recovering a backup could replace that application's home node and services. `copied`
- * are the records that an interrupted recovery may have stored itself.
+ * Returns the name of an application to which root has given access to host paths in this cluster, even if
+ * the application is down. Recovering the cluster from a backup could overwrite the settings of such an
+ * application. Ignores the records in `copied`, which an interrupted recovery may have stored itself.
  */
 export function applicationOfRoot(
   apps: Pick<AppStore, "allDirectories">,

@@ -29,8 +29,8 @@ export class QueryPacer {
   #sweptMs = 0;
 
   /**
-   * Charges a query to the container's bucket, and returns the query's delay in milliseconds. Returns
-   * undefined, and charges nothing, if the query must be dropped.
+   * Charges a DNS query to the container's rate limit, and returns how long to delay the query, in
+   * milliseconds. Returns undefined, and charges nothing, if the query must be dropped.
    */
   admit(container: string, query: { cost: number; nowMs: number }): number | undefined {
     const { cost, nowMs } = query;

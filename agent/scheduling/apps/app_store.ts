@@ -443,8 +443,8 @@ export class AppStore
   isWithheld(name: string): boolean {
     const rollout = this.rollout(name)?.value;
     if (rollout?.opensWith) return !this.rollout(rollout.opensWith)?.value.serving;
-    // `every` is also true if the application has no revisions left. That happens during a removal, because
-    // revisions are deleted before the application's record.
+    // `every` is also true if the application has no revisions left, so its routes stay withheld during its
+    // removal, which deletes the revisions before the application's record.
     return !rollout?.serving && this.revisions(name).every(({ value }) => value.isWithheld);
   }
 

@@ -29,9 +29,10 @@ export function precedes(position: string, { createdMs }: Pick<ContainerLog, "cr
 }
 
 /**
- * Returns the parts of a workload's logs that follow a position, oldest first. The last part is the log
- * identified by `removedMs`, or else the newest log. Earlier logs with a different owner are left out,
- * because the client may not be allowed to read them. Throws `invalid` for a malformed position.
+ * Returns the unread parts of a workload's logs after the position at which a client stopped reading, oldest
+ * first. The last part is from the log identified by `removedMs`, or else from the newest log. Earlier logs
+ * that belonged to another workload name or application are left out, because the client may not be allowed
+ * to read them. Throws `invalid` for a malformed position.
  */
 export function restsAfter(
   position: string,

@@ -274,8 +274,8 @@ function keyOf({ name }: HomeGroup, { application, askedAtMs }: Home): string {
 }
 
 /**
- * Returns whether a replica may be moved back to its home node. It must be running or asleep. A move restarts
- * it, so its restart policy must not be "no".
+ * Returns whether a replica may be moved back to the node on which its application normally runs (its home
+ * node). The replica must be running or asleep. A move restarts it, so its restart policy must not be "no".
  */
 function canReturn({ isLive, workload: { status, sourceRequest } }: ListedInstance): boolean {
   return isLive && ["running", "sleeping"].includes(status) && sourceRequest!.restart !== "no";

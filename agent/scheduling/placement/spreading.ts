@@ -70,7 +70,10 @@ interface Placing {
   nodeId?: string;
   /** Resolves once the placement has chosen a node or has failed. */
   chosen: Promise<void>;
-  /** A key that is the same for replicas that can share offers. Undefined for a replica with data. */
+  /**
+   * A key that is the same for replicas which are so alike that a node's offer to run one of them holds for
+   * the others too. Undefined for a replica with data.
+   */
   kind: string | undefined;
   shared: SharedOffers;
 }

@@ -61,9 +61,9 @@ export class FutureTimes {
   }
 
   /**
-   * Agrees with the other participants on which times to correct. A time counts as wrong only if it is ahead
-   * of the clocks of all nodes that have the volumes or store their backups, because to a clock that is
-   * behind, correct times also look future-dated.
+   * Agrees with the other nodes in a backup on which backup times lie in the future and must be corrected. A
+   * time counts as wrong only if it is ahead of the clocks of all nodes that have the volumes or store their
+   * backups. One clock is not enough, because it may simply be behind.
    */
   async agree(open: readonly OpenRepository[], run: Run): Promise<TimeCorrections> {
     const known = open.flatMap(({ volume, catalog }) => [

@@ -133,9 +133,9 @@ export class ImageGarbage {
         reserveOf(resource, { total, share }) + (resource === "bytes" ? bytes : 0);
       const levels = await engine.diskLevels();
       const level = levelOfImages(levels);
-      // Do nothing if the disk that needs space is not the file system with the images, because deleting them
-      // would not help. Compare the sizes to find out: image layers and volumes can share a file system other
-      // than the data directory's.
+      // Deleting images helps only if they are on the file system that needs space. Tell whether the two are
+      // the same by comparing their total sizes, because image layers and volumes can share a file system
+      // other than the data directory's.
       if ((levels[disk] ?? levels.data).total.bytes !== level.total.bytes || !lacks(level, wanted)) return;
       using patience = new AbortScope([signal], { timeoutMs: RECLAIM_MS });
       await untilAborted(this.#attempt(() => this.#free(wanted)), patience.signal);

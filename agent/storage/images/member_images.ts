@@ -106,8 +106,8 @@ export class MemberImages implements ImageMembers {
   }
 
   /**
-   * Returns the ids of the members to query for an image. `first` begins with the highest-ranked members, in
-   * rank order.
+   * Returns the ids of the nodes to ask for an image: those in `first`, and then those in `further`. `first`
+   * begins with the nodes that coordinate the pulls of this image, in order of priority.
    */
   #candidates(image: string): { first: string[]; further: string[] } {
     const { nodeId, core, imageRecords } = this.#options;

@@ -12,8 +12,8 @@ import type { Candidate } from "./core/copy_plan.ts";
  */
 export const [ELIGIBLE_MS, INELIGIBLE_MS] = [60_000, 120_000];
 /**
- * How soon a mirror's node is asked again after it has first declined to run the volume's workloads, in
- * milliseconds. The short interval keeps two brief problems from counting as one long one.
+ * How soon a mirror's node is asked again whether it could run the volume's workloads after its first
+ * refusal, in milliseconds. With a longer interval, two brief problems could look like one lasting problem.
  */
 const RECHECK_MS = 10_000;
 /**

@@ -281,8 +281,9 @@ export class Takeovers {
           reason: "this node's copy was rolled back to older data",
         });
       }
-      // Clean up the directory and workloads that may remain from when this node was last the primary. Keep
-      // them if an interrupted move left them behind, because those workloads are to be resumed.
+      // Clean up the volume's directory and workloads that may remain from when this node was last its
+      // primary. Keep them if they were left by an interrupted move, because those workloads will be started
+      // again.
       const isAwaited = this.#context.manager.usersOf(value.name).some(awaitsSuccessor) &&
         (await this.#context.store.get(value.name))?.copy?.id === own!.id;
       if (!isAwaited) await directories.settle(value.name);

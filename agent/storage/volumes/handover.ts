@@ -74,8 +74,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Resolves a move whose sender `from` was declared lost. Throws `unavailable` while the outcome is unknown.
-   * Idempotent.
+   * Settles an unfinished move of volumes to this node, after the sending node `from` was declared lost.
+   * Throws `unavailable` while the outcome is unknown. Idempotent.
    *
    * With `isKept`, the copies received from the sender become the volumes' current data, either all or none.
    * The sender may have written more since it sent them, so this is reported like a restore. Copies that do

@@ -238,8 +238,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Sets or clears the record that an operator has moved a group of replicas off its home node, which
-   * prevents its failback.
+   * Sets or clears the record that an operator has moved a group of replicas off the application's home node,
+   * where they normally run. While it is set, the replicas do not move back automatically.
    */
   async setMovedAway(moved: GroupOfHome, isMoved: boolean): Promise<void> {
     const { records } = this.#options;

@@ -46,8 +46,8 @@ const RECOVERY_MS = ANSWER_MS / 2;
  */
 const CONFLICT_MS = 50;
 /**
- * How long a round waits for further voters if a majority has responded but disagrees, in milliseconds. A
- * dead voter must not delay the next round.
+ * How long to wait for the remaining votes on a volume's state if a majority has responded but not agreed, in
+ * milliseconds. It is short, so that a dead node does not delay the next attempt.
  */
 const STRAGGLER_MS = 100;
 /**
@@ -359,7 +359,10 @@ export class Registers {
     return voter.id === this.voter.id || this.#options.isAlive(voter);
   }
 
-  /** Returns a voter's response, or undefined if it does not respond or the response is malformed. */
+  /**
+   * Asks one node for its vote on a volume's replicated state. Returns undefined if the node does not respond
+   * or the response is malformed.
+   */
   async #ask(
     { id, nodeId }: Voter,
     request: VoteRequest & { isRecovery?: boolean },

@@ -109,7 +109,10 @@ export class VolumeCopies implements AsyncDisposable {
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
   readonly #reads = new Semaphore(MAX_FIRST_READS);
-  /** The first read of each register since the agent's start, by volume id. */
+  /**
+   * For each volume, the first request to the voting nodes for its replicated state since the agent started,
+   * by volume id.
+   */
   readonly #asked = new Map<string, Promise<unknown>>();
   /** Names of the copies that may still have to be reconciled with their registers. */
   readonly #unsettled = new Set<string>();
@@ -554,8 +557,8 @@ class RegisterMaintenance {
       if (signal.aborted) return;
       const [value, published] = [records.get(id)!, records.published(id)];
       const isOwn = value.holder === nodeId;
-      // Only the primary restores a missing record, because a voter may have missed the removal of the
-      // volume.
+      // Publish the volume's state again if the published record is outdated or missing. Only the primary
+      // recreates a missing record, because another node may simply have missed the volume's removal.
       const isLate = published !== undefined && compareValues(published, value) < 0;
       if (isLate ? Math.abs(nowMs() - atMs) > REPAIR_MS : published === undefined && isOwn) {
         await registers.publish(id);

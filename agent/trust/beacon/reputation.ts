@@ -74,7 +74,7 @@ export interface SharedObservation {
 
 /** The observations that another node has published in a verified state. */
 export interface PeerReport {
-  /** Id of the observing node. */
+  /** Id of the node that has made these observations of other nodes. */
   by: string;
   observations: readonly SharedObservation[];
 }

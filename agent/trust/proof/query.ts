@@ -79,7 +79,8 @@ export class ProofQueries {
       if (known === undefined) return answer(unknown("no node is known to have proofs of it"));
       return answer(known.verdict, known.claim);
     } catch (error) {
-      // Possible causes are an invalid id, too many concurrent queries, or an unreadable log.
+      // Answer that the result is unknown. Possible causes are an invalid workload id, too many concurrent
+      // queries, or an unreadable proof log.
       return answer(unknown(reasonOf(error)));
     }
   }

@@ -77,8 +77,8 @@ export class Resyncs {
   readonly #monitor = new Semaphore(1);
   readonly #sweeping = new Semaphore(1);
   /**
-   * Whether {@linkcode sweep} has something to clean up, because a resync's relay daemon may have exited
-   * since its last call. This includes relays of an earlier agent.
+   * Whether {@linkcode sweep} must run, because the relay daemon of a resync may have exited since the last
+   * sweep and left something to clean up. Initially true, for the relays of an earlier agent.
    */
   #needsSweep = true;
 

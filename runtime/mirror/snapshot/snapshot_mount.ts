@@ -79,7 +79,8 @@ export class SnapshotMount {
   }
 
   #markChanged(sinceMs: number, signal: AbortSignal): Promise<void> {
-    // Start one second earlier, because file timestamps lag behind the system clock.
+    // Include the files that changed up to one second before `sinceMs`, because file timestamps lag behind
+    // the system clock.
     const files = `${this.root}/${FILES}`;
     const since = `@${Math.floor(sinceMs / 1_000) - 1}`;
     const { program, args } = sandboxed(

@@ -44,8 +44,9 @@ export class AddressGroups {
   constructor(readonly name: string) {}
 
   /**
-   * Returns the nft lookup for these groups. A group keeps its number from call to call, so that only the set
-   * elements of changed addresses change.
+   * Returns the nft lookup that finds which of these address groups a packet belongs to. Each group has a
+   * number, which stays the same from call to call so that only the set elements of changed addresses need
+   * updating.
    */
   lookup(groups: readonly AddressGroup[]): GroupLookup {
     const levels: Map<string, number>[] = [];

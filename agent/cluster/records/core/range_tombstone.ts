@@ -147,8 +147,8 @@ export function tombstonesToCompact(records: readonly SignedRecord[], limit: num
 }
 
 /**
- * Returns whether the tombstone with this key may be replaced by a range tombstone. The kinds that may not
- * have few tombstones anyway: some per node, and one per deleted range tombstone.
+ * Returns whether the tombstone with this key may be merged with others into a range tombstone. The
+ * tombstones of membership records and of range tombstones may not, but there are few of them.
  */
 function isCompactable(key: string): boolean {
   return !isMemberKey(key) && !key.startsWith(RANGE_TOMBSTONE_PREFIX);

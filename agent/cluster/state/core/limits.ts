@@ -219,8 +219,8 @@ export const FETCH_SPREAD_MAX_MS = 3_000;
 /** Number of consecutive failed fetches from a node after which its state is requested from another node. */
 export const FETCH_FAILURES_BEFORE_RELAY = 3;
 /**
- * Maximum jitter before a node fetches all states from a single peer, in milliseconds. This is the fallback if another node does
- * not respond to fetches of its own state.
+ * If a node does not respond to requests for its published state, this node asks another peer for the states
+ * of all nodes. This is the maximum random delay before it does, in milliseconds.
  */
 export const FETCH_ALL_MS = 60_000;
 /** Retry delay after a failed fetch of all states, in milliseconds. */

@@ -44,8 +44,8 @@ export class RouteProtections {
 
   /**
    * Returns the version (a digest) of the access restrictions that this node's proxy applies to the
-   * application's routes. Returns `unsettled` while a delayed record or state could still bring back an older
-   * version.
+   * application's routes. Returns `unsettled` while a delayed message from another node could still make the
+   * proxy go back to an older version.
    */
   async applied(application: string): Promise<string> {
     const { store, routes, manager } = this.options;

@@ -48,7 +48,7 @@ export interface ElectionState extends Reach {
   problem?: string;
 }
 
-/** A node that takes part in an election. */
+/** A node that takes part in the election of the ingress, the node to which outside clients are directed. */
 export interface Candidate extends ElectionState {
   id: string;
   isLive: boolean;

@@ -14,7 +14,7 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   aspect?: string;
   /** Set if this check result describes what a future failure would cause, rather than a current problem. */
   isForecast?: boolean;
-  /** Set if the finding should be shown to the user although its status is `ok`. */
+  /** Set if this result of a check should be shown to the user although its status is `ok`. */
   isNote?: boolean;
   /**
    * Time of the earlier probes that revealed this finding, in milliseconds since the Unix epoch. Absent if

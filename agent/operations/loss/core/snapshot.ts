@@ -48,7 +48,7 @@ export interface Snapshot {
    * them.
    */
   downApplications?: ReadonlyMap<string, readonly { id: string; name: string }[]>;
-  /** The home nodes of applications. Absent if there are none. */
+  /** The home node of each application, to which its services fail back. Absent if no application has one. */
   homes?: readonly (Pick<Home, "application" | "nodeId" | "isLost" | "groups"> & {
     project?: { folder: string };
   })[];
@@ -172,7 +172,7 @@ export interface ReceivedMove {
   /** Id of the sending node. */
   from: string;
   volumeIds: string[];
-  /** Time at which the copies were made, in milliseconds since the Unix epoch. */
+  /** Time at which the volumes were copied for the move, in milliseconds since the Unix epoch. */
   atMs: number;
 }
 

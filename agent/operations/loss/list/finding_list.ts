@@ -145,8 +145,8 @@ export class FindingList implements AsyncDisposable {
 }
 
 /**
- * Returns whether a finding may be missing only because an update, a more severe finding or an unreachable
- * node hides it.
+ * Returns whether a problem that was reported earlier may still exist although the latest check does not
+ * report it. An update in progress, a more severe problem or an unreachable node can hide it.
  */
 function isHidden({ topic, subject }: Identity, { snapshot, applications, findings }: CheckResult): boolean {
   if (!["application", "replicas", "rollout"].includes(topic)) return isAway(subject, snapshot);

@@ -29,7 +29,9 @@ interface MemberState {
 export class SetTurns {
   readonly #situation: Situation;
   readonly #sets: MemberState[][] = [];
-  /** Members that are down, and that the other members of the same set must wait for. */
+  /**
+   * Replicas of stateful sets that are down. The update of the other replicas in the same set waits for them.
+   */
   readonly #awaited = new Set<MemberState>();
 
   /** `desired` are the ids of the replicas that should run. */

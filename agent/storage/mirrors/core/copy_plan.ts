@@ -21,7 +21,10 @@ export interface Candidate {
   zone?: string;
   /** Whether the volume's workloads could run on this node now. */
   isEligible: boolean;
-  /** Whether the node has been ineligible for so long that its copy should move to an eligible node. */
+  /**
+   * Whether the node has been unable to run the volume's workloads for so long that its copy should move to a
+   * node that can.
+   */
   isIneligible?: boolean;
   /**
    * Whether the node is preferred for the volumes that fail over together with this one: it is their home

@@ -70,8 +70,8 @@ export type Effect =
    * Overwrites a mirror with the data of the primary's unmounted copy. A mirror that is not in sync is marked
    * as incomplete meanwhile.
    *
-   * Fails if the mirror is slow, unless `isNeeded` is set. Also fails if the mirror differs and may have
-   * intact blocks that are damaged on the primary (it is disputed).
+   * Fails if the mirror is slow, unless `isNeeded` is set. Also refuses to overwrite a differing mirror if it
+   * is unknown which of the two copies is damaged.
    */
   | { kind: "equalize"; mirror: MirrorCopy; isNeeded: boolean }
   /**

@@ -257,9 +257,10 @@ export function promote({ from, to }: { from: string; to: string }): Update {
 }
 
 /**
- * Promotes a mirror that is not in sync, for the command `node lost`. `stamp` is the version of that mirror's
- * data. As after a restore, the data loss is announced, the new primary waits for the old primary's lease to
- * expire, and all other copies are set aside. Rejected if the epoch has changed since `known`.
+ * Makes a mirror that is not in sync the volume's primary, for the command `node lost`. `stamp` is the
+ * version of that mirror's data. As after a restore, the data loss is announced, the new primary waits for
+ * the old primary's lease to expire, and all other copies are set aside. Rejected if the volume's epoch has
+ * changed since `known` was read.
  */
 export function promoteOutdated(
   known: Register,

@@ -205,7 +205,7 @@ export interface FailedStart {
   nodeIds: string[];
 }
 
-/** The mounts that have led to the current data of a mirrored volume. */
+/** The history of the mounts of a mirrored volume that have led to its current data. */
 export interface Lineage {
   /** The volume's epoch at which this history of its mounts begins. Nothing is known about earlier mounts. */
   sinceEpoch: number;

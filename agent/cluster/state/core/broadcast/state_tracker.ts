@@ -184,8 +184,9 @@ export class StateTracker {
   learned(update: StateUpdate, from: string): void {
     const outcome = this.#take(update, "relay");
     this.#compareRecords(update.state?.node?.id ?? "", update.records);
-    // A state that a peer has relayed contains only the workload tombstones added in its last version. The
-    // others arrive with that peer's own state, which contains all tombstones that the peer knows.
+    // Process the workload tombstones that come with the relayed state. These are only the most recently
+    // added ones. The rest arrive with the relaying peer's own state, which lists all tombstones that the
+    // peer knows.
     if (outcome.kind !== "refused") this.#onTombstones(update.knownTombstones, from);
   }
 

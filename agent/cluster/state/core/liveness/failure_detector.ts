@@ -320,8 +320,8 @@ export class FailureDetector {
     const { nowMs } = this.#context;
     const { id } = watch.view;
     if (watch.step === "ask") {
-      // If this step runs late, the local node was stalled and could not have received heartbeats. Do not
-      // count that time as silence.
+      // If this timer fires late, the local node was stalled and could not have received heartbeats. Do not
+      // count the delay as silence of the other node.
       watch.lookMs += nowMs - watch.stepMs;
       watch.sinceMs += nowMs - watch.stepMs;
       asked.push(id);
