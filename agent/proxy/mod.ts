@@ -394,8 +394,8 @@ class Supervisor implements ReplaceableProxy {
   }
 
   /**
-   * Opens and closes ports. Unlike `#distribute`, sends nothing to the workers if the wanted ports are
-   * already open.
+   * Opens and closes host ports as needed. Does not contact the worker threads if exactly the wanted ports
+   * are open already.
    */
   async #updatePorts(): Promise<PortFailure[]> {
     return this.#wantedPorts().symmetricDifference(this.#ports).size === 0 ? [] : await this.#distribute();

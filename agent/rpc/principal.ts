@@ -102,8 +102,8 @@ export function slotHolder(context: Pick<HandlerContext, "values" | "requestHead
 }
 
 /**
- * Returns the name under which a client's calls are counted in a concurrency limit (`Slots`). Returns
- * undefined for clients that may use all slots.
+ * Returns the name under which a client's calls count towards a per-client concurrency limit (`Slots`).
+ * Returns undefined for clients that are exempt from per-client limits.
  */
 export function holderOf(name: string | undefined): string | undefined {
   return name === LOCAL.name || name === ANYONE.name ? undefined : name;

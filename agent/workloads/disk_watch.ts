@@ -214,8 +214,8 @@ export class DiskWatch implements AsyncDisposable {
   }
 
   /**
-   * Cancels a slow measurement of a workload's disk usage if the workload has exited, and the disk's free
-   * space has not dropped notably. Otherwise the measurements of frequent jobs would pile up.
+   * Cancels a slow measurement of a workload's disk usage if the workload has exited, unless the disk is
+   * filling up. Otherwise the measurements of frequently run jobs would pile up.
    */
   #cancelIfEnded(id: string): void {
     const { record, version } = this.#context.workloads.get(id)!;

@@ -5,9 +5,9 @@ import type { WorkloadContext } from "./context.ts";
 import type { Workload } from "./workload.ts";
 
 /**
- * Routes a new replica's URL to the port that its image exposes, if that port is lower than
- * `image_port_below`. The port is stored in the replica's request, so that later starts keep it. Throws
- * `denied` if a policy forbids the port.
+ * Routes a new replica's HTTP requests to the port that its image exposes, if that port is lower than the
+ * request's `image_port_below`. Stores the port in the replica's spawn request, so that later starts keep it.
+ * Throws `denied` if a policy forbids the port.
  */
 export async function useImagePort(
   { options: { node, policies } }: WorkloadContext,

@@ -56,7 +56,10 @@ export async function deleteOldDirectory(path: string): Promise<void> {
   await syncDirectory(oldDirectories.path);
 }
 
-/** Searches for the old directories of a path, in every place where a conversion may have put them. */
+/**
+ * Finds the directories that were at `path` before it was converted to a managed directory. Searches every
+ * place to which a conversion may have moved them.
+ */
 async function search(path: string, store: ManagedDirectoryStore): Promise<string[]> {
   const parent = dirname(path);
   const name = store.idOf(path).slice(-6);

@@ -169,9 +169,9 @@ export class BackEnds {
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
-      // If several mirrors seem stalled, only one may be at fault. That is so if the probes could not tell
-      // which mirror blocks the writes. It is also so during a resync, because QEMU answers no probe at all
-      // while it waits for pending requests before and after each copy job.
+      // If several mirrors seem stalled, the result may be only a guess, because a single mirror can cause
+      // that. This is the case if the probes could not tell which mirror blocks the writes. It is also the
+      // case during a resync, because QEMU then answers no probes while it waits for pending requests.
       const isGuess = stalled.length > 1 && (found === "unknown" || await this.#mayHaveBranch());
       const guess = isGuess && { isGuess };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };

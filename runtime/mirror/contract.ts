@@ -67,9 +67,8 @@ export interface BlockStore {
    */
   lacks(): Promise<string | undefined>;
   /**
-   * Like {@linkcode lacks}, returns a message about something that this node is missing, but also checks the
-   * QEMU features that only a resync needs. Use this only for health reports, because a node without those
-   * features can still hold a mirror.
+   * Like {@linkcode lacks}, but also reports missing QEMU features that only a resync needs. Use this only
+   * for health reports, because a node without those features can still store a mirror.
    */
   defect(): Promise<string | undefined>;
   /**

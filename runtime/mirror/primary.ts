@@ -557,9 +557,9 @@ export class PrimaryStack implements Primary, Disposable {
   }
 
   /**
-   * Makes a checkpoint: flushes the volume and writes the next version stamp to all copies. Each mirror also
-   * gets a new dirty bitmap of the blocks that it may lack. The bitmaps start before the flush, so they cover
-   * every write that a mirror could lose in a power failure. Never throws.
+   * Makes a checkpoint from which a mirror can later be resynced: flushes the volume, and writes a new
+   * version stamp to all copies. Also starts a new dirty bitmap for each mirror. The bitmap starts before the
+   * flush, so that it covers every write that the mirror could lose in a power failure. Never throws.
    */
   async #checkpoint({ name, peers }: BackEnd): Promise<void> {
     this.#checkpointAtMs = Infinity;

@@ -137,8 +137,8 @@ export class HostSpecBuilder {
       netnsPath,
       maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
       pidsShare: pidsShare(),
-      // Let the container have a negative `oom_score_adj` only down to the agent's own. A negative value
-      // needs a privilege, and the agent's value shows what this machine permits.
+      // Limit how far a container may lower its `oom_score_adj`, based on the agent's own value. Negative
+      // values need a privilege, and the agent's value shows how low this machine permits.
       minOomScoreAdj: Math.min(0, Number(Deno.readTextFileSync("/proc/self/oom_score_adj")) + OOM_SCORE_ADJ),
       disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
       appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),

@@ -306,7 +306,10 @@ export class Recovery {
     }
   }
 
-  /** Throws `precondition` if the cluster has anything that a recovery could overwrite or conflict with. */
+  /**
+   * Throws `precondition` if the cluster already has applications, volumes or other objects, which a recovery
+   * from an offsite backup could overwrite or conflict with.
+   */
   #requireEmpty(): void {
     const { apps, core, volumeRecords, schedules, records, offsiteRecords } = this.#options;
     const found = Object.entries({

@@ -212,7 +212,10 @@ export class Uploader implements AsyncDisposable {
     await this.#staging!.discard();
   }
 
-  /** Runs work on volumes. Returns false if it has missed the deadline, and continues in the background. */
+  /**
+   * Runs `work`, a part of the offsite backup of `volumes`, until the backup's deadline. Returns false if the
+   * work has not finished by then, in which case it continues in the background.
+   */
   #inTime(
     volumes: readonly { name: string }[],
     { work, deadlineMs, repository: { signal } }: Session & { work(signal: AbortSignal): Promise<void> },
@@ -227,9 +230,8 @@ export class Uploader implements AsyncDisposable {
   }
 
   /**
-   * Returns a problem message for each volume that has missed the backup's deadline and that this node is
-   * currently reading or uploading. If all such volumes are only waiting for their turn, returns a message
-   * for each of them.
+   * Returns problem messages for the volumes that have missed the backup's deadline. Reports only those that
+   * are being read or uploaded, since they hold up the rest. If there are none, reports all late volumes.
    */
   #lateProblems(late: ReadonlySet<string>, { deadlineMs }: Session): string[] {
     const active = late.intersection(

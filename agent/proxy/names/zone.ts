@@ -94,8 +94,9 @@ export class Zone {
     const member = this.#byAddress.get(address);
     if (member === undefined) return undefined;
     const names = namesOf(member).filter((name) => this.#byName.get(name)?.includes(member));
-    // Servers check that a reverse lookup resolves back to the address, so the returned host name must be
-    // unique to this member. It appears twice, because glibc takes the first name and musl takes the last.
+    // Return a host name that is unique to this container, because servers check that a reverse lookup
+    // resolves back to the same address. Put it both first and last in the list, because glibc uses the first
+    // name and musl the last.
     const { id, hostname = id } = member;
     const host = this.#byHost.get(hostname)!.length === 1 ? hostname : id;
     return [host, ...names, `${host}.${SEARCH_DOMAIN}`];

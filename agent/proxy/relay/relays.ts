@@ -77,7 +77,7 @@ export class Relays {
     this.#changed = Promise.withResolvers();
   }
 
-  /** Resets all connections, so that the clients immediately reconnect through another node. */
+  /** Resets all relayed connections, so that the clients immediately reconnect through another node. */
   stop(): void {
     this.#isStopped = true;
     for (const relay of this.#open) relay.abort();

@@ -97,8 +97,8 @@ class Following implements AsyncDisposable {
   search(): LogEvent[] {
     for (const source of this.#hasExpired ? [] : this.#selection.sources()) {
       const key = keyOf(source);
-      // Also read logs that are no longer active. A job, or a container that crashes at once, can exit before
-      // this node hears of it.
+      // Also read the log of a container that has already exited, if it has not been read yet. A job, or a
+      // container that crashes at once, can exit before this node learns that it exists.
       const isUnread = source.isCurrent && !this.#followers.has(key) &&
         !this.#options.core.isStopped(source.id);
       if (!source.isActive && !isUnread) continue;

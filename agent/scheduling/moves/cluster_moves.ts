@@ -527,7 +527,7 @@ export class ClusterMoves {
 
   /**
    * Stops a workload's instance on one node, by calling {@linkcode Evictions.evict} there. Returns whether
-   * the workload itself was stopped permanently in the meantime.
+   * the workload as a whole has meanwhile been stopped for good.
    */
   async evict(
     { id, nodeId }: Pick<Movable, "id" | "nodeId">,

@@ -92,7 +92,10 @@ export class Failback implements AsyncDisposable {
   readonly #closing = new AbortController();
   /** The scheduled failbacks, by the result of {@linkcode keyOf} for their group. */
   readonly #returns = new Map<string, Return>();
-  /** Keys of the groups that fail back without a wait, because the last shutdown of this machine was planned. */
+  /**
+   * Keys of the groups of replicas and volumes that fail back to this node without the usual delay, because
+   * its last shutdown was planned.
+   */
   #planned = new Set<string>();
   /** When this agent started to handle failbacks, in monotonic milliseconds. */
   #startedMs = 0;

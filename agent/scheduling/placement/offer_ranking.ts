@@ -76,7 +76,10 @@ export const WEIGHT = {
    * outweighs `freeMemory`, which is based on limits.
    */
   missingMemory: -8,
-  /** Bonus for the node of the replica's predecessor, to which the rollout has already pulled the image. */
+  /**
+   * Score bonus for the node that ran the replica being replaced, because the rollout has already pulled the
+   * new image there.
+   */
   previousNode: 1.5,
   /**
    * Bonus for a node that already has the image, unless it has more than {@linkcode MAX_LEAD} workloads more

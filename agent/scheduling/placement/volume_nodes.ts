@@ -78,9 +78,9 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidates that have copies of a workload's mirrored volumes, in tiers by how little a move
-   * must copy. The in-sync nodes come first. The others follow one by one, oldest copy first, because a newer
-   * copy may never have been complete.
+   * Returns the candidate nodes that have mirrors of a workload's volumes, grouped in order of preference for
+   * a move. The first group has the nodes that are in sync. Each other node forms its own group, oldest
+   * mirror first, because a newer mirror may never have been complete.
    */
   withCopies<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): N[][] {
     const mirrored = this.#mirrored(request);
@@ -95,8 +95,8 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidate that is the workload's home node, unless that node's copies of the mirrored volumes
-   * are not in sync.
+   * Returns the workload's home node (the node to which it fails back) as a one-element list. Returns an
+   * empty list if that node is not a candidate, or lacks in-sync copies of the workload's mirrored volumes.
    */
   atHome<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): N[] {
     const home = this.#homeOf(request);

@@ -186,9 +186,9 @@ export interface Retention {
 }
 
 /**
- * Returns a volume's snapshots that are older than the newest `keep` restore points. All volumes of a backup
- * drop the same restore points. A restore point that includes additional volumes is removed only by a backup
- * that includes those volumes too.
+ * Returns the snapshots of a volume that have expired, because they are older than the newest `keep` restore
+ * points. All volumes in a backup expire the same restore points. A restore point that also includes other
+ * volumes is kept until a backup includes those volumes too.
  */
 export function expiredSnapshots(
   backups: readonly Pick<Backup, "snapshot" | "atMs" | "volumes">[],

@@ -389,8 +389,8 @@ export class Repairs {
 
   async #apply({ change, group }: Plan): Promise<void> {
     if (change?.kind === "add") {
-      // A missing copy may go to any node. But a copy whose node cannot run the volume's workloads is
-      // replaced only by a copy on a node that has confirmed that it can.
+      // Any candidate may get a missing mirror. But if a mirror is replaced because its node cannot run the
+      // volume's workloads, consider only nodes that have confirmed that they can run them.
       const candidates = change.candidates.filter(({ id }) =>
         !change.replacesIneligible || !this.#context.eligible.isDue(group, id)
       );
@@ -450,8 +450,8 @@ export class Repairs {
       members,
       groupNodes: leader.id === value.id ? [] : nodesOf(leader),
     });
-    // Prefer the home node only if it is not ineligible. A home node that cannot run the workloads must not
-    // keep their only mirror.
+    // Prefer the application's home node for a new mirror, unless it is known to be unable to run the
+    // volume's workloads. A mirror there would be useless for a failover.
     const withHome = (each: Candidate) =>
       each.id === homeNodeId && !each.isIneligible ? { ...each, hasGroup: true } : each;
     return { group, candidates: candidates.map((each) => withHome(eligible.judge(group, each))) };

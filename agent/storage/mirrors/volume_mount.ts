@@ -432,8 +432,8 @@ export class VolumeMount {
   }
 
   /**
-   * Records a file system error, which keeps the other copies from being overwritten with this one. A sole
-   * copy needs no such record, and thus no majority.
+   * Records in the volume's replicated state that this copy's file system has had an error, so that the
+   * mirrors are not overwritten with this copy. Does nothing if the volume has no mirrors.
    */
   async #recordError(): Promise<void> {
     if (copiesOf(this.value).length > 1) await this.change(recordError(this.primary));

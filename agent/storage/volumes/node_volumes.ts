@@ -441,8 +441,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Returns the name under which a volume's data was set aside, if any. If the volume itself has no data, the
-   * agent died during {@linkcode setAside}.
+   * Returns the name under which a volume's data was set aside, if any. This detects a {@linkcode setAside}
+   * that the agent's death interrupted, which leaves the volume itself without data.
    */
   async #renamedCopy(name: string): Promise<string | undefined> {
     const { store, nodeId } = this.#options;

@@ -43,12 +43,15 @@ export class BeaconPublisher {
     this.#identity = identity;
   }
 
-  /** Whether the latest beacon is signed by the node's current key. */
+  /** Whether the latest beacon (this node's signed status summary) is signed with the node's current key. */
   get isKeyCurrent(): boolean {
     return this.#key !== undefined && isSameBytes(this.#key, this.#identity.publicKey);
   }
 
-  /** Returns the beacon for these values, or the previous object if no value has changed significantly. */
+  /**
+   * Returns this node's beacon, the signed summary of its status, for the given values. Returns the previous
+   * beacon if no value has changed significantly.
+   */
   publish(status: BeaconStatus, nowMs: number): BeaconMetadata {
     const { nodeId, publicKey } = this.#identity;
     const next = create(BeaconMetadataSchema, {

@@ -170,7 +170,7 @@ export class RegistryLink {
     return this.#state.kind === "disconnected" ? "register" : undefined;
   }
 
-  /** Handles a successful registration. */
+  /** Handles a successful registration of this node with the beacon registry. */
   registered(nowMs: number): void {
     this.#state = { kind: "connected" };
     this.#failures = 0;

@@ -398,7 +398,8 @@ export class Sleeper implements WorkloadSleeper {
     if (waitedMs !== undefined) {
       const record = this.#context.afterBoot(workload, { ...next, waitedMs });
       workload.run({ ...container!, status: "running" }, record);
-      // Even if this fails, the next agent adopts the running process.
+      // Store in the background that the workload is awake. A failure is harmless, because the next agent
+      // adopts a running process anyway.
       return this.#context.background("cannot store that a workload is awake", id, () => {
         return engine.setLabels(id, encodeState(record));
       });

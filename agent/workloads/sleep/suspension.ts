@@ -12,8 +12,8 @@ import { lastSleep } from "./sleep_plan.ts";
 export async function suspendVm(context: WorkloadContext, workload: Workload): Promise<string | undefined> {
   const { health, closing: { signal }, options: { engine } } = context;
   const { id } = workload;
-  // Wait for the health check's shell to exit first, because the guest can process that exit only while it
-  // runs.
+  // Wait for the health check's shell to exit before suspending the guest, because a suspended guest cannot
+  // process that exit.
   await health.ended(id);
   const blocker = await engine.suspend(id, { signal }).catch(reasonOf);
   signal.throwIfAborted();

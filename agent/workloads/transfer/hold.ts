@@ -135,8 +135,8 @@ export function giveWorkload(
     if (!isHeld) return false;
     const holds = members.map(({ hold }) => hold!);
     const { volumes } = workload.hold!;
-    // From now on, an expiring lease must not restart the workloads that were stopped for the move. They
-    // would write to volumes that are about to be handed over.
+    // The workloads are kept stopped for the move by a lease. From now on, they must not restart even if that
+    // lease expires, because they would write to volumes that are being handed over.
     for (const hold of holds) hold.isEnding = true;
     try {
       const groupVolumes = [...new Set([...await volumesOf(context, workload), ...volumes])];

@@ -132,7 +132,10 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
   }
 }
 
-/** Replaces the executable, and restarts a running agent as {@linkcode restartOrRestore} does. */
+/**
+ * Replaces the executable, and restarts the agent if it is running. If the restart fails, puts the previous
+ * executable back; see {@linkcode restartOrRestore}.
+ */
 async function replaceExecutable(
   { from, to, isRunning }: { from: string; to: string; isRunning: boolean },
   machine: Machine,

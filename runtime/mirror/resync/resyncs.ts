@@ -233,7 +233,7 @@ export class Resyncs {
     await job.create(nodes);
     await stamper.markIncomplete(peer.id, { pending, setStamp });
     await job.attach("all", nodes.target);
-    // Flush before reading the bitmap, because a block becomes dirty only when its write completes.
+    // Flush before reading the dirty bitmap, because a block is marked in it only when its write completes.
     await front.flush(signal);
     const dirty = await front.dirtyRanges((await front.bitmapOf(peer.id))!, signal);
     const extents = await extentsOf(unite(pending, dirty), { image, peer, signal });

@@ -41,8 +41,8 @@ interface Mount {
   /** Whether the set of mirrors in `links` is being replaced. */
   isChanging: boolean;
   /**
-   * The channels to the mirrors that are being resynced, by mirror id. These mirrors receive the writes but
-   * do not count as in sync. The map is replaced whenever the set of in-sync mirrors changes.
+   * The channels to the mirrors that are being resynced, by mirror id. These mirrors receive writes, but do
+   * not count as in sync yet. The map is replaced whenever the set of in-sync mirrors changes.
    */
   learners: Map<string, MemoryChannel>;
   filledBytes: number;

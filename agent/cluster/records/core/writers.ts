@@ -115,8 +115,8 @@ export class Writers {
   }
 
   /**
-   * Returns whether a change of the record with this key can quarantine other records, or release them from
-   * quarantine.
+   * Returns whether the record with this key describes a node's membership or revocation. A change of such a
+   * record can quarantine the records that the node wrote, or release them from quarantine.
    */
   decidesAboutOthers(key: string): boolean {
     if (key.startsWith(MEMBER_PREFIX)) return this.#table.hasWriter(key.slice(MEMBER_PREFIX.length));

@@ -604,8 +604,9 @@ export class ClusterCore {
   }
 
   /**
-   * Ids of the members that are live now or already presumed stopped. If this agent stops now, its next run
-   * presumes that they were stopped too, rather than having failed, until it sees them again.
+   * Ids of the members that are currently live, or presumed to be stopped. They are saved for this agent's
+   * next start. Until the restarted agent sees such a member again, it presumes that the member was stopped
+   * rather than that it failed.
    */
   get leftBehind(): string[] {
     return this.#context.absent.leftBehind;

@@ -84,7 +84,8 @@ export class MuxSession implements StreamCarrier, Watched {
   #pings = 0;
   readonly #timing: { readonly now: () => number; roundTripMs: number };
   /**
-   * Id of the ping that was sent after the GOAWAY frame. The response to this ping acknowledges the GOAWAY.
+   * Id of the ping that was sent right after the GOAWAY frame. When the peer answers this ping, it has also
+   * received the GOAWAY.
    */
   #goodbye?: number;
 

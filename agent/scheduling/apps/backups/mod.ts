@@ -76,8 +76,8 @@ export class AppBackups {
     const { atMs, nodes, warnings } = await this.#options.backups.lead({ volumes, isWhole: true }, {
       signal,
     });
-    // Fetch the records in which the volumes' primaries noted where the backups are, because the user's next
-    // command may ask this node for them.
+    // Fetch the latest cluster records from the volumes' primaries, which say where the new backups are
+    // stored. The user's next command may ask this node to list these backups.
     const primaries = new Set(
       volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId),
     );

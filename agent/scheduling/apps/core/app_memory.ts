@@ -94,7 +94,10 @@ export class AppMemory {
     return nowMs - sinceMs;
   }
 
-  /** Reports whether a condition has held for `durationMs`. If not, schedules an evaluation for the end of that period. */
+  /**
+   * Reports whether `condition` has been true for at least `durationMs`. If not, schedules another
+   * reconciliation of the application for the end of that period.
+   */
   hasHeld(condition: string, durationMs: number, nowMs: number): boolean {
     const leftMs = durationMs - this.holds(condition, nowMs);
     if (leftMs > 0) this.wakeAt(nowMs + leftMs);

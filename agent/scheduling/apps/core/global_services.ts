@@ -41,7 +41,8 @@ export function nodesFor(
   const nodes = before.filter((node) =>
     has(open, node) || ((has(eligible, node) || !has(live, node)) && keeps(node))
   );
-  // Do not reuse the slot of a node that is being dropped, because its replica may not have stopped yet.
+  // Do not reuse the replica number (slot) of a node that the service is being removed from, because the
+  // replica there may not have stopped yet.
   const taken = new Set(before.map(({ slot }) => slot));
   let slot = 0;
   for (

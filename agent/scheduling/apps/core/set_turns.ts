@@ -110,8 +110,9 @@ export class SetTurns {
   }
 
   /**
-   * Returns how long the other members of a stateful set wait for a replica that is down, in milliseconds.
-   * The wait is usually limited, because updating the other members may be what repairs the replica.
+   * Returns how long a rollout waits for a replica of a stateful set that is down, before it updates the
+   * set's other replicas, in milliseconds. The wait is usually limited, because updating the others may be
+   * what repairs the replica.
    */
   #waitMs(replica: DesiredReplica, { obsolete }: MemberState): number {
     const { id, release: { service } } = replica;

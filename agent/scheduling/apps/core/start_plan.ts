@@ -145,8 +145,8 @@ export class StartPlan {
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
     if (primary.lacksMajority || !failover.failsOver || isRescheduled) return;
-    // If the volumes' primary is live, fail over without a delay. It has itself reported that it cannot start
-    // the replica.
+    // If the volumes' primary node is live, fail over without the usual delay, because that node has itself
+    // reported that it cannot start the replica.
     const waitMs = this.#situation.isLive(primary.nodeId) ? 0 : MISSING_MS + failover.afterMs;
     if (memory.hasHeld(`lost ${replica.id} ${primary.nodeId}`, waitMs, nowMs)) {
       this.start(replica, primary.nodeId);

@@ -158,7 +158,10 @@ export function removeCopy(primary: Primary, id: string): Update {
   };
 }
 
-/** Marks all mirrors except `ids` as out of sync, and clears `isClean` so that the volume may be written. */
+/**
+ * Returns the update of a volume's replicated state that marks all mirrors except `ids` as out of sync. The
+ * update also clears `isClean`, which must happen before the volume is written to.
+ */
 export function keepInSync(primary: Primary, ids: readonly string[]): Update {
   const kept = [primary.copyId, ...ids];
   return withCopies(

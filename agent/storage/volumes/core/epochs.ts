@@ -9,7 +9,7 @@ import type { VolumeCopy } from "../../../../runtime/volumes/mod.ts";
 import { hasImage } from "./mirroring.ts";
 import type { Register, Span, Update, Voter } from "./register.ts";
 
-/** The fields of a register that name a node and its copy. */
+/** The fields of a volume's replicated state that identify the primary node and its copy. */
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
 /**

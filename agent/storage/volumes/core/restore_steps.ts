@@ -57,8 +57,8 @@ export function acceptOffer({ register: known, copyId, image, ...times }: Offer)
 }
 
 /**
- * Returns a register value in which this image is the primary's copy. The mount history starts there, as
- * after a clean unmount, so the first mount needs no comparison.
+ * Returns the volume's replicated state with a restored disk image as the primary's copy. The state is marked
+ * as cleanly unmounted, so that the first mount need not compare the copies.
  */
 export function withImage(value: Register, { sizeBytes, stamp, mirrors }: DiskImage): Register {
   const own = { id: value.copyId, nodeId: value.holder, nodeName: value.holderName };

@@ -25,7 +25,9 @@ import type { Deployment, DeployOptions } from "../deployment/deployment.ts";
 
 /** The mounts that keep their existing volumes, whatever source the Compose file gives. */
 export interface KeptMounts {
-  /** The project's services, with the kept mounts pointing to their existing volumes. */
+  /**
+   * The project's services. Mounts that keep their existing volume have been changed to refer to that volume.
+   */
   readonly services: readonly Service[];
   readonly sources: MountSources;
   /**

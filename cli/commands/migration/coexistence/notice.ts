@@ -243,7 +243,10 @@ async function comparedWithCluster(found: Finding, deployment: Deployment): Prom
   };
 }
 
-/** Returns a finding if a deployed application would get empty volumes for which Docker has data. */
+/**
+ * Returns a warning, with a command to import the data, if Docker has data for volumes that would start empty
+ * in the cluster.
+ */
 async function leftInDocker(
   copies: Finding["copies"],
   { project, api }: Deployment,

@@ -393,8 +393,8 @@ export class Failover implements RescheduleView {
     if (!rank.isSteady(nowMs)) return false;
     const hasQuorum = isMajority(count);
     if (!hasQuorum) this.#context.callRoll(deadMs);
-    // Call `agree` before checking the quorum, because the call starts asking the witnesses to confirm the
-    // failure. They then respond while this node is still collecting heartbeats for the quorum.
+    // Call `agree` even without a quorum, because the call starts asking other nodes to confirm the failure.
+    // They can then respond while this node is still collecting heartbeats for the quorum.
     return this.witnesses.agree(from, { deadMs, nowMs, known: count.known }) && hasQuorum;
   }
 
