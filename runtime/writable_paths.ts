@@ -7,8 +7,8 @@ import { type WritablePath, WriteHistory } from "./write_history.ts";
  * allowlist or a managed directory, so the list depends on no application, and needs no running agent.
  */
 export async function writablePathsOf(dataDir: string): Promise<WritablePath[]> {
-  // Read the allowlist before the history. An entry is added to the history before it is removed from the
-  // allowlist, so this order misses none.
+  // Read the allowlist of host paths before the history of formerly writable paths. A path is added to the
+  // history before it is removed from the allowlist, so this order misses no path.
   const allowed = new Allowlist({ dataDir }).writablePaths();
   const managed = (await new ManagedDirectoryStore(dataDir).list()).filter(({ isTaken }) => isTaken);
   const volumes = [`${await Deno.realPath(dataDir)}/volumes`, ...managed.map(locationOf)];

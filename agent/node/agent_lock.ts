@@ -64,7 +64,8 @@ export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   await lock(stack, `${dataDir}/${LOCK_FILE}`, `use the data directory "${dataDir}"`);
   Deno.mkdirSync(stateDir, { recursive: true, mode: 0o711 });
   await lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);
-  // If the socket's directory does not exist, the agent starts its own containerd in the data directory, which is already locked.
+  // Lock the containerd namespace too, unless the socket's directory does not exist. In that case the agent
+  // starts a private containerd in its data directory, which is already locked.
   if (exists(dirname(containerdSocket))) {
     const what = `use the namespace "${containerdNamespace}" of containerd at "${containerdSocket}"`;
     await lock(stack, `${containerdSocket}.${containerdNamespace}.lock`, what);

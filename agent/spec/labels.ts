@@ -27,9 +27,9 @@ export function listedLabels(service: Service): Record<string, string> | undefin
 }
 
 /**
- * Returns a spawn request with `is_listed` set, which decides whether the emulated Docker socket lists the
- * workload. It is false if the client's token is scoped. If `client` is undefined, another node is calling,
- * and the request is returned unchanged.
+ * Returns a spawn request with the field `is_listed`, which decides whether the emulated Docker socket lists
+ * the workload. The field is false if the client's token is scoped. If `client` is undefined, another node is
+ * calling, and the request is returned unchanged.
  */
 export function withListing(request: VmSpawnRequest, client: Principal | undefined): VmSpawnRequest {
   return client === undefined ? request : { ...request, isListed: client.scope === undefined };

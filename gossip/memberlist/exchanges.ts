@@ -70,7 +70,10 @@ const SCALE_THRESHOLD = 32;
  * next exchange early.
  */
 const CATCH_UP_CHANGES = 32;
-/** Like {@linkcode CATCH_UP_CHANGES}, but as a fraction of the cluster size. The higher of the two thresholds applies. */
+/**
+ * Number of joins and leaves, as a fraction of the cluster size, after which the next push/pull starts early.
+ * {@linkcode CATCH_UP_CHANGES} applies instead if it is higher.
+ */
 const CATCH_UP_SHARE = 1 / 32;
 /**
  * Base delay before an early push/pull, in milliseconds. {@linkcode CATCH_UP_MS_PER_NODE} is added for each node of the cluster,
@@ -111,7 +114,10 @@ export class AntiEntropy {
     this.#exchange = exchange;
   }
 
-  /** Starts the periodic exchanges after a random delay of up to one interval. */
+  /**
+   * Starts the periodic exchanges of the full gossip state (push/pull), after a random delay of up to one
+   * interval.
+   */
   start(): void {
     const { nowMs, random, config } = this.#ctx;
     this.#arm(nowMs + random.float() * config.pushPullIntervalMs);

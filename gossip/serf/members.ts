@@ -184,7 +184,7 @@ export class Members {
     return true;
   }
 
-  /** Records this node's own join intent. */
+  /** Records that this node has announced its own join, at the Lamport time `ltime`. */
   announced(ltime: number): void {
     this.clock.witness(ltime);
     const self = this.get(this.#options.selfName);

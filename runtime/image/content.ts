@@ -277,7 +277,10 @@ class WriteSession implements Disposable {
     return value;
   }
 
-  /** Ends the stream. containerd 1.6 responds twice to a commit; the second response is discarded. */
+  /**
+   * Ends the stream that writes a blob, and discards the remaining responses. containerd 1.6 responds twice
+   * to a commit.
+   */
   async end(): Promise<void> {
     this.#next.resolve(undefined);
     while (!(await this.#answers.next()).done);

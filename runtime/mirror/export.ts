@@ -44,8 +44,9 @@ export class MirrorExport implements Mirror {
   readonly #bitmaps: ExportBitmaps;
   readonly #isHeld: () => boolean;
   /**
-   * Path of a file that records the copy's version stamp from the time when its NBD export was last closed or
-   * had failed. It shows whether the primary has written a new stamp since.
+   * Path of a file that records which version this mirror's data had when its NBD export was last closed or
+   * had failed. Comparing it with the current version shows whether the primary has written to the mirror
+   * since.
    */
   readonly #firstStamp: string;
   readonly #turn = new Mutex();

@@ -232,7 +232,10 @@ export class RecordSync implements Disposable {
     this.#arm();
   }
 
-  /** Fetches missing records from another member. Returns the digest of that member's records. */
+  /**
+   * Fetches the records that this node lacks from another member. Returns the digest of that member's
+   * records.
+   */
   async fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
     const { store } = this.#options;
     const answer = await this.#list(nodeId, signal);

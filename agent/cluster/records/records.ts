@@ -489,7 +489,8 @@ export class RecordStore implements Records, AsyncDisposable {
 
   async #rewriteIf(isNeeded: boolean): Promise<void> {
     if (!isNeeded) return;
-    // Reset even if the compaction fails, so that it is not retried after every write. The existing file then remains valid.
+    // Reset the counter of appended data even if compacting the file fails, so that the compaction is not
+    // retried after every write. The existing file remains valid after a failure.
     this.#appended = 0;
     try {
       await this.#rewrite();
@@ -574,7 +575,7 @@ export interface LoadedTable {
   table: RecordTable;
   /** Size of the record file in bytes; undefined if the file does not exist. */
   fileBytes: number | undefined;
-  /** Total size of the file's entries that later entries have superseded, in bytes. */
+  /** Total size of the entries in the record file that later entries have superseded, in bytes. */
   outdatedBytes: number;
   /** Whether the file has damaged or incomplete entries. */
   isDamaged: boolean;

@@ -229,8 +229,8 @@ export class Recorder implements Disposable {
   }
 
   /**
-   * Returns whether other nodes may refute an incident, because this node did not have a majority when the
-   * incident began.
+   * Returns whether an incident may be a false alarm that other nodes can refute, because this node could not
+   * reach a majority when it began.
    */
   #isDoubtful(incident: StoredIncident): boolean {
     if (incident.visibility === Visibility.MINORITY) return true;

@@ -246,7 +246,7 @@ export class MetricsHistory {
 
   add(id: string, minute: number, metrics: Load): void {
     const known = this.#series.get(id);
-    // After the clock was set back, a new history starts.
+    // Start a new series of measurements if the clock was set back to before the last one.
     const series = known !== undefined && known.lastMinute <= minute ? known : {
       values: new Float32Array(HISTORY_MINUTES * FIELDS.length),
       lastMinute: minute - 1,

@@ -57,8 +57,8 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
     if (loaded === undefined) return;
     const version = versionOf(imageDigest || loaded.digest, imageRef);
     version.isNeeded ||= isNeeded;
-    // Record a name for each repository. Several repositories can have the same version, for example two
-    // services built from one Dockerfile.
+    // Record the image's name in each repository that has it. Several repositories can have the same image
+    // digest, for example if two services are built from one Dockerfile.
     const name = versionName(imageRef, version.digest);
     const isNamed = version.digest === loaded.digest && !loaded.isQuarantined;
     if (!isNamed && !version.names.includes(name)) version.names.push(name);

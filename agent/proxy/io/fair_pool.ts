@@ -15,7 +15,10 @@ export interface PoolUser {
 export interface Occupant {
   /** Whether the occupant can be evicted without interrupting any work. Absent means false. */
   readonly isIdle?: boolean;
-  /** Closes the occupant. The slot has already been released when this is called. */
+  /**
+   * Closes the connection or other occupant because the pool has evicted it. Its slot in the pool has already
+   * been released.
+   */
   evict(): void;
 }
 

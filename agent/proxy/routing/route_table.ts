@@ -31,7 +31,10 @@ export function routeOf(found: Host | undefined): ChosenRoute | undefined {
   return found instanceof ReplicaSet && found.outage === undefined ? found.choose() : undefined;
 }
 
-/** Returns why a target is unavailable, or undefined if the target has a route. */
+/**
+ * Takes the result of a route lookup, and returns why its workload or service is unavailable. Returns
+ * undefined if it is available, or if nothing was found.
+ */
 export function outageOf(found: Host | undefined): Outage | undefined {
   if (found instanceof ReplicaSet) return found.outage;
   return found !== undefined && "reason" in found ? found : undefined;

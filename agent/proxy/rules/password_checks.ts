@@ -36,8 +36,8 @@ export class PasswordChecks {
    */
   readonly #accepted = new Set<string>();
   /**
-   * The checks in progress, by digest. Identical checks are shared, because a browser sends many requests at
-   * once.
+   * The password checks in progress, by digest of the credentials. Requests with the same credentials share
+   * one check, because a browser sends many requests at once.
    */
   readonly #pending = new Map<string, Promise<boolean>>();
   readonly #slots = new FairPool(MAX_WAITING_CHECKS);

@@ -20,7 +20,10 @@ export interface HandOversOptions {
  * `preferNewest` directs new connections to the new listeners.
  */
 export class HandOvers implements AsyncDisposable {
-  /** The queued replacement of the listeners. Undefined once the replacement has started. */
+  /**
+   * The pending replacement of the proxy's TLS listeners, which concurrent callers share. Undefined once it
+   * has started.
+   */
   #queued?: Promise<void>;
   /** Resolves once the last replacement is complete. Never rejects. */
   #previous: Promise<void> = Promise.resolve();

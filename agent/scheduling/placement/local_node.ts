@@ -98,7 +98,7 @@ export interface IncomingVolumes {
 
 export interface ReceiveOptions extends CreateOptions {
   id: string;
-  /** Generation of this node's instance. */
+  /** Generation (count of starts) of the workload's new instance on this node. */
   generation: number;
   /** Id of the node that has the volumes. */
   from: string;

@@ -370,7 +370,10 @@ export interface GroupCapacityOptions {
   companions: readonly VmSpawnRequest[];
   /** Whether nodes without capacity for the whole group are rejected. If false, they are tried last. */
   isRequired: boolean;
-  /** Returns a node's offer for a workload whose volumes it does not have yet. Throws if it would refuse the workload. */
+  /**
+   * Returns a node's offer to run a workload whose volumes it does not have yet. Throws if the node would
+   * refuse the workload.
+   */
   offer(request: VmSpawnRequest, nodeId: string): Promise<Offer | undefined>;
   signal?: AbortSignal;
 }

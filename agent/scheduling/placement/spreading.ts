@@ -42,8 +42,8 @@ export interface Spread extends Disposable {
    */
   readonly shared: SharedOffers;
   /**
-   * Whether an earlier sibling replica is collecting the shared offers, so that this replica should not ask
-   * for offers before its {@linkcode turn}.
+   * Whether another replica of the service is already collecting the nodes' offers to run it. This replica
+   * reuses those offers, and should not ask for its own before its {@linkcode turn}.
    */
   readonly isFollower: boolean;
   /** Returns the number of other replicas that share these offers and have no node yet. */

@@ -37,8 +37,8 @@ export interface EligibilityAnswer {
 /** Asks other nodes whether they could run this node's workloads. */
 export interface GroupEligibility {
   /**
-   * Asks a node whether it could run the `members` of a group, along with the group's services that are not
-   * running yet. Throws if the node does not respond.
+   * Asks a node whether it could run `members`, a group of workloads that share volumes, along with the
+   * group's services that are not running yet. Throws if the node does not respond.
    */
   ofGroup(
     members: readonly VmSpawnRequest[],

@@ -15,7 +15,10 @@ import {
   witnessesOf,
 } from "./core/verdict.ts";
 
-/** Timeout for a witness's verdict, in milliseconds. */
+/**
+ * Timeout for a witness node's judgment of whether a volume's primary or its mirror is unreachable, in
+ * milliseconds.
+ */
 const VERDICT_MS = 8_000;
 
 /**

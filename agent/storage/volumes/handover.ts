@@ -28,9 +28,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Returns the id and epoch of a volume that is about to leave this node, or undefined for an anonymous
-   * volume. Throws `unavailable` if the voters cannot store a change, so that the move fails before it
-   * interrupts the workload.
+   * Returns the id and epoch of a volume that is about to move to another node, or undefined for an anonymous
+   * volume. Throws `unavailable` if the volume's replicated state cannot be changed now, so that the move
+   * fails before it interrupts the workload.
    */
   async describe(name: string, signal: AbortSignal): Promise<(Epoch & { id: string }) | undefined> {
     const { copies } = this.#options;

@@ -31,9 +31,9 @@ export function mirrorRequestOf({ mounts, copies, minCopies }: ConvertVolumesReq
 }
 
 /**
- * The operations that restores need for volumes that are disk images. Until a register lists an image, the
- * image is stored in its volume's directory (`dir`), and is renamed or deleted with that directory.
- * Implemented in agent/storage/mirrors/restored_images.ts.
+ * The operations that restores need for volumes that are disk images. Until a restored image is listed in the
+ * volume's replicated state, it is stored in the volume's directory (`dir`), and is renamed or deleted with
+ * that directory. Implemented in agent/storage/mirrors/restored_images.ts.
  */
 export interface ImageRestores {
   /** Returns why this node cannot store a disk image, or undefined if it can. */

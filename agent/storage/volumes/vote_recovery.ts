@@ -46,9 +46,9 @@ export class VoteRecovery {
   }
 
   /**
-   * Resolves once this node has merged the votes of all reachable voters of a register into its own. Throws
-   * `failed` if it cannot store the result, and `unavailable` if it does not know yet which voters are
-   * reachable.
+   * Resolves once this node has merged the Paxos votes of all reachable voters of a volume into its own
+   * votes. Throws `failed` if it cannot store the result, and `unavailable` if it does not know yet which
+   * voters are reachable.
    */
   async recover(known: Register): Promise<void> {
     const { votes, isAlive, ask } = this.#options;

@@ -128,7 +128,7 @@ export class Reputation {
     return this.#seen.size;
   }
 
-  /** Adds an event that this node has observed. */
+  /** Updates the reputation of the node `nodeId` with an event that this node has observed. */
   note(nodeId: string, reputationEvent: ReputationEvent, nowMs: number): void {
     if (nodeId === this.#selfId) return;
     const { good, bad } = this.#evidence(nodeId, nowMs);

@@ -358,7 +358,10 @@ export const CPU_TOLERANCE_US = 1_000_000;
 const MIN_MILLI_CPUS = 10;
 
 const SAME_LOG = ["workload", "node"] as const;
-/** Fields of a proof that stay constant until the workload is stopped. */
+/**
+ * Fields of a proof (a workload's signed report of resource use) that stay constant until the workload is
+ * stopped.
+ */
 const CONSTANT = [
   "image",
   "image_digest",

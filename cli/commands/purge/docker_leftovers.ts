@@ -64,8 +64,8 @@ export async function findDockerLeftovers(
     if (deleted.includes(container)) leftovers.containers.push({ id: container.Id, name });
     else leftovers.kept.push({ what: `container ${name}`, reason: projectReason ?? NOT_MIGRATED });
   }
-  // A client with an API token can add any name to the list of copied volumes. So delete a volume only if
-  // Docker's own state also ties it to the project.
+  // Delete a Docker volume only if Docker's own state ties it to the project. The cluster's list of migrated
+  // volumes is not enough, because any client with an API token can add names to that list.
   const isOfProject = (volume: DockerVolume) =>
     normalizedName(labelOf(volume, "project") ?? "") === application ||
     ((isAnonymous(volume) || migration?.copiedVolumes.includes(volume.Name)) &&

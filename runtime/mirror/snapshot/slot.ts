@@ -109,5 +109,8 @@ export class Slot {
   }
 }
 
-/** The places for snapshot filters in the block graph of a volume's front-end QEMU daemon, topmost first. */
+/**
+ * The positions in QEMU's block graph for a volume at which the filter of a snapshot can be inserted, topmost
+ * first. Each concurrent snapshot needs one.
+ */
 export const SLOTS: readonly Slot[] = Array.from({ length: MAX_SNAPSHOTS }, (_, index) => new Slot(index));

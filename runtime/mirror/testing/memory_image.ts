@@ -56,7 +56,10 @@ export class MemoryImage implements BlockImage {
     return this.write([this.#lastBlock], Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0")));
   }
 
-  /** Sets the size. With `hasTrailer`, a stamp is copied to the new end. Throws `invalid`. */
+  /**
+   * Resizes the simulated disk image. With `hasTrailer`, the version stamp in the last block is copied to the
+   * new last block. Throws `invalid`.
+   */
   resize(sizeBytes: number, { hasTrailer = false }): void {
     checkSize(sizeBytes);
     const end = hasTrailer && this.#stamp && this.#blocks.get(this.#lastBlock);

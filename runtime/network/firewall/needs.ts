@@ -76,8 +76,8 @@ export interface Site {
 /** One end of a connection. */
 interface End {
   /**
-   * Interfaces of this machine, one of which leads to this end of the connection. Absent if the end is this
-   * machine itself.
+   * The network interfaces of this machine through which this end of the connection may be reached. Absent if
+   * the end is this machine itself.
    */
   via?: readonly string[];
   /**

@@ -25,7 +25,7 @@ const ETH_P_ARP = [8, 6];
 const BROADCAST = "ff:ff:ff:ff:ff:ff";
 /** Types of messages and options, and a flag, of RFC 4861. */
 const [SOLICITATION, ADVERTISEMENT, SOURCE_MAC, TARGET_MAC, OVERRIDE] = [135, 136, 1, 2, 0x20];
-/** Neighbors ignore messages with any other hop limit. */
+/** IPv6 hop limit of Neighbor Discovery packets. Receivers ignore packets with any other value. */
 const HOP_LIMIT = 255;
 /** Maximum number of packets that one call of {@linkcode NeighborSocket.answers} reads. */
 const MAX_READS = 1_024;

@@ -47,8 +47,8 @@ export interface MachinePorts {
    */
   listeners: ListeningSocket[];
   /**
-   * The tracked connections from `sources` to the machine's addresses, without duplicates. Empty unless the
-   * caller is root.
+   * The connections that conntrack lists from the selected clients to this machine's addresses, without
+   * duplicates. Empty unless the caller is root.
    */
   flows: Flow[];
 }

@@ -131,7 +131,10 @@ export class ServerProof {
     return { kind: "read" };
   }
 
-  /** Handles a message from the client, including its header. Returns the next step. */
+  /**
+   * Handles a handshake message from the client, including its header. Returns what the connection must do
+   * next.
+   */
   receive(bytes: Uint8Array): Step {
     const message = decodeMessage(bytes);
     if (message === undefined || message.type !== this.#awaits) return this.#refuse("malformed");

@@ -166,7 +166,10 @@ export class Batch {
     this.#changed.set(record.key, undefined);
   }
 
-  /** Adds a revision to the history of lost revisions, unless its kind is in {@linkcode WITHOUT_HISTORY}. */
+  /**
+   * Keeps a version of a record that has lost a conflict or was dropped in the history of such versions,
+   * unless the record's kind is in {@linkcode WITHOUT_HISTORY}.
+   */
   #lose(lost: LostRecord): void {
     if (!WITHOUT_HISTORY.has(kindOf(lost.record.key))) this.entries.push({ kind: "lost", lost });
   }

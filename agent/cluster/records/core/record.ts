@@ -121,7 +121,7 @@ export function ancestorsOf({ ancestors }: SignedRecord): RecordVersion[] {
   });
 }
 
-/** Returns the part of a node id that version vectors contain. */
+/** Shortens a node id to the prefix that identifies the node in the version vectors of records. */
 export function shortened(writer: string): string {
   return writer.slice(0, 8);
 }

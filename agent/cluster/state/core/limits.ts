@@ -253,7 +253,10 @@ export const TAKEOVER_MS = 5_000;
  * rescheduling, in milliseconds. After that, the next-ranked node starts rescheduling too.
  */
 export const MAX_STANDBY_MS = 60_000;
-/** Number of highest-ranked nodes that may reschedule a workload. */
+/**
+ * Number of nodes that may restart a failed node's workload elsewhere. All nodes are ranked for each
+ * workload, and only this many at the top take part.
+ */
 export const MAX_RESCHEDULERS = 3;
 /** Maximum number of witnesses that are asked per round to confirm failures. */
 export const MAX_WITNESSES = 6;

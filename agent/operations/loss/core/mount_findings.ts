@@ -27,7 +27,7 @@ export function mountFindings({ nodes, workloads }: Pick<Snapshot, "nodes" | "wo
     }));
   });
   findings.push(...workloads.filter(({ state }) => state.hasWrittenToSocket).map(socketFinding));
-  // The replicas of a service on one node share a finding.
+  // Report a problem only once for all replicas of a service on the same node.
   return [...new Map(findings.map((each) => [`${each.subject} ${each.aspect}`, each])).values()];
 }
 

@@ -32,7 +32,10 @@ export interface NextRevision {
   contents: readonly Content[];
   /** False if the change has no effect on the services. `revision` is then the current desired revision. */
   isNew: boolean;
-  /** The Compose files of the change. Set only if `isNew` is false; otherwise `contents` includes them. */
+  /**
+   * The Compose files that the client has sent. Set only if `isNew` is false. For a new revision, they are
+   * part of `contents`.
+   */
   project?: Content;
 }
 

@@ -86,7 +86,7 @@ export class AppMemory {
     return first;
   }
 
-  /** Returns for how long a condition has held without interruption, milliseconds. */
+  /** Returns for how long the named condition has been true without interruption, in milliseconds. */
   holds(condition: string, nowMs: number): number {
     // The clock may have been set back.
     const sinceMs = Math.min(nowMs, this.first(condition, nowMs));

@@ -28,7 +28,9 @@ export interface NewReplica {
   needs: Usage;
   /** Ids of the nodes that would admit this replica if it were the only new one. */
   nodeIds: readonly string[];
-  /** Returns how strongly the placement policies prefer a node. Higher is better. */
+  /**
+   * Returns how strongly the placement policies prefer a node. A higher number means a stronger preference.
+   */
   preferenceOf: (nodeId: string) => number;
 }
 

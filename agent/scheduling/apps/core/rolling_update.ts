@@ -208,8 +208,8 @@ export class RollingUpdate {
     const wantedIds = new Set(replicas.map(({ id }) => id));
     const working = all.filter(({ workload }) => isServing(workload) && !this.#drained.has(workload.id));
     const chosen = working.filter(({ workload }) => selected.has(workload.id));
-    // The replicas that the rollout has selected receive the requests. If none of them works, all working
-    // replicas do, because the routing has the same fallback.
+    // Determine which replicas receive requests, in the same way as the proxy's routing. These are the
+    // working replicas that the rollout has selected or, if there are none, all working replicas.
     const receivers = new Set(chosen.length > 0 ? chosen : working);
     const others = Map.groupBy(
       all.filter(({ workload }) => !wantedIds.has(workload.id)),

@@ -44,8 +44,8 @@ export interface GroupObservation {
 }
 
 /**
- * Returns the home node's record of a group, updated with the observation `seen`. `nowMs` is in milliseconds
- * since the epoch.
+ * Returns the failback state of a group of services, updated with its current location and condition
+ * (`seen`). `nowMs` is in milliseconds since the epoch.
  */
 export function observed(group: HomeGroup, seen: GroupObservation, nowMs: number): HomeGroup {
   if (!seen.isHome) {
@@ -74,8 +74,8 @@ export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: GroupObservation): s
 }
 
 /**
- * Returns how long all conditions for a failback must hold before the group moves, in milliseconds. The delay
- * is `firstMs` after one failure, and grows with further failures.
+ * Returns how long all conditions for a failback must hold before a group of services moves back to its home
+ * node, in milliseconds. The delay is `firstMs` after one failure, and grows with further failures.
  */
 export function waitMs({ arrivedAtMs, failures }: HomeGroup, firstMs: number): number {
   const isNewHomeNode = arrivedAtMs === 0;

@@ -24,8 +24,8 @@ export class HomeGroups {
   }
 
   /**
-   * Returns the current groups of a home node, merged with the stored state of each. `nowMs` is in
-   * milliseconds since the epoch.
+   * Returns the groups of an application's replicas and volumes that fail back to its home node together,
+   * each with its stored failback state. `nowMs` is in milliseconds since the epoch.
    */
   of(home: Home, nowMs: number): HomeGroup[] {
     const { application } = home;

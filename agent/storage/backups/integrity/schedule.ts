@@ -16,8 +16,9 @@ export interface ReadProgress {
 }
 
 /**
- * Returns the numbers (1 to {@linkcode READ_PARTS}) of the parts that are due for verification: one for each
- * interval that has passed since the last one.
+ * A backup repository is verified in {@linkcode READ_PARTS} parts, one per interval. Returns the numbers of
+ * the parts that are due, counting from 1: one part for each interval that has passed since the last
+ * verification.
  */
 export function dueParts({ readPart, readAtMs }: ReadProgress, nowMs: number): number[] {
   // Use the absolute difference, because a time in the future means that a clock was ahead.

@@ -84,7 +84,7 @@ export type Effect =
   | { kind: "unmount" };
 
 export interface Result {
-  /** The register's current value. Set in the results of the effects `change` and `replace`. */
+  /** The volume's current replicated state. Set in the results of the effects `change` and `replace`. */
   value?: Register;
   /** If the requested operation has failed because of a mirror, the id of that mirror. */
   failedId?: string;

@@ -171,8 +171,8 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
 }
 
 /**
- * Returns the mirror state after a takeover. The mirrors are kept only if the primary's copy is the same and
- * just its node id has changed.
+ * Returns a volume's list of copies and its mirror settings after another node has taken the volume over. The
+ * mirrors are kept only if the primary's copy is still the same, and just its node's id has changed.
  */
 function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pick<Register, "mirroring"> {
   if (mirroring === undefined) return {};

@@ -37,8 +37,8 @@ export interface Register {
   /** Time of the volume's creation, in milliseconds since 1970. */
   createdAtMs: number;
   /**
-   * Number of forced reconfigurations of this register, each of which replaced lost voters without a
-   * majority. A value with a higher generation outranks all values with a lower one.
+   * Number of times that a volume's lost voters were replaced by force, without a majority. A state of the
+   * volume with a higher generation outranks all states with a lower one.
    */
   generation: number;
   /**
@@ -381,7 +381,10 @@ export type Operation = Generator<Poll, Outcome, readonly Vote[]>;
  */
 export type Update = (current: Register) => Register | undefined;
 
-/** Reads a register. Writes nothing, unless it finds an interrupted change, which it completes. `proposer` must be unique. */
+/**
+ * Reads a register, the replicated state of a volume, from its voters. Writes nothing, unless it finds an
+ * interrupted change, which it completes. `proposer` must be unique.
+ */
 export function* readRegister(known: Register, proposer: string): Operation {
   let base = known;
   for (let round = 0; round < MAX_ROUNDS; round++) {

@@ -59,8 +59,8 @@ export async function planReplacedMounts(
     ...deployment,
     services: planned.map(({ service }) => service),
   });
-  // Ignore mounts whose source has changed in the Compose file: the user has then chosen what the service
-  // gets.
+  // Find the running mounts whose source was replaced on the host. Ignore a mount if the Compose file now
+  // gives it another source, because the user has then chosen which files the service gets.
   const stale = replicas.flatMap(staleMountsOf).filter(({ service, mount: { source, target } }) =>
     planned.some(({ mount, ...each }) =>
       each.service === service && mount.target === target &&

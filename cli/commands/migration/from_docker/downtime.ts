@@ -6,8 +6,8 @@ import type { Paragraph } from "../../apps/deployment/question.ts";
 import type { MigrationPlan } from "./plan.ts";
 
 /**
- * Time for copying the last changes and rolling out, in seconds; see "Migrating from Docker" in
- * docs/development/benchmarks.md.
+ * Assumed downtime of a migration from Docker for copying the last changes and starting the services, in
+ * seconds. See "Migrating from Docker" in docs/development/benchmarks.md.
  */
 const SWITCH_SECONDS = 5;
 /** Assumed speed of copying many small files, in bytes per second. */

@@ -132,9 +132,9 @@ export async function takeImage(
   const { signal } = interrupt;
   if (version !== undefined) {
     await io.err(formatLines([`pulling ${version}`]));
-    // Require that the image comes from the registry. With Docker's containerd image store, a local build has
-    // a digest too. Without this check, a node that kept such an image from an earlier attempt would make the
-    // pull succeed.
+    // Check that the registry really has this image. Its digest does not prove that, because with Docker's
+    // containerd image store a local build has a digest too. Without the check, the pull would succeed if a
+    // node still had the image from an earlier attempt.
     const request = { imageRef: version, requiresRegistry: version !== imageRef };
     try {
       await Array.fromAsync(api.client(ImageService).pull(request, interrupt.callOptions));

@@ -197,8 +197,8 @@ async function selectInDocker(
 ): Promise<Pick<SelectedProject, "options" | "compose">> {
   const { options, io } = selected;
   if (DockerEngine.find(io) === undefined) {
-    // The project directory will no longer be a managed directory that the cluster knows, so only the
-    // directory's name will identify the application. Add `-p` if the two names differ.
+    // After the migration back to Docker, the project's name is derived from the directory's name alone. Add
+    // `-p` if that differs from the application's name.
     const { folder, application: { name } } = selected.project;
     return {
       options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },

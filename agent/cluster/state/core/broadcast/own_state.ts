@@ -89,7 +89,10 @@ type Step =
   | { kind: "tombstone"; tombstone: Tombstone }
   | { kind: "header" };
 
-/** A published workload, with the local state (`given`) from which it was derived. */
+/**
+ * One of this node's workloads as it was published to the cluster, together with the local state (`given`)
+ * from which that was derived.
+ */
 interface Own extends PublishedWorkload {
   given: WorkloadState;
   /**

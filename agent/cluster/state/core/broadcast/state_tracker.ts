@@ -275,8 +275,9 @@ export class StateTracker {
     const { table, selfId, own, wallMs } = this.#context;
     const nodeId = update.state?.node?.id ?? "";
     if (nodeId === selfId) {
-      // Check whether the update is newer than this node's own state. It can be from an earlier run whose
-      // clock was ahead, and other nodes would then reject the current state as outdated.
+      // Another node has sent this node's own state. Check whether it is newer than the current one, as it
+      // can be if an earlier run of the agent had a clock that was ahead. Other nodes would then reject the
+      // current state as outdated.
       const { incarnation, version } = update.state!;
       const isAhead = incarnation > own.at.incarnation ||
         (incarnation === own.at.incarnation && version > own.at.version);

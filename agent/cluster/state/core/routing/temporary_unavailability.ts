@@ -34,8 +34,7 @@ interface Service {
   key: string;
   availability: Availability;
   /**
-   * Ids of the service's workloads, including those that only remain in `served` because they served most
-   * recently.
+   * Ids of the service's workloads. Includes workloads that no longer exist but are still listed in `served`.
    */
   ids: readonly string[];
   /**
