@@ -35,9 +35,19 @@ export function withListing(request: VmSpawnRequest, client: Principal | undefin
   return client === undefined ? request : { ...request, isListed: client.scope === undefined };
 }
 
-/** Returns whether a label is one of Traefik's or caddy-docker-proxy's. */
-export function isProxyLabel(name: string): boolean {
-  return /^(traefik\.|caddy(_\d+)?(\.|$))/i.test(name);
+/** Returns whether a service has labels for Traefik or caddy-docker-proxy. */
+export function hasProxyLabels(service: Service): boolean {
+  return Object.keys(allLabels(service)).some((name) => /^(traefik\.|caddy(_\d+)?(\.|$))/i.test(name));
+}
+
+/** Returns whether the cluster's own proxy serves domains or routes of a service. */
+export function hasRoutes({ template }: Service): boolean {
+  return template!.domains.length > 0 || template!.routing !== undefined;
+}
+
+/** Returns whether a service has labels for Traefik or Caddy, and no domains or routes of the cluster's proxy. */
+export function reliesOnLabels(service: Service): boolean {
+  return hasProxyLabels(service) && !hasRoutes(service);
 }
 
 /**

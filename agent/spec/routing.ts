@@ -166,7 +166,7 @@ function parseRouteHeaders(
 }
 
 /** Whether `text` is allowed as an HTTP header value in a route. */
-export function isHeaderValue(text: string): boolean {
+function isHeaderValue(text: string): boolean {
   return /^[ -~]*$/.test(text);
 }
 

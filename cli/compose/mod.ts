@@ -27,9 +27,8 @@ import {
   normalizedName,
   parseApplicationName,
 } from "./model/project_files.ts";
-import { readProxyLabels } from "./routes/proxy_labels.ts";
+import { closeLabeledUrls } from "./routes/proxy_labels.ts";
 import { completeRoutes } from "./routes/service_routes.ts";
-import { isTraefik } from "./routes/traefik_service.ts";
 import { readService } from "./service/mod.ts";
 import { linkNetworks } from "./service/namespace_keys.ts";
 import { pinReaders } from "./service/pinned_directories.ts";
@@ -103,7 +102,7 @@ export function readApplication(input: ComposeInput): ComposeApplication {
   shareCopies(services.map(({ service }) => service.template!));
   pinReaders(services.map(({ service }) => service));
   const inactive = [...entriesOf(entryOf(model, "services"))].filter(([key]) => !new Map(active).has(key));
-  readProxyLabels(services, { proxies: inactive.map(([, section]) => section).filter(isTraefik), notes });
+  closeLabeledUrls(services, notes);
   completeRoutes(services, notes);
   settlePorts(services, notes);
   noteDefaults(services, project);

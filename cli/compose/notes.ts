@@ -22,10 +22,6 @@ export class Notes {
     this.add(noteOf("warning", value, wording));
   }
 
-  problem(value: Value, wording: Wording): void {
-    this.add(noteOf("problem", value, wording));
-  }
-
   exposure(value: Value, wording: Wording): void {
     this.add(noteOf("exposure", value, wording));
   }

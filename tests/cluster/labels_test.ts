@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { ANN } from "../../agent/proxy/testing/users.ts";
 import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
 import { MAX_PRIVATE_LABELS_LENGTH } from "../../agent/scheduling/apps/core/limits.ts";
 import { listedLabels } from "../../agent/spec/labels.ts";
@@ -10,6 +11,7 @@ import { clientOf, startNodes } from "./nodes.ts";
 
 const TOKEN = "the-token-in-the-data-dir";
 const AS_ROOT = { headers: { authorization: `Bearer ${TOKEN}` } };
+const TEMPLATE = { imageRef: "web:1", health: { test: ["CMD", "true"] } };
 const USERS = "traefik.http.middlewares.auth.basicauth.users";
 const PUBLIC = { "traefik.enable": "true" };
 const LABELS = {
@@ -38,6 +40,7 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
     const web = { image: "web:1", healthcheck: { test: ["CMD", "true"] }, labels, ...keys };
     return Deno.writeTextFile(`${cwd}/compose.yaml`, JSON.stringify({ services: { web } }));
   };
+  const apps = clientOf(node, AppService);
   const release = () => new AppStore(node.running.records).desiredReleases("shop")[0];
   const listed = () => listedLabels(release().service!);
   const workloads = async () => (await clientOf(node, ClusterService).list({}, AS_ROOT)).states[0].workloads;
@@ -86,11 +89,45 @@ Deno.test("the Docker socket gets all labels of a service, or does not list it",
   });
 
   await t.step("Compose files from the CLI of 0.4.0, which dropped labels, are not listed", async () => {
-    const template = { imageRef: "web:1", health: { test: ["CMD", "true"] } };
-    const application = { name: "shop", services: [{ name: "web", template }], project: {} };
+    const application = { name: "shop", services: [{ name: "web", template: TEMPLATE }], project: {} };
     await cli("up");
-    await Array.fromAsync(clientOf(node, AppService).deploy({ application }, AS_ROOT));
+    await Array.fromAsync(apps.deploy({ application }, AS_ROOT));
     assert.equal(listed(), undefined);
+  });
+
+  const site = { domain: "shop.test", path: "/" };
+  const desk = { ...site, path: "/desk", users: [ANN], allow: ["10.0.0.0/8"], stripPrefixes: ["/desk"] };
+  /** Deploys routes as the CLI of 0.4.0 did after it had translated labels. */
+  const deployTranslated = (...routes: object[]) => {
+    const template = { ...TEMPLATE, labels: PUBLIC, routing: { port: 3000, routes } };
+    const application = { name: "shop", services: [{ name: "web", template }], project: {} };
+    return Array.fromAsync(apps.deploy({ application }, AS_ROOT));
+  };
+
+  await t.step("up does not drop translated routes, and prints routes with the same rules", async () => {
+    await deployTranslated(site, desk, { ...site, path: "/ping", match: "exact" });
+    const { routing } = release().service!.template!;
+    const services = [{ name: "web", template: { ...TEMPLATE, labels: PUBLIC } }];
+    await assert.rejects(
+      Array.fromAsync(apps.deploy({ application: { name: "shop", services } }, AS_ROOT)),
+      /would drop the routes that version 0.4.0 made from the labels of web/,
+    );
+    assert.match((await cli("up", { token, expected: 1 })).all, /basic_auth: \["NAME:HASH"\]/);
+    const { all } = await cli("up", { expected: 1 });
+    assert.match(all, /hypercore down shop\//);
+    await Deno.writeTextFile(`${cwd}/routes.yaml`, `services:\n${all.match(/^ {2}web:\n( {4}.*\n)+/m)![0]}`);
+    await cli("-f compose.yaml -f routes.yaml up");
+    assert.deepEqual(release().service!.template!.routing, routing);
+    await cli("up"); // the owner may remove these routes, like any others
+  });
+
+  await t.step("routes are not offered if they would change a rule", async () => {
+    await deployTranslated(site, { ...desk, match: "prefix" });
+    const { all } = await cli("up", { expected: 1 });
+    assert.match(all, /cannot express these rules:\n {2}shop.test\/desk: a prefix/);
+    assert.doesNotMatch(all, /basic_auth/);
+    await cli("down shop/");
+    await cli("up");
   });
 
   await t.step("a workload is listed unless a scoped token has spawned it", async () => {

@@ -74,7 +74,7 @@ export function headerLines(headers: readonly Header[]): string {
 }
 
 /** Removes duplicate header fields, keeping the last field with each name. */
-export function lastOfEachName<T extends Header>(headers: readonly T[]): T[] {
+function lastOfEachName<T extends Header>(headers: readonly T[]): T[] {
   return [...new Map(headers.map((each) => [each.name.toLowerCase(), each])).values()];
 }
 
@@ -82,7 +82,7 @@ export function lastOfEachName<T extends Header>(headers: readonly T[]): T[] {
  * Reports whether a header field is one of the `X-Forwarded-*` fields, which only the proxy on the workload's
  * node writes.
  */
-export function isOverride(name: string): boolean {
+function isOverride(name: string): boolean {
   return /^x-forwarded-[a-z0-9-]+$/i.test(name);
 }
 

@@ -39,6 +39,8 @@ import type { ServiceJobs } from "./service_jobs.ts";
 import type { ReplicaStops } from "./replica_stops.ts";
 import { changeGrants, type GrantsContext } from "./app_grants.ts";
 import { ALL_LABELS_HEADER } from "../../spec/labels.ts";
+import type { AppStore } from "./app_store.ts";
+import { translatedRoutes } from "./translated_routes.ts";
 
 export interface AppServiceOptions {
   changes: Pick<
@@ -67,7 +69,8 @@ export interface AppServiceOptions {
   dataImages: Pick<DataImages, "of">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   imageChoice: Pick<ImageChoice, "builds" | "serviceImages">;
-  core: Pick<ClusterCore, "nodes">;
+  core: Pick<ClusterCore, "nodes" | "list">;
+  store: AppStore;
   rollouts: RolloutSources;
   replicaStops: ReplicaStops;
   restarts: Restarts;
@@ -147,6 +150,8 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       else yield* follow(name, { ...change, protectionsBefore }, context, { named, merge });
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
+    getTranslatedRoutes: ({ application }, context) =>
+      translatedRoutes(application, { ...options, ...optionsOf(context) }),
     async reservePaths({ application, isReserved }, context) {
       checkAppName(application, `deploy "${application.slice(0, 64)}"`);
       await changes.reservePaths(application, { ...optionsOf(context), isReserved });

@@ -17,6 +17,7 @@ import {
   DeployRequestSchema,
   GetFoldersRequestSchema,
   GetProtectionRequestSchema,
+  GetTranslatedRoutesRequestSchema,
   ListAppsRequestSchema,
   ListBuildsRequestSchema,
   MergeSchema,
@@ -297,6 +298,7 @@ export function openApps(options: AppsOptions): Apps {
   const rollouts = { store, core, states, watcher, urls, manager, protections };
   const replicaStops = new ReplicaStops({ store, core, watcher, manager, network, states });
   const service = appService({
+    store,
     changes,
     adoption: new Adoption({
       store,
@@ -424,6 +426,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       deploy: { ...CHANGE, stores: "deploy" },
       getProtection: { role: "read", scope: "request" },
       getFolders: { role: "operate", scope: "request" },
+      getTranslatedRoutes: { role: "operate", scope: "request" },
       getInventory: { role: "admin" },
       getProject: changes("admin", "application", "homeFolder"),
       beginCopy: { ...CHANGE, stores: "deploy" },
@@ -490,6 +493,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       // The volume names need no check, because the handler considers only the application's own volumes.
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(GetFoldersRequestSchema, { application: ownApplication }),
+      rules(GetTranslatedRoutesRequestSchema, { application: ownApplication }),
       rules(AwaitCopiesRequestSchema, { application: ownApplication }),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free", choices: "nested" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),

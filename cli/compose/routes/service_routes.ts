@@ -150,7 +150,7 @@ function protectionOf(item: Value, key: string): string[] {
  * Makes the HTTP proxy reach the service only through the given routing rules. The service's other host ports
  * are then forwarded unchanged, as in Docker.
  */
-export function useRoutes(
+function useRoutes(
   template: VmSpawnRequest,
   { rules, port }: { rules: readonly PathRule[]; port: number },
 ): void {

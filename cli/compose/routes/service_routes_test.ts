@@ -109,3 +109,19 @@ Deno.test("a protected service is open under another name only if its file says 
     await read(metrics, open, { domain: "b.test", path });
   }
 });
+
+Deno.test("a service with labels for Traefik or Caddy gets no URL and no route from them", async () => {
+  const labeled = (name: string, keys = {}) => ({ ports: ["3000"], labels: { [name]: "a.test" }, ...keys });
+  const { templates, routes, notes } = await readServices({
+    traefik: labeled("Traefik.http.routers.a.rule"),
+    secret: labeled("traefik.http.middlewares.a.basicauth.users"),
+    caddy: labeled("caddy_1"),
+    swarm: { ports: ["3000"], deploy: { labels: { caddy: "a.test" } } },
+    other: labeled("caddyfile"),
+    own: labeled("caddy", { "x-hypercore": { domains: ["b.test"] } }),
+  });
+  assert.deepEqual(templates.map(({ ports }) => ports[80]), [...Array(4).fill(undefined), 3000, 3000]);
+  assert.deepEqual([routes, templates.flatMap(({ domains }) => domains)], [[], ["b.test"]]);
+  assert.match(notes, /services.traefik.ports: the service gets no URL/);
+  assert.match(notes, /services.own.x-hypercore: labels for Traefik or Caddy do not protect/);
+});

@@ -4,8 +4,6 @@ import { TestLan } from "../../support/lan.ts";
 import { localRequest } from "../../support/local_request.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
-const HOST = "Host(`club.example`)";
-
 /** A service that answers with its name at `/` and `/desk/`. It runs on n2, so that n1 must forward. */
 function service(name: string, keys: object) {
   return {
@@ -23,13 +21,12 @@ function service(name: string, keys: object) {
   };
 }
 
-const OPEN = { "traefik.http.routers.web.rule": HOST };
+const OPEN = { domain: "club.example" };
 const PROTECTED = {
   web: service("web", {
+    "x-hypercore": { routes: [OPEN, { ...OPEN, path: "/desk", basic_auth: ANN }] },
     labels: {
-      ...OPEN,
-      "traefik.http.routers.desk.rule": `${HOST} && PathPrefix(\`/desk\`)`,
-      "traefik.http.routers.desk.middlewares": "staff",
+      "traefik.http.routers.desk.rule": "PathPrefix(`/desk`)",
       "traefik.http.middlewares.staff.basicauth.users": ANN,
     },
   }),
@@ -69,7 +66,11 @@ export const steps: Steps = async (test, trust) => {
   let plan = "";
 
   await test.step("an update protects a path on every node, and closes the other ways to it", async () => {
-    await n1.ok("deploy", "-f", fileOf("club", { web: service("web", { labels: OPEN }) }));
+    await n1.ok(
+      "deploy",
+      "-f",
+      fileOf("club", { web: service("web", { "x-hypercore": { domains: [OPEN.domain] } }) }),
+    );
     await untilAll("/desk/", "web");
     const replicaIds = async () =>
       (await n2.list()).filter(({ name }) => /^club\//.test(`${name}`)).map(({ id }) => id);

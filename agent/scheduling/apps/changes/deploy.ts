@@ -30,6 +30,7 @@ import { checkTokenSources } from "../home_node/token_changes.ts";
 import type { AppChangesOptions, Change, ChangeOptions, Next } from "./types.ts";
 import { activityOf, baseOf, type Current, currentOf, findService, servicesOf } from "./current.ts";
 import { ChangeApplier } from "./apply.ts";
+import { requireTranslatedRoutes } from "../translated_routes.ts";
 
 export interface DeployOptions
   extends ChangeOptions, Pick<Next, "backup">, Pick<ChoiceRequest, "keepsBuilds"> {
@@ -76,7 +77,7 @@ export class Deployer {
       ...withTakenImage(service, options.takeOver),
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,
-      isListed: !options.mayLackLabels,
+      isListed: options.mayLackLabels ? undefined : true,
     }));
     checkCopies(copies);
     checkTokenSources(application.sources, { client: options.client, action });
@@ -96,6 +97,9 @@ export class Deployer {
         ? replaced(services, { current, only })
         : this.#merged(services, { ...application, current, only, merge, action });
       const { services: all, isChosen } = selection;
+      if (current !== undefined && !options.mayLackLabels) {
+        requireTranslatedRoutes(all, { before: servicesOf(current), action });
+      }
       const kept = all.map(({ name }) => name).filter((service) => !isChosen(service));
       const folders = new AppDirectories(this.#options).ofNodes(name);
       this.#projects.requireHome(application, { ...options, folders, action, kept, isJob: false });

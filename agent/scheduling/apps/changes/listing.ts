@@ -18,9 +18,11 @@ const MAX_NAMED = 20;
 export function listedAsBefore(services: readonly Service[], before: readonly Service[]): Service[] {
   return services.map((service) => ({
     ...service,
-    isListed: before.some((each) =>
-      each.name === service.name && each.isListed && isDeepStrictEqual(allLabels(each), allLabels(service))
-    ),
+    isListed: service.isListed === undefined
+      ? undefined
+      : before.some((each) =>
+        each.name === service.name && each.isListed && isDeepStrictEqual(allLabels(each), allLabels(service))
+      ),
   }));
 }
 

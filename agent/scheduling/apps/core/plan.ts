@@ -231,6 +231,6 @@ function declared({ services }: AppRevision): ServiceRelease[] {
       backup: service.declaredBackup,
       volumeCopies: declaredCopies(service),
     };
-    return { ...release, replicaIds: [], nodes: [], service: { ...service, template, isListed: false } };
+    return { ...release, replicaIds: [], nodes: [], service: { ...service, template, isListed: undefined } };
   });
 }

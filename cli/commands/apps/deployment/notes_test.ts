@@ -8,10 +8,11 @@ Deno.test("deploy prints a note until it has succeeded, and always in a dry run;
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   let problem = "it has crashed";
+  const warnings: string[] = [];
   await using api = await serveFakeApi({
     apps: {
       async *deploy() {
-        yield await Promise.resolve({ event: { case: "outcome" as const, value: { problem } } });
+        yield await Promise.resolve({ event: { case: "outcome" as const, value: { problem, warnings } } });
       },
     },
   });
@@ -31,14 +32,10 @@ Deno.test("deploy prints a note until it has succeeded, and always in a dry run;
   assert.equal(await notes(["b", "a"]), "b");
   assert.equal(await notes(["b", "a"], "--verbose"), "b,a");
 
-  const labels = {
-    "traefik.http.routers.a.rule": "Host(`a.test`)",
-    "traefik.http.routers.a.middlewares": "sso@file",
-  };
-  await Deno.writeTextFile(file, JSON.stringify({ services: { web: { image: "web", labels } } }));
+  warnings.push("the volume data has only one copy");
   for (const time of ["first", "second"]) {
     const { code, err } = await runCli(["deploy", "-f", file, "-p", "shop", "--api", api.address], world);
-    assert.match(err, /^warning: .* a\.test is not served, because the middleware sso@file/m, time);
+    assert.match(err, /^warning: the volume data has only one copy/m, time);
     assert.equal(code, 0);
   }
 });
@@ -93,9 +90,11 @@ Deno.test("warnings about data and exposure are merged, and never left for --ver
   const services = Object.fromEntries(names.map((name) => [name, {
     image: name,
     labels: { [`traefik.http.routers.${name}.rule`]: `Host(\`${name}.test\`)` },
+    ports: ["80"],
+    "x-hypercore": { domains: [`${name}.test`] },
   }]));
   const [routes, agent] = await project.deploy(services);
-  assert(routes.endsWith(names.map((name) => `${name} at ${name}.test (public)`).join(", ")), routes);
+  assert(routes.endsWith(names.join(", ")), routes);
   assert.equal(agent, "warning: what db wrote on n1 is not copied");
   assert.deepEqual(await project.deploy(services), [agent]);
   assert.equal(JSON.parse((await project.run(services, "--json")).out).warnings.length, names.length + 1);
@@ -141,7 +140,7 @@ Deno.test("a dropped protection, and the agent's warnings, are printed beyond th
   });
   const warnings = lines.filter((line) => line.startsWith("warning: ")).join("\n");
   for (
-    const part of [...sent, "runs as root", "its restriction applies only"]
+    const part of [...sent, "runs as root", "do not protect"]
   ) {
     assert(warnings.includes(part), `${part}: ${lines.join("\n")}`);
   }

@@ -15,6 +15,7 @@ import { planHome } from "../mounts/home.ts";
 import { checkChoices } from "../mounts/kept.ts";
 import { knownDirectories, readSettled } from "../mounts/known_directories.ts";
 import { offerBackup } from "../plan/backup_offer.ts";
+import { checkTranslatedRoutes } from "../plan/translated_routes.ts";
 import { type ReadOptions, readProject, selectServices } from "../project/read_project.ts";
 import { projectForUp } from "../project/up_flags.ts";
 
@@ -65,6 +66,7 @@ export async function deploymentOf(
   await mountExternalShares({ project, known, action, api, io, dockerShares });
   const notes = new NotePrinter({ io, isVerbose: options.verbose, memoryFile, isOnlyNode: known.isOnlyNode });
   const command = { ...loaded, options, known, action, journal, api, io };
+  await checkTranslatedRoutes(command);
   const kind = chooseKind(command);
   project.application.wantsCopies = kind.options.inPlace === false;
   project.application.home = planHome({ ...command, ...kind });
