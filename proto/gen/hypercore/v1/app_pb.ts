@@ -149,9 +149,8 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
   hadRealPaths: boolean;
 
   /**
-   * Whether root has granted the application host paths, or is about to, even for a deployment with
-   * `--no-in-place`. If so, a client with an API token can deploy only the mounts that root has deployed,
-   * which root_mounts lists.
+   * Whether root has allowed the application to mount host paths, or is about to. This includes deployments
+   * with `--no-in-place`. If true, a client with an API token can deploy only the mounts in root_mounts.
    *
    * @generated from field: bool has_reserved_paths = 35;
    */
@@ -2643,8 +2642,8 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
   removesVolumes: boolean;
 
   /**
-   * Whether the node that wrote the record could not reach a majority of the members. A rollout controller
-   * that cannot reach a majority itself acts on the record only if this is true.
+   * Whether the node that wrote this record could not reach a majority of the members. While a node cannot
+   * reach a majority, it rolls out only records that have this flag.
    *
    * @generated from field: bool by_minority = 4;
    */
@@ -2710,9 +2709,9 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
   cause: string;
 
   /**
-   * Key of the revision that was the desired one before this revision; empty in the first revision. If this
-   * is a partial revision, which a failed rollout leaves behind, the key is that of the last revision that
-   * served completely.
+   * Key of the application's previously desired revision; empty in the first revision. In a partial revision
+   * (the mix of old and new services that a failed rollout leaves behind), it is the key of the last revision
+   * that was rolled out completely.
    *
    * @generated from field: string previous = 6;
    */
@@ -3094,7 +3093,7 @@ export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
  */
 export type AppHostnames = Message<"hypercore.v1.AppHostnames"> & {
   /**
-   * Host names by slot id. Only contains the names that cannot be derived from the slot id.
+   * Host names of the replicas, by replica slot id. Omits the names that can be derived from the slot id.
    *
    * @generated from field: map<string, string> names = 1;
    */

@@ -541,7 +541,7 @@ export const WorkloadViewSchema: GenMessage<WorkloadView> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 12);
 
 /**
- * What the dashboard in the browser needs besides the other services. Implemented in agent/operations/monitoring/.
+ * API calls that exist specifically for the web dashboard. Implemented in agent/operations/monitoring/.
  *
  * @generated from service hypercore.v1.DashboardService
  */

@@ -139,7 +139,8 @@ export type HomeRecord = Message<"hypercore.v1.HomeRecord"> & {
   askedAtMs: number;
 
   /**
-   * If several nodes claim to be the home node, the highest rank wins.
+   * Priority of this node's claim to be the application's home node (the node with the project directory). If
+   * several nodes claim that, the highest rank wins.
    *
    * @generated from field: double rank = 3;
    */
@@ -215,8 +216,8 @@ export const HomeNodeSchema: GenMessage<HomeNode> = /*@__PURE__*/
  */
 export type FailbackRecord = Message<"hypercore.v1.FailbackRecord"> & {
   /**
-   * Identifies the choice of home node to which this failback state belongs: it equals asked_at_ms in that
-   * choice's record.
+   * When the writing node was chosen as the application's home node; equals asked_at_ms in the record of that
+   * choice. Ties this failback state to that choice.
    *
    * @generated from field: double asked_at_ms = 1;
    */
@@ -547,8 +548,9 @@ export type SharedFolder = Message<"hypercore.v1.SharedFolder"> & {
   path: string;
 
   /**
-   * The mounts through which the requesting application's deployed services use this directory. Lists each
-   * mount that is tied to a node and whose source is this directory, lies inside it, or contains it.
+   * The mounts through which the requesting application's deployed services use this directory. Lists the
+   * mounts of host paths on a particular node whose source is this directory, a path inside it, or a parent
+   * of it.
    *
    * @generated from field: repeated hypercore.v1.GuardedMount mounts = 4;
    */

@@ -564,7 +564,7 @@ export type PurgeRequest = Message<"hypercore.v1.PurgeRequest"> & {
   application: string;
 
   /**
-   * These volumes are deleted with their backups.
+   * Ids of the volumes to delete. Their backups are deleted too.
    *
    * @generated from field: repeated string volume_ids = 2;
    */

@@ -299,9 +299,8 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   atMs: bigint;
 
   /**
-   * In a backup, this field has two uses. In an early report, it lists the timestamps of the participant's
-   * volumes that are later than the participant's clock. In the last report, it lists the times for which all
-   * of the participant's volumes have a backup.
+   * Set only in a backup. In a node's early report: the timestamps of its volumes that lie in the future by
+   * its own clock. In its last report: the times for which all of its volumes have a backup.
    *
    * @generated from field: repeated int64 times = 5;
    */

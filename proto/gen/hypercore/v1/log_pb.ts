@@ -68,7 +68,8 @@ export const ReadLogsRequestSchema: GenMessage<ReadLogsRequest> = /*@__PURE__*/
  */
 export type LogResumption = Message<"hypercore.v1.LogResumption"> & {
   /**
-   * When the original call began: `at_ms` of the first LogsFollowing message that the client has received.
+   * When the call that is being resumed began: the `at_ms` of the first LogsFollowing message that the client
+   * received.
    *
    * @generated from field: int64 following_ms = 1;
    */

@@ -96,7 +96,7 @@ export type CheckResponse = Message<"hypercore.v1.CheckResponse"> & {
   answers?: Answers | undefined;
 
   /**
-   * A separate summary for each application, by name.
+   * A summary of health, data loss and backup age for each application, by name.
    *
    * @generated from field: map<string, hypercore.v1.Answers> applications = 3;
    */
@@ -192,7 +192,8 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   status: string;
 
   /**
-   * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
+   * "node", "application" or "workload" for what happens if a node dies. Otherwise the subject of
+   * the problem, for example "majority", "unreachable", "runtime", "disk",
    * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite", "replicas", "rollout",
    * "restore", "volume", "data", "folder", "mount", "home", "file", "entry", "visitors", "domain", "certificate", "schedule",
    * "settings", "suspended", "limit", "missing", "revoked" or "policy".
@@ -269,7 +270,8 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   isForecast: boolean;
 
   /**
-   * Time of the earlier probes that revealed the finding, milliseconds since the epoch; zero if the finding is current.
+   * If this finding comes from earlier probes rather than from the current check, the time of those probes,
+   * in milliseconds since the epoch. Otherwise zero.
    *
    * @generated from field: double probed_at_ms = 12;
    */
@@ -1290,8 +1292,8 @@ export const LossService: GenService<{
     output: typeof CheckResponseSchema;
   },
   /**
-   * Returns the findings of Check that predict the effect of a future failure, if they are not "ok" and need
-   * no new probes. Omits findings with the topic "node".
+   * Returns those results of Check that warn about what a future failure would cause, and that need no new
+   * probes. Omits results with the topic "node".
    *
    * @generated from rpc hypercore.v1.LossService.ListForecasts
    */

@@ -715,7 +715,7 @@ export const AwaitSyncRequestSchema: GenMessage<AwaitSyncRequest> = /*@__PURE__*
  */
 export type AwaitSyncResponse = Message<"hypercore.v1.AwaitSyncResponse"> & {
   /**
-   * A sentence for each volume that lacks copies.
+   * A sentence for each volume that has fewer copies than it should.
    *
    * @generated from field: repeated string problems = 1;
    */
@@ -874,7 +874,8 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * Sent to the primary once it has stopped the workloads for a move to the caller. Unmounts the volumes.
+   * Asks the volumes' primary to unmount them, so that they can move to the calling node. Sent after the
+   * primary has stopped the workloads that use them.
    *
    * @generated from rpc hypercore.v1.CopyService.Release
    */

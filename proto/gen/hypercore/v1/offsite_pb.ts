@@ -706,7 +706,7 @@ export const OffsiteSettingsSchema: GenMessage<OffsiteSettings> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 21);
 
 /**
- * Value of the record offsite/progress, written after each attempt.
+ * Progress of the offsite backups. Stored in the record offsite/progress after each backup attempt.
  *
  * @generated from message hypercore.v1.OffsiteProgress
  */

@@ -202,7 +202,8 @@ export type MountSources = Message<"hypercore.v1.MountSources"> & {
   choices: MountChoice[];
 
   /**
-   * Id of the seeding of volumes, as returned by AppService.BeginCopy. Empty before that call.
+   * Id of the operation that copies host files into the volumes, as returned by AppService.BeginCopy. Empty
+   * before that call.
    *
    * @generated from field: string copy_id = 5;
    */
@@ -286,8 +287,9 @@ export type MountChoice = Message<"hypercore.v1.MountChoice"> & {
   keeps: boolean;
 
   /**
-   * If the user keeps the mount's current source: identifies the new source that was declined. This is
-   * "TYPE:SOURCE" as returned by `sourceKey`, or "real:" or "copy:" followed by LocalMount.path.
+   * If the user chose to keep the mount's current source, this identifies the new source that the user
+   * declined. The format is "TYPE:SOURCE" as returned by `sourceKey`, or "real:" or "copy:" followed by
+   * LocalMount.path.
    *
    * @generated from field: string replaced = 4;
    */

@@ -206,7 +206,8 @@ export type Verdict = Message<"hypercore.v1.Verdict"> & {
   portRefusal: string;
 
   /**
-   * Services of the same application whose replicas on the node write to files that the workload would write to, under any path.
+   * Other services of the workload's application that have a replica on this node which writes to the same
+   * files as the workload would, even through a different mount path.
    *
    * @generated from field: repeated string services_on_same_data = 3;
    */
@@ -529,7 +530,7 @@ export type Doubt = Message<"hypercore.v1.Doubt"> & {
   nodeId: string;
 
   /**
-   * Time for which the watcher has heard nothing from the node, milliseconds.
+   * How long the member that raised this doubt has heard nothing from the suspected node, in milliseconds.
    *
    * @generated from field: uint32 silent_ms = 2;
    */
@@ -627,8 +628,8 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
   siblings?: SiblingLimit | undefined;
 
   /**
-   * Number of workloads that the caller has counted on the callee. The callee rejects the request with
-   * ABORTED if it has more.
+   * Number of workloads that the caller believes the called node to have. The called node rejects the request
+   * with ABORTED if it actually has more.
    *
    * @generated from field: optional uint32 max_workloads = 23;
    */
@@ -794,8 +795,8 @@ export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
  */
 export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
   /**
-   * True if the workload was stopped permanently. The caller must then also stop the duplicate instance that
-   * it had meant to keep.
+   * True if the workload was stopped permanently, so that no instance may remain. The caller must then also
+   * stop the instance that it had meant to keep when it resolved the duplicate.
    *
    * @generated from field: bool stopped = 1;
    */
@@ -1058,7 +1059,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
   token: string;
 
   /**
-   * Description of the holder, returned to others that request the same key.
+   * Description of who wants to hold the lock. It is returned to others that request the same lock.
    *
    * @generated from field: string holder = 3;
    */

@@ -300,7 +300,7 @@ export const NodeVerdictSchema: GenMessage<NodeVerdict> = /*@__PURE__*/
  */
 export type ScoreTerm = Message<"hypercore.v1.ScoreTerm"> & {
   /**
-   * "latency", "price", "reputation", "queue", "spread" or "affinity".
+   * Name of the scoring criterion: "latency", "price", "reputation", "queue", "spread" or "affinity".
    *
    * @generated from field: string name = 1;
    */

@@ -248,9 +248,9 @@ export type Record = Message<"hypercore.v1.Record"> & {
   contentHash: Uint8Array;
 
   /**
-   * The history of this revision: the latest version by each earlier writer, newest first, at most eight,
-   * separated by spaces. Each has the form COUNTER@WRITER, with the first eight characters of the writer's
-   * id. A revision that is not in this history was written concurrently.
+   * The versions of this record that came before this one: the latest version by each earlier writer, newest
+   * first, at most eight, separated by spaces. Each has the form COUNTER@WRITER, with the first eight
+   * characters of the writer's id. An older version that this list does not cover was written concurrently.
    *
    * @generated from field: string ancestors = 8;
    */

@@ -277,8 +277,8 @@ export const SuccessorService: GenService<{
     output: typeof KeepImageResponseSchema;
   },
   /**
-   * Removes the caller from the cluster. If the cluster enrols its members with join tokens, the removal
-   * closes the caller's connection before the response is sent.
+   * Removes the calling node from the cluster. In a cluster that uses join tokens, the caller gets no
+   * response, because the removal closes its connection first.
    *
    * @generated from rpc hypercore.v1.SuccessorService.EndMembership
    */

@@ -33,7 +33,7 @@ export type CreateScheduleRequest = Message<"hypercore.v1.CreateScheduleRequest"
   timeZone: string;
 
   /**
-   * Request of each run. `restart` is "no" by default.
+   * The spawn request with which each scheduled run is started. Its `restart` is "no" by default.
    *
    * @generated from field: cluster.services.api.VmSpawnRequest request = 3;
    */

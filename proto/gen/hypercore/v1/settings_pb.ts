@@ -164,7 +164,7 @@ export type ApplySettingRequest = Message<"hypercore.v1.ApplySettingRequest"> & 
   key: string;
 
   /**
-   * Version of the record, whose writer is the calling node.
+   * Version counter of the setting's record, which the calling node has written.
    *
    * @generated from field: uint64 counter = 2;
    */

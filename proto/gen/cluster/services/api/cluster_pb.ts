@@ -198,8 +198,7 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
   restart: string;
 
   /**
-   * Set in a dry run that checks the placement of an existing workload: that workload's id. Policies then do
-   * not count the workload both as existing and as new.
+   * Size of /dev/shm in bytes; 64 MiB by default.
    *
    * @generated from field: uint64 shm_size_bytes = 116;
    */
@@ -1513,7 +1512,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
   awaitsSubpath: boolean;
 
   /**
-   * For a share: set if the Compose file declares the volume as external.
+   * For an NFS or CIFS share: set if the Compose file declares the volume as external.
    *
    * @generated from field: cluster.services.api.ExternalShare external_share = 20;
    */
@@ -1617,7 +1616,7 @@ export type VmSpawnResponse = Message<"cluster.services.api.VmSpawnResponse"> & 
   node: string;
 
   /**
-   * In the response to a dry run: the node's offer.
+   * Set only in the response to a dry run: the node's offer to run the workload.
    *
    * @generated from field: cluster.services.api.Offer offer = 101;
    */
@@ -2155,7 +2154,7 @@ export const WorkloadStateSchema: GenMessage<WorkloadState> = /*@__PURE__*/
  */
 export type Stall = Message<"cluster.services.api.Stall"> & {
   /**
-   * A clause that names the cause.
+   * The cause, as a clause that can be inserted into a sentence.
    *
    * @generated from field: string reason = 1;
    */
@@ -2428,7 +2427,7 @@ export type PeerObservation = Message<"cluster.services.api.PeerObservation"> & 
   nodeId: Uint8Array;
 
   /**
-   * Share of successful observations in thousandths.
+   * Fraction of the interactions with the observed node that succeeded, in thousandths.
    *
    * @generated from field: uint32 score = 2;
    */
@@ -2787,10 +2786,10 @@ export enum Rank {
   UNSPECIFIED = 0,
 
   /**
-   * As the rank of a node: the node reaches more than half of the members.
+   * For a node: the node can reach more than half of the members.
    *
-   * As the rank of a workload instance: the instance was started while its node reached a majority, which the
-   * node has since lost.
+   * For a workload instance: its node could reach a majority when the instance was started, but no longer
+   * can.
    *
    * @generated from enum value: RANK_MAJORITY = 1;
    */
