@@ -27,8 +27,8 @@ import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Eviction, Evictions } from "../scheduling/placement/eviction.ts";
 
 /**
- * How long to wait for a higher-ranked node to answer that it is already rescheduling a workload, in
- * milliseconds. The rescheduling itself may make that node slow.
+ * How long to wait for another node that has priority in rescheduling a workload to say whether it is already
+ * doing so, in milliseconds. The rescheduling itself may make that node slow to answer.
  */
 const BUSY_CANDIDATE_MS = 10_000;
 

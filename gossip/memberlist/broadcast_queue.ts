@@ -151,7 +151,10 @@ class Tier {
     return broadcast;
   }
 
-  /** Returns the index of the stack for `length`, or the index at which to insert it. */
+  /**
+   * Returns the index of the stack that holds the broadcasts of this `length`, or the index at which to
+   * insert such a stack.
+   */
   #at(length: number): number {
     const stacks = this.#stacks;
     let low = 0;

@@ -76,7 +76,7 @@ export const PROFILES: Readonly<Record<Profile, MemberlistTiming>> = {
 export interface EagerOptions {
   /** Number of nodes to which a new broadcast is sent immediately. */
   fanout: number;
-  /** Capacity of the token bucket: maximum number of rounds in a burst. */
+  /** Maximum number of immediate sends of new broadcasts in a burst: the capacity of the token bucket. */
   burst: number;
   /** Time to refill one token of the bucket, in milliseconds. */
   refillMs: number;

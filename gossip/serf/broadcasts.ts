@@ -27,9 +27,10 @@ const SUBJECT_SENDS = 2;
  */
 export const [MIN_SENT_TO_ALL, MAX_SENT_TO_ALL] = [6, 64];
 /**
- * A sender still sends a message directly to all members if the cluster exceeds {@linkcode MAX_SENT_TO_ALL}
- * by up to this many. Receivers gossip less if they assume direct delivery, and they may count fewer members
- * than the sender. Without this margin, they could assume direct delivery while the sender relies on gossip.
+ * A sender still sends a message directly to every member if the cluster is up to this many members larger
+ * than {@linkcode MAX_SENT_TO_ALL}. Nodes can disagree slightly on the cluster's size. Without the margin, a
+ * receiver could assume that everyone got the message directly, and gossip it too little, although the sender
+ * relies on gossip.
  */
 const COUNT_MARGIN = 8;
 /**

@@ -247,7 +247,8 @@ export class Refusals {
   }
 
   /**
-   * Whether any aggregation period is still open. If so, {@linkcode due} must be called again after a minute.
+   * Whether refused calls are still being counted for a later summary entry in the audit log. If so,
+   * {@linkcode due} must be called again after a minute.
    */
   get isPending(): boolean {
     return this.#clients.size > 0;

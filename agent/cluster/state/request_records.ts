@@ -44,8 +44,8 @@ interface Decoded extends StoredInstance {
 export class RequestRecords implements StoredRequests {
   readonly #options: RequestRecordsOptions;
   /**
-   * Record keys by node id. May include keys without a record, because the store does not report records that
-   * it drops.
+   * Keys of the records with each node's spawn requests, by node id. May include keys whose record is gone,
+   * because the store does not report the records that it drops.
    */
   readonly #keys = new Map<string, Set<string>>();
   /**

@@ -193,8 +193,8 @@ export class ClusterCheck {
   }
 
   /**
-   * Returns the findings that need no calls to other nodes. Any predictions among them of what a node's
-   * failure would cause are unreliable, because they lack the other nodes' data.
+   * Checks the cluster's health without calling other nodes. Do not rely on the result's predictions of what
+   * a node's failure would cause, because those need data from the other nodes.
    */
   look(): CheckResult {
     const { snapshot, applications, down } = this.#state();

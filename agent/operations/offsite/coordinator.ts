@@ -247,7 +247,7 @@ export class Coordinator implements AsyncDisposable {
         const Failure = written.pending.size > 0 ? LateVolumes : RuntimeError;
         throw new Failure("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
       }
-      // Check again, because the damaged backups may have just expired.
+      // If the repository was damaged, check it again, because the damaged backups may have just expired.
       const damage = written.damage && await repository.check();
       progress = withCheck(progress, { damage, nowMs: beganMs });
       if (damage !== undefined) problem = damageText(damage);

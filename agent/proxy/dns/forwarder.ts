@@ -131,9 +131,9 @@ export class Forwarder {
   }
 
   /**
-   * Closes the socket of an attempt at a name server once the query no longer needs its response. One attempt
-   * per server stays open briefly. Otherwise a faster server would always answer first, and the forwarder
-   * would never learn that the slower server works again.
+   * Closes the socket of a request to an upstream name server after another server has answered the query.
+   * One request per server is left open briefly. Otherwise the forwarder would never see a slower server's
+   * response, and never learn that the server works again.
    */
   #release(exchange: Exchange): void {
     if (this.#lingering.has(exchange.key)) return exchange.cancel();

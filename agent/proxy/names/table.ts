@@ -9,7 +9,7 @@ export interface NameTable {
    * The private networks of this node's containers, as far as their firewall rules are already in the kernel.
    */
   directory: DirectoryState;
-  /** The virtual addresses in `directory` that currently route to no container. */
+  /** The virtual addresses of the private networks (`directory`) that currently route to no container. */
   idle: readonly string[];
   /**
    * Whether an update of `directory` is about to follow. Queries for names that the update may add or

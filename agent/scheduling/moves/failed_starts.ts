@@ -44,8 +44,8 @@ const [RETRY_MS, MOVE_MS] = [10_000, 600_000];
  */
 const AFTER_FAILED_MOVE = { firstMs: 2 * RETRY_MS, maxMs: 600_000 };
 /**
- * How long the workloads of a volume must keep running before the register forgets which nodes failed to
- * start them, in milliseconds. Also the interval of that check.
+ * How long the workloads of a volume must keep running before the volume's list of nodes that failed to start
+ * them is cleared, in milliseconds. Also the interval of that check.
  */
 const RECOVERED_MS = 20_000;
 

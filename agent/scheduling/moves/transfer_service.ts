@@ -158,8 +158,8 @@ async function liveIncarnation(
 }
 
 /**
- * Returns the names of the volumes that leave this node with a workload. Includes the volumes of services in
- * its group that are not running.
+ * Returns the names of the volumes that leave this node with a workload. Includes the volumes of services
+ * that must move with the workload but are not running.
  */
 async function movedVolumes(
   { manager, apps }: TransferServiceOptions,

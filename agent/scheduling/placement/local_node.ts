@@ -60,7 +60,10 @@ export interface LocalNodeOptions {
 
 /** Looks up workloads that applications have adopted as replicas. */
 export interface Adopters {
-  /** Returns the replica for a workload that an application has adopted; undefined for other workloads. */
+  /**
+   * Returns the replica that a standalone workload has become when an application adopted it. Returns
+   * undefined if the workload was not adopted.
+   */
   adopted(workload: { id: string; name?: string }): Replica | undefined;
 }
 

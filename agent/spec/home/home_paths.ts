@@ -18,9 +18,9 @@ export function preferredHome({ mounts }: Pick<VmSpawnRequest, "mounts">): strin
 }
 
 /**
- * Returns a request as the node `nodeName` runs it. A small read-only project path is in the request twice:
- * as a bind mount for the home node, and as a copy of its files for other nodes. This keeps only the one that
- * applies. Throws `invalid` if the copy is missing.
+ * Returns a spawn request as the node `nodeName` runs it. A small read-only path of the project is in the
+ * request twice: as a bind mount for the node that has the project directory, and as a copy of its files for
+ * all other nodes. The result keeps only the form that applies. Throws `invalid` if the copy is missing.
  */
 export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnRequest {
   const twofold = request.mounts.filter(hasCopy);

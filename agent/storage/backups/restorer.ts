@@ -74,8 +74,8 @@ export class Restorer {
     const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
     const { content, atMs, newestMs } = await this.open(volume, options);
     const known = records.get(volume.id);
-    // Read the volume's register from its voters instead of using the local copy, because another node may
-    // have discarded the volume a moment ago.
+    // Ask the voting nodes for the volume's current state instead of using the cached one, because another
+    // node may have discarded the volume a moment ago.
     const register = known && (await registers.read(known)).value;
     const isTaken = register === undefined || records.holders(volume.name).length > 0;
     const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);

@@ -22,8 +22,9 @@ const UNUSED: Pause = (work) => work();
 const FLUSH_CHECK_MS = 5_000;
 
 /**
- * Converts a volume between a plain directory and a disk image, and grows it, as its register specifies. Files are copied
- * while the workloads run, and the last changes while they are stopped. One change of the register then commits the conversion.
+ * Converts a volume between a plain directory and a disk image, or enlarges it, to match its settings. Files
+ * are copied while the workloads run, and the last changes while they are stopped. One update of the volume's
+ * replicated state then commits the conversion.
  */
 export class Conversions {
   /** Why the latest conversion to a disk image failed. Undefined if it did not fail. */

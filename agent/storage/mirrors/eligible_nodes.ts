@@ -105,7 +105,10 @@ export class EligibleNodes {
     return group;
   }
 
-  /** Reports whether a node has not been asked about a group within {@linkcode ELIGIBLE_MS}. */
+  /**
+   * Reports whether it is time to ask a node again if it could run a group of workloads. The usual interval
+   * is {@linkcode ELIGIBLE_MS}.
+   */
   isDue({ members, answers, nodeIds }: MirroredGroup, nodeId: string): boolean {
     const { askedMs = -Infinity, ineligibleMs } = answers.get(nodeId) ?? {};
     const isInDoubt = ineligibleMs !== undefined && askedMs - ineligibleMs < INELIGIBLE_MS &&

@@ -19,9 +19,8 @@ import { askMirrors, findReadierMirror } from "./primary_writes.ts";
 /** How often a queued takeover checks whether it may begin, in milliseconds. */
 const POLL_MS = 50;
 /**
- * How long this node leaves a volume's takeover to another mirror that can mount it at once, without
- * comparing the copies, in milliseconds. The wait is limited, because that mirror's node may be unable to run
- * the workload.
+ * How long this node waits before it takes over a volume if another mirror could do so faster, in
+ * milliseconds. The wait is limited, because the other mirror's node may be unable to run the workload.
  */
 const DEFER_MS = 10_000;
 

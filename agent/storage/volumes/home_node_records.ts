@@ -36,7 +36,7 @@ export interface Home extends Pick<HomeNode, "node" | "nodeId" | "askedAtMs" | "
   application: string;
   /** Whether the node is no longer a member of the cluster. */
   isLost: boolean;
-  /** The application's managed directories on the home node. */
+  /** The application's managed directories (host directories backed by volumes) on this node. */
   folders: HomeFolder[];
   groups: HomeGroup[];
 }
@@ -97,7 +97,10 @@ export class HomeNodeRecords {
     return new Set(this.nodes().filter(({ isLost }) => !isLost).map(({ nodeId }) => nodeId));
   }
 
-  /** Returns the home node that {@linkcode assign} has stored for an application. */
+  /**
+   * Returns the node that {@linkcode assign} has stored as an application's home node, on which the
+   * application normally runs.
+   */
   assigned(application: string): HomeNode | undefined {
     return this.#decode(this.#options.records.get(ASSIGNED_PREFIX + application), HomeNodeSchema);
   }

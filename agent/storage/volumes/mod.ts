@@ -76,7 +76,10 @@ export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"
   log: Log;
 }
 
-/** Opens this node's votes on the registers of volumes, and the service through which other nodes ask for them. */
+/**
+ * Loads this node's votes on the replicated state of volumes (their registers), and opens the service through
+ * which other nodes request votes.
+ */
 export async function openRegisters(
   options: VolumeRegistersOptions,
 ): Promise<Feature & { registers: Registers }> {

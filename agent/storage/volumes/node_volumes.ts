@@ -87,8 +87,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       fence,
       leaseMs,
       users: () => [...users(), ...copies.managedDirectories?.users() ?? []],
-      // Before a lease expires, stop only real workloads. A managed directory needs no time to shut down, so
-      // the watchdog unmounts it at the expiry itself.
+      // Shortly before a volume's lease expires, its users are stopped. Skip managed directories, which also
+      // count as users: they need no time to shut down, so the watchdog unmounts them when the lease expires.
       interrupt: (id, how) =>
         id.startsWith(MANAGED_DIRECTORY_PREFIX) ? Promise.resolve() : interrupt(id, how),
       log,

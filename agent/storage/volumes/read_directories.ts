@@ -66,7 +66,10 @@ export class ReadDirectories implements AsyncDisposable {
     }
   }
 
-  /** Records which of a local workload's read-only directories contain files. Never throws. */
+  /**
+   * Records which of the host directories that a local workload mounts read-only have files on this node.
+   * Never throws.
+   */
   async note(request: VmSpawnRequest): Promise<void> {
     const { records, nodeName, log } = this.#options;
     try {

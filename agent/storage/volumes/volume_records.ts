@@ -136,9 +136,9 @@ function isTransaction({ volumes, next }: Transaction, id: string): boolean {
 }
 
 /**
- * Converts a decoded protobuf message to plain objects. A modified copy of a message would keep its
- * `$typeName`. `create` would then skip the plain objects inside it, such as a new voter, and encoding would
- * fail.
+ * Converts a decoded protobuf message to plain objects, so that it can be modified and encoded again. A
+ * modified copy that kept its `$typeName` would look like a finished message to `create`, which would then
+ * not convert the plain objects added to it, and encoding would fail.
  */
 export function plain<T extends object>(message: T): T {
   return JSON.parse(JSON.stringify(message, (key, value) => key.startsWith("$") ? undefined : value));

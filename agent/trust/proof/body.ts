@@ -404,7 +404,8 @@ export function contradictionBetween(previous: ProofBody, next: ProofBody): stri
   const other = SAME_LOG.find((field) => previous[field] !== next[field]);
   if (other !== undefined) return `${other} differs from the previous proof`;
   if (previous.kind === "stop") {
-    // After a stop, only a run with a higher generation may follow, for example when the workload moves back to this node.
+    // After a proof that records the workload's stop, the next proof must be from a new instance, with a
+    // higher generation. That happens, for example, when the workload moves back to this node.
     if (next.generation <= previous.generation) return "it follows the end of the workload";
   } else {
     // Allow `hypervisor_type` to differ from the previous proof if the virtual machine has booted again,

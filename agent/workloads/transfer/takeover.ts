@@ -20,7 +20,10 @@ const UP_MS = 500;
 const [ASK_TIMES, ASK_AGAIN_MS] = [2, 1_000];
 /** Maximum grace period for stopping this node's instance while the outcome of the move is unknown, in milliseconds. */
 const UNDECIDED_GRACE_MS = 3_000;
-/** Maximum delay of the exponential backoff between later calls to the former node, in milliseconds. */
+/**
+ * Maximum backoff between the calls that ask a workload's former node for the outcome of a move, in
+ * milliseconds.
+ */
 const ASK_MAX_MS = 30_000;
 
 /** Thrown if the outcome of a move is unknown, because the workload's former node does not respond. */

@@ -150,8 +150,8 @@ export class CopyJob {
       const startedMs = performance.now();
       if (!await this.#run({ ranges, ...limits })) return undefined;
       busyMs += runningMs(this.#events) ?? performance.now() - startedMs;
-      // Repeat the copy for those blocks of the slice that the workload has zeroed meanwhile. Zero writes go
-      // to the mirror directly, so the backup job may have overwritten them with the old data.
+      // Copy again the blocks that the workload has zeroed while they were being copied. Such writes go to
+      // the mirror directly, so QEMU's backup job may have overwritten them with the old data.
       ranges = subtract(ranges, subtract(ranges, await this.#takeZeroed()));
     }
     return busyMs;

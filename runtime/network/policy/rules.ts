@@ -186,7 +186,8 @@ export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
     hook: "type route hook output priority mangle",
     rules: [`${isPublished} ct direction reply goto choose`],
   }, {
-    // Clear the mark after routing, or VXLAN would route its outer packet by that mark.
+    // Clear the packet's mark after routing. Otherwise VXLAN would use that mark to route the outer packet
+    // too.
     name: "routed",
     hook: "type filter hook forward priority raw",
     rules: [`${isPublished} meta mark set ${others}`],

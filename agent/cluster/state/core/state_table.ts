@@ -95,7 +95,7 @@ export type Via = "event" | "owner" | "relay";
 
 /** Result of applying a state update. */
 export type Outcome =
-  /** Applied. `ids` are the workloads that may have changed. */
+  /** The update was applied. `ids` are the workloads that may have changed. */
   | { kind: "applied"; ids: ReadonlySet<string>; tombstones: readonly Tombstone[] }
   /** Ignored, because this version or a later one is already known. */
   | { kind: "old" }

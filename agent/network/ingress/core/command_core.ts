@@ -36,7 +36,7 @@ export class CommandCore {
   #failedUpdateMs = -Infinity;
   readonly #preemption = new Preemption();
 
-  /** The election state that this node publishes to the others, as of the last tick. */
+  /** The state that this node publishes for the election of the ingress node, as of the last tick. */
   get standing(): ElectionState {
     return this.#standing;
   }

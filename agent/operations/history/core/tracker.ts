@@ -306,9 +306,9 @@ function withOutage(
       downSinceMs: 0,
     };
   }
-  // The service's outage began when its last replica was lost. If a node went silent, that was some time
-  // before now. After a period in which this agent was not running, replicas that it has not heard of yet
-  // also count as lost.
+  // Determine when the service's outage began, which is when its last replica was lost. If a node went
+  // silent, that was some time before now. If this agent was not running at the time, count the replicas that
+  // it has not heard of yet as lost too.
   const isUnwatched = outageMs === 0 && causes.some((fault) => fault.isUnseen && isAboutNode(fault)) &&
     replicas.every(({ id, instance }) => faults.has(id) || instance === undefined);
   const sinceMs = isExplained || isUnwatched ? Math.max(...causes.map(({ sinceMs }) => sinceMs)) : nowMs;

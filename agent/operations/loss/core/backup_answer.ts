@@ -99,8 +99,8 @@ function coverageOf(
 ): Coverage {
   const scheduled = users.filter(({ state }) => state.sourceRequest?.backup !== undefined);
   const hasUnlisted = volume.places.some(({ timesMs }) => timesMs === undefined);
-  // A workload's state includes the time of its last backup, but that can be outdated. Use it only as a
-  // fallback, if a node that stores backups has not listed them.
+  // If a node that stores backups has not listed them, fall back to the time of the last backup that the
+  // workloads report. That time can be outdated, so it is not used otherwise.
   const reported = hasUnlisted ? scheduled.map(({ state }) => Number(state.backupAtMs)) : [];
   const stored = volume.places.flatMap(({ timesMs = [] }) => timesMs);
   return {

@@ -131,7 +131,10 @@ export function evictionOf(
     (numberOf(each.key) >= numberOf(desired) && !isOld(each, nowMs));
   const users = Map.groupBy(revisions.flatMap((each) => each.contents), (key) => key);
   const result = { revisions: [] as string[], contents: [] as string[], lack: structuredClone(options.lack) };
-  /** Subtracts a record from the missing space. Returns whether space was still missing in that quota. */
+  /**
+   * Counts a deleted record against the space that must be freed in a quota. Returns whether that quota still
+   * needed space, so that the deletion helps.
+   */
   const free = (quota: keyof QuotaSpace, { bytes }: StoredPart) => {
     const lack = result.lack[quota];
     const helps = lack.size > 0 || lack.bytes > 0;

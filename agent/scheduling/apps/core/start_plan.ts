@@ -415,9 +415,9 @@ export class StartPlan {
 }
 
 /**
- * Returns the id of a live node that is the primary of a new replica's mirrored volumes, but cannot start any
- * workload. Returns undefined if a replica still uses the volumes, or if they may not fail over. `instances`
- * and `templates` belong to the replica's application.
+ * Returns the id of the node that has a new replica's mirrored volumes, if that node is live but cannot start
+ * workloads. Returns undefined if another replica still uses the volumes, or if they cannot fail over.
+ * `instances` and `templates` belong to the replica's application.
  */
 export function ailingPrimary(
   template: VmSpawnRequest,

@@ -40,8 +40,8 @@ export class AppHomeNodes {
   }
 
   /**
-   * Returns the home node and the state of each managed directory of an application, or undefined if it has
-   * no managed directories.
+   * Returns the node that has an application's managed directories (its home node), and the state of each
+   * directory. Returns undefined if the application has no managed directories.
    */
   of(application: string): AppHome | undefined {
     const { volumeRecords } = this.#options;

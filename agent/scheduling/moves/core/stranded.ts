@@ -32,7 +32,10 @@ export interface StrandedState {
    * They count as starting until their first health check has a result.
    */
   group: "none" | "starting" | "started";
-  /** Whether the old node has in-sync copies of the volumes, and is not shutting down. */
+  /**
+   * Whether the node from which the workload was moving can take the volumes back: it has in-sync copies, and
+   * is not shutting down.
+   */
   canTakeBack: boolean;
   /** How long the workload has been stranded with no start in progress, in milliseconds. */
   strandedMs: number;

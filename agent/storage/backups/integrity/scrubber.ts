@@ -12,7 +12,10 @@ import { ResticError } from "../restic.ts";
 import { type CheckedRepository, fetchIntact, lostSnapshots, passesCheck, removeDamage } from "./repair.ts";
 import { READ_EVERY_MS } from "./schedule.ts";
 
-/** How often the scrubber checks whether a round is due, in milliseconds. */
+/**
+ * How often to look whether the next check of the backup repositories for damage (a scrub round) is due, in
+ * milliseconds.
+ */
 const POLL_MS = 5_000;
 /**
  * Interval between scrub rounds, which check whether a repository is due and retry failed repairs, in

@@ -92,7 +92,10 @@ export interface Result {
   isClean?: boolean;
   /** How recent the primary's own copy is. Set in the result of the effect `inspect-own`. */
   own?: CopyAge;
-  /** After `inspect-mirrors`: how recent each mirror's copy is, in the order of the effect's `mirrors`. */
+  /**
+   * Set in the result of `inspect-mirrors`: how recent each mirror's copy of the volume is, in the order in
+   * which the mirrors were requested.
+   */
   ages?: MirrorAge[];
 }
 
@@ -103,8 +106,8 @@ export interface Result {
 export type MirrorAge = CopyAge | "silent" | "gone";
 
 /**
- * A sequence of effects that a primary performs. Only one procedure runs at a time, and it can be abandoned
- * at any point.
+ * An operation of a volume's primary, such as a mount, as a generator that yields the I/O to perform. Only
+ * one procedure runs at a time, and it can be abandoned at any point.
  */
 export type Procedure<T = void> = Generator<Effect, T, Result>;
 

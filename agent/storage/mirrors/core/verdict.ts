@@ -82,8 +82,8 @@ export function judgeBriefly(evidence: Evidence): Verdict | undefined {
 }
 
 /**
- * Returns the ids of the nodes that a primary asks as witnesses before it drops its mirrors. Returns an empty
- * list if no mirror could take over anyway.
+ * Returns the ids of the nodes (witnesses) that a volume's primary asks who is at fault before it drops
+ * mirrors that have stalled. Returns an empty list if no mirror could take over anyway.
  */
 export function witnessesOf(value: Register): string[] {
   const mirrors = mirrorsInSync(value);

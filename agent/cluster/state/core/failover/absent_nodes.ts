@@ -57,8 +57,9 @@ export class AbsentNodes {
   }
 
   /**
-   * Ids of the members that are live now or already presumed stopped. If this agent stops now, its next run
-   * presumes that they were stopped too, rather than having failed; see {@linkcode AbsentNode.isAwaited}.
+   * Ids of the members that are live now or already presumed stopped. If one of them is unreachable when this
+   * agent next starts, the agent presumes that it was stopped too, and has not failed; see {@linkcode
+   * AbsentNode.isAwaited}.
    */
   get leftBehind(): string[] {
     const { table, awaited } = this.#context;

@@ -18,7 +18,7 @@ export interface ServiceDependency {
 /** A replica that dependent replicas may have to wait for. */
 export interface AwaitedReplica {
   service: string;
-  /** Absent if a node is about to start the replica. */
+  /** The replica's current state. Absent if a node is only about to start the replica. */
   state?: WorkloadState;
 }
 
