@@ -279,9 +279,11 @@ export interface SleepingWorkloads {
    */
   release(address: string, to?: string): Promise<void>;
   /**
-   * Rejects the requests that wait for a sleeping workload with 503, and continues to hold new requests. If
-   * `reason` is absent, the workload is stopping instead: all its requests are then routed anew, until
-   * `release` is called.
+   * Rejects the requests that are waiting for a sleeping workload with 503 and `reason`. New requests are
+   * still held.
+   *
+   * Without `reason`, this signals that the workload is stopping. Its requests are then routed again instead
+   * of being rejected, until `release` is called.
    */
   refuse(address: string, reason?: string): Promise<void>;
 }

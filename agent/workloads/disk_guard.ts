@@ -143,7 +143,10 @@ export class DiskGuard {
     }
   }
 
-  /** Returns by how much the free amount has decreased since a workload was last measured. */
+  /**
+   * Returns how much free disk space (or how many inodes) the disk has lost since a workload's usage was last
+   * measured.
+   */
   lostSince(id: string): number {
     return this.#accounts.get(id)!.since.free - this.#now!.free;
   }

@@ -32,7 +32,8 @@ async function endProcess(context: WorkloadContext, workload: Workload): Promise
   const { queue, workloads, closing, options: { engine } } = context;
   await queue.run(id, async () => {
     const { isComplete, outcome } = workload.record;
-    // An incomplete spawn was aborted, and rolls itself back.
+    // Skip a workload that is gone or has ended. Also skip one whose spawn is incomplete: the shutdown has
+    // aborted that spawn, which then rolls itself back.
     if (workloads.get(id) !== workload || !isComplete || outcome !== undefined) return;
     if (workload.phase === "stopped") return;
     const graceMs = spec.stopGraceMs;

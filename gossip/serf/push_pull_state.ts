@@ -20,7 +20,7 @@ export interface PushPullStateOptions {
   selfName: string;
   /** Cache of short strings for the msgpack decoder. */
   strings: StringCache;
-  /** Handles an event from a peer's state. */
+  /** Handles a user event that arrived in a peer's push/pull state. */
   takeUserEvent(event: UserEventMessage): void;
 }
 

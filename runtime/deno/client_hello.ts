@@ -59,7 +59,7 @@ function serverNameOf(bytes: Uint8Array): string {
   }
   const hello = message.vector(3);
   hello.take(FIXED_BYTES);
-  for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // skips the session id, cipher suites and compression methods
+  for (const lengthBytes of [1, 2, 1]) hello.vector(lengthBytes); // Skip the session id, cipher suites and compression methods.
   for (const extensions = hello.vector(2); extensions.rest.length > 0;) {
     const type = extensions.number(2);
     const data = extensions.vector(2);

@@ -106,7 +106,7 @@ export class DockerSockets implements AsyncDisposable {
     return directories(this.#dir);
   }
 
-  /** Stops listening, but keeps the mounts for the next agent process. */
+  /** Stops serving the containers' Docker sockets, but keeps their mounts for the next agent process. */
   async [Symbol.asyncDispose](): Promise<void> {
     for (const id of [...this.#servers.keys()]) await this.#close(id);
   }

@@ -304,7 +304,8 @@ export class PrimaryStack implements Primary, Disposable {
         `Cannot shrink a volume: it has ${formatSize(formerBytes)}, and can only grow`,
       );
     }
-    // Growing breaks all snapshots, because QEMU's filter for a snapshot has a fixed size.
+    // Allow no snapshots while the volume grows, because the QEMU filter that implements a snapshot has a
+    // fixed size.
     using _ban = this.#snapshots.ban(SNAPSHOT_REASONS.growth);
     await this.#removeSnapshots(signal);
     await this.#change(async () => {

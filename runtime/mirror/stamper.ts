@@ -21,8 +21,8 @@ import {
  */
 interface Baseline {
   /**
-   * Name of the dirty bitmap that starts at this point. A new bitmap is stored before this record is updated,
-   * so if the name differs from the mirror's current bitmap, this record is outdated.
+   * Name of the mirror's dirty bitmap that tracks the writes since this version stamp. If the mirror's
+   * current bitmap has a different name, a new one was started since, and this record is outdated.
    */
   bitmap: string | undefined;
   stamp: Stamp;
@@ -58,7 +58,10 @@ export class Stamper {
     this.#front = front;
   }
 
-  /** Throws {@linkcode PeerError} if a peer's stamp differs from the stamp of the unmounted local image. */
+  /**
+   * Throws {@linkcode PeerError} if a mirror's version stamp differs from that of the local disk image, which
+   * means that their data differs. The local image must be unmounted.
+   */
   async requireEqual({ peer }: PeerLink, limits: CallLimits): Promise<void> {
     const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), limits);
     if (stamp === undefined || isSameStamp(stamp, await this.#image.stamp())) return;

@@ -174,8 +174,8 @@ export class CheckSchedule {
   #pauseMs = 0;
 
   /**
-   * `conflictPauseMs` is the maximum backoff in milliseconds for the case that restoring succeeds, but
-   * another program keeps undoing it.
+   * `conflictPauseMs` is the maximum backoff between checks, in milliseconds, while another program keeps
+   * removing the firewall rules that the agent restores.
    */
   constructor(nowMs: number, readonly intervalMs: number, readonly conflictPauseMs = MAX_PAUSE_MS) {
     this.#dueMs = nowMs + intervalMs;

@@ -93,7 +93,7 @@ export class IdRanges {
     this.#indexes.set(to, index);
   }
 
-  /** Releases a container's range. Idempotent. */
+  /** Releases a container's range of host user ids. Idempotent. */
   free(containerId: string): void {
     const index = this.#indexes.get(containerId);
     if (index === undefined) return;

@@ -93,7 +93,7 @@ export class LiveCopy implements StagedCopy {
    * so that the watch knows everything that remains to be copied.
    */
   #watch: ChangeWatch | undefined;
-  /** Whether the whole target has been synced to disk. */
+  /** Whether all files in the target directory have been flushed to disk. */
   #isSynced = false;
 
   /**

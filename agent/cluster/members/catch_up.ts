@@ -95,7 +95,7 @@ function isDenial({ key }: Record): boolean {
   return key.startsWith(DENIED_PREFIX);
 }
 
-/** A denial (the record of a node's revocation) in the response of a member. All fields are node ids. */
+/** A claim that a node has been revoked, as found in another member's response. All fields are node ids. */
 export interface ReportedDenial {
   /** The node that is said to be revoked. */
   target: string;

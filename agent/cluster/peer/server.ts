@@ -167,7 +167,7 @@ export class PeerServer implements AsyncDisposable {
   #opened(session: http2.ServerHttp2Session): void {
     const incoming = this.#incoming;
     this.#incoming = undefined;
-    session.on("error", () => {}); // each error is followed by a close event
+    session.on("error", () => {}); // Ignore errors, because each one is followed by a close event, which does the cleanup.
     if (incoming === undefined) return void session.destroy();
     session.setLocalWindowSize(SESSION_WINDOW_BYTES);
     const idleSinceMs = performance.now();

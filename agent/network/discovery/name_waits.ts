@@ -13,8 +13,8 @@ export class NameWaits {
   readonly #successors = new NewContainerTracker();
 
   /**
-   * Returns which connections to hold back in the new state. `deadNodes` are the ids of the nodes whose
-   * machines do not respond.
+   * Returns which connections between workloads to hold back, given the new state of the private networks.
+   * `deadNodes` are the ids of the nodes whose machines do not respond.
    */
   next(
     state: DirectoryState,

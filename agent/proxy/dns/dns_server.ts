@@ -161,8 +161,8 @@ export class DnsServer implements AsyncDisposable {
   }
 
   /**
-   * Sets whether a new proxy process that replaces this one may open the UDP port, and so receive all further
-   * queries. The port always stays shared if another DNS server listens on all addresses.
+   * Sets whether the DNS UDP port is shared, so that a replacement proxy process can bind it and take over
+   * all further queries. If another DNS server listens on all addresses, the port always stays shared.
    */
   share(isShared: boolean): void {
     if (this.#udp !== undefined && (isShared || this.#tcp !== undefined)) {

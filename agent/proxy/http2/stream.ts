@@ -310,7 +310,7 @@ export class Http2Stream implements Watched {
       await this.#discardRequest();
       body.end();
     } catch {
-      body.abandon(); // A write fails only after the client has disconnected.
+      body.abandon(); // Writing fails only if the client has disconnected, so give up on the response.
     } finally {
       this.#end();
     }

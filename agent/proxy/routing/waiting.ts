@@ -49,7 +49,10 @@ export interface WaitOptions {
   source?: Source;
 }
 
-/** The waiting state of one request, from the first failed attempt until the response begins. */
+/**
+ * Tracks the retries of one HTTP request that is waiting for its workload, from the first failed attempt
+ * until the response begins.
+ */
 export class Wait {
   readonly #startedMs = performance.now();
   readonly #slots: PoolSlot[] = [];

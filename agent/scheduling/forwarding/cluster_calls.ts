@@ -126,7 +126,8 @@ export class ClusterCalls {
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
     const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     const maySuspend = syncMs > 0 && sourceRequest!.sleepAfterMs > 0;
-    // An application's controller uses a shorter timeout, because it has other replicas to manage.
+    // Use a shorter timeout if the caller is an application's controller, which has other replicas to manage
+    // meanwhile.
     const removalMs = options.isController ? PEER_LIMITS.callMs : REMOVAL_MS;
     // Use no timeout in two cases: deleting volumes with millions of files takes minutes, and a suspended
     // microVM must wait in a queue to resume.

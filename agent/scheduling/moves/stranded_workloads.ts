@@ -178,8 +178,8 @@ export class StrandedWorkloads implements AsyncDisposable {
         await placer.putBack(unbound, { ...start, to: holder });
         break;
       case "take-back":
-        // Restart the timer, so that the new primary gets further attempts to start the workload if taking
-        // the volumes back fails.
+        // Restart the waiting period. If this node fails to take the volumes back, the node that now has them
+        // gets another chance to start the workload.
         known.sinceMs = performance.now();
         await takeovers.takeBack(volumes);
         break;

@@ -84,9 +84,9 @@ export class ClusterPolicies {
   }
 
   /**
-   * Returns a function for forecasting placements on the nodes as they are now, without recording metrics or
-   * logging verdicts. For a request, that function resolves to undefined if no policy is in force. Otherwise
-   * it resolves to an evaluator, which tells why the policy rejects a node.
+   * Returns a function that predicts where a workload's policy would allow it to run, without recording
+   * metrics or logging. Given a spawn request, the function resolves to undefined if no policy applies.
+   * Otherwise it resolves to an evaluator that gives the policy's reason for rejecting a node.
    */
   judges(): (request: VmSpawnRequest, id: string) => Promise<(() => Refusals) | undefined> {
     const { gate, log } = this.#options;

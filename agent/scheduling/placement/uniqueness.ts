@@ -178,7 +178,8 @@ export class Uniqueness {
     const schedule = address.kind === "name" ? schedules.find(address.value) : undefined;
     if (schedule !== undefined) return { id: `schedule ${schedule.id}`, isEnding: false, where: "" };
     const known = this.#owner(address);
-    // The names, domains, volumes and ports of replicas belong to their application.
+    // Report no conflict for a replica here. A replica's names, domains, volumes and ports belong to its
+    // application, which was checked above.
     if (known === undefined || known.workload.id === id || known.workload.sourceRequest?.replica) {
       return undefined;
     }

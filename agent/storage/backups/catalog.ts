@@ -201,8 +201,8 @@ export function expiredSnapshots(
 }
 
 /**
- * Returns whether a new backup of `volumes` includes all remaining volumes of an earlier backup's restore
- * point, and may therefore expire or change that restore point.
+ * Returns whether a new backup of `volumes` may expire or change the restore point of an earlier backup. It
+ * may only if it includes all of that restore point's volumes that still exist.
  */
 export function isManaged(
   backup: Pick<Backup, "volumes">,

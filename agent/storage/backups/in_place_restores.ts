@@ -210,8 +210,8 @@ export class InPlaceRestores implements AsyncDisposable {
     let reason = "a volume has changed its node or its copies meanwhile";
     const explain = (error: unknown) => void (reason = reasonOf(error));
     await barrier({ offers }).then(async (reports) => {
-      // Only the primary with the lowest node id commits the restore, because concurrent transactions would
-      // undo each other.
+      // Of the nodes that take part in this restore, only the one with the lowest id commits it, because
+      // concurrent transactions would abort each other.
       if (nodeId === Object.values(holders).sort()[0]) {
         await replacements.commit(offersIn(reports)).catch(explain);
       }

@@ -326,8 +326,8 @@ export class HeldVolume {
       const state = await mount.dropFailedMirrors();
       this.hasDiskFailed = state?.kind === "disk-hangs" || (state?.kind === "disk-failed" && !state.isFull);
       if (state?.kind === "serving" && state.stalled.length === 0) {
-        // Align the next check with those of all other idle volumes. Subtract half a tick, so that the time
-        // is certain to have passed at the intended tick.
+        // Schedule the next health check of this volume at the same timer tick as those of all other idle
+        // volumes. Subtract half a tick, so that a timer that fires slightly early does not miss it.
         this.#healthyUntilMs = performance.now() + untilTickMs(IDLE_WATCH_MS) - TICK_MS / 2;
       }
       if (state?.kind === "broken" || state?.kind === "unmounted") {

@@ -116,8 +116,8 @@ export class VolumeMount {
    */
   #suspicion: StallVerdicts | undefined;
   /**
-   * Earliest time at which the primary may again reconnect to all mirrors to find the one that stalls writes,
-   * in monotonic milliseconds.
+   * If writes are stalled, the primary reconnects to all mirrors to find the one at fault. This is the
+   * earliest time at which it may do so again, in monotonic milliseconds.
    */
   #reopenAtMs = 0;
 
@@ -481,9 +481,9 @@ export class VolumeMount {
   }
 
   /**
-   * For a volume without mirrors, returns the identity of its last mount, which the register still has.
-   * Reusing that identity lets the volume be mounted again without a majority. Returns undefined if that is
-   * not possible.
+   * For a volume without mirrors, returns the id and epoch of its last mount, if the volume's replicated
+   * state still records that mount. Continuing that mount needs no change of the state, and therefore no
+   * majority. Returns undefined if it cannot be continued.
    */
   async #continuedMount(): Promise<MountIdentity | undefined> {
     if (!isSoleCopy(this.value)) return undefined;

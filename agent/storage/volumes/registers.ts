@@ -83,7 +83,9 @@ export class Registers {
    */
   readonly voter: Voter;
   readonly #options: RegistersOptions;
-  /** Each voter's latest response to a lease renewal, by the id of the voter's node. */
+  /**
+   * Each voter's latest response to a renewal of this node's volume leases, by the id of the voter's node.
+   */
   readonly #stamps = new Map<string, { digest: Uint8Array; stamps: ReadonlySet<string> }>();
 
   constructor(options: RegistersOptions) {

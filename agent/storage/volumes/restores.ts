@@ -10,7 +10,10 @@ import type { VolumeContent } from "./volume_content.ts";
 
 /** A backup from which to restore a volume. */
 export interface Restore {
-  /** Latest known value of the volume's register. The restore fails if another epoch has begun since. */
+  /**
+   * The volume's replicated state as last known. The restore fails if the volume's epoch has changed since,
+   * for example by a failover.
+   */
   register: Register;
   content: VolumeContent;
   /** Time of the backup, in milliseconds since the epoch. */

@@ -279,7 +279,10 @@ export class VolumeCopies implements AsyncDisposable {
     if (image !== undefined) await this.mirrors?.images.adopt(dir, copy);
   }
 
-  /** Reconciles a copy with its register in the background, and retries until that succeeds. */
+  /**
+   * Checks in the background whether this node's copy of a volume is still current, according to the volume's
+   * replicated state, and acts on the result. Retries until that succeeds.
+   */
   settleSoon(name: string): void {
     const { signal } = this.#closing;
     if (signal.aborted || isAnonymous(name)) return;

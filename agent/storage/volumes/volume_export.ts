@@ -46,7 +46,8 @@ export class VolumeExports {
       if (needsSnapshot) await this.#requireSnapshots(volume);
       const totalBytes = await volumeSize(volume.path, signal);
       using operation = this.#options.volumes.operations.begin(name, { kind: "export", totalBytes });
-      // An unused volume needs no snapshot, so it can be rescued from a full disk.
+      // Read an unused volume directly. That needs no disk space for a snapshot, so the volume can be
+      // exported even from a full disk.
       const archive = needsSnapshot ? this.#packSnapshot(volume, signal) : packFiles(volume.path, signal);
       yield* counted(archive, operation.report);
     } catch (cause) {

@@ -251,8 +251,9 @@ export interface ProofTail {
 }
 
 /**
- * Returns the content of the proof that follows `tail`. Cumulative values never decrease, even if the clock was set back or
- * the last values of a run are missing.
+ * Returns the content of the next proof (a signed report of resource use) in a workload's proof log, whose
+ * last proof is `tail`. Cumulative values never decrease, even if the clock was set back or the final metrics
+ * of a run are missing.
  */
 export function nextBody(run: RunInfo, moment: Moment, tail?: ProofTail): ProofBody {
   const { kind, nowMs, exitCode } = moment;

@@ -257,8 +257,8 @@ async function requireConsent(relinks: readonly Relink[], context: Context): Pro
     };
     consents.push(await reviewConsent(project, context));
   }
-  // As with `up`, earlier consent is not enough to restore access that has been removed from the node's
-  // allowlist.
+  // Ask again if the node's allowlist does not permit the new link targets, even if the user has consented
+  // before. `up` does the same.
   const paragraphs = [
     ...consents.map((consent) => consentParagraph(consent)),
     ...needsAllowance

@@ -123,7 +123,10 @@ export class QemuSnapshot implements Snapshot {
     return this.end("the snapshot is no longer in use");
   }
 
-  /** Runs `work` under the snapshot's lock. If `work` fails, the snapshot ends. */
+  /**
+   * Runs `work` under the snapshot's lock. If `work` fails, the snapshot is discarded and can no longer be
+   * used.
+   */
   async #step<T>(work: (signal: AbortSignal) => Promise<T>, signal?: AbortSignal): Promise<T> {
     using scope = new AbortScope([this.broken, signal]);
     try {

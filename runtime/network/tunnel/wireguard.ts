@@ -126,8 +126,8 @@ export class WireGuard implements TunnelDriver {
     // agent started it and was killed before renaming the interface.
     await ask().catch(async () => {
       await commands.output(["sh", "-c", START, name, ...cgroup ? await cgroupEntries(cgroup) : []]);
-      // Wait until wireguard-go answers before its interface is renamed. It reads the interface's name during
-      // startup, and an answer shows that it has done so.
+      // Wait until wireguard-go responds before renaming its interface. It looks up the interface by name
+      // during startup, so an earlier rename would break it.
       await ask();
     });
     await commands.batch("ip", [`link set ${name} name ${TUNNEL_INTERFACE}`]);

@@ -86,7 +86,7 @@ export class RecordTable {
     return this.#counter;
   }
 
-  /** Revisions that lost a conflict or were dropped, oldest first. */
+  /** Versions of cluster records that lost a conflict or were dropped, oldest first. */
   get history(): readonly LostRecord[] {
     return this.#history;
   }

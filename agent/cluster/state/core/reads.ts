@@ -21,7 +21,10 @@ export interface NodeSummary {
   member: ClusterMember | undefined;
   /** The node's state without workloads; absent if unknown. */
   header: NodeStateResponse | undefined;
-  /** Number of workloads on the node. For other nodes, a workload with a tombstone counts only while it is still being stopped. */
+  /**
+   * Number of workloads on the node. On other nodes, a workload that was stopped for good counts only until
+   * it has finished stopping.
+   */
   readonly workloads: number;
   /** Whether the signature of the node's state was verified; always true for this node. */
   isVerified: boolean;

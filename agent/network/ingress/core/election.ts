@@ -127,8 +127,8 @@ export function elect(own: ElectionState, { selfId, hasQuorum, others }: Electio
 }
 
 /**
- * Returns the current ingress owner: the live candidate with the highest term, with ties broken by the lowest
- * id. Returns undefined if no live candidate has a term.
+ * Returns the node that currently owns the ingress: the live candidate with the highest election term, with
+ * ties broken by the lowest id. Returns undefined if no live candidate has a term.
  */
 export function holderAmong<T extends Candidate>(candidates: readonly T[]): T | undefined {
   return candidates.filter(({ isLive, term }) => isLive && term !== undefined)

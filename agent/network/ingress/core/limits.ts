@@ -100,9 +100,8 @@ export const ADVANTAGE_TICKS = 48;
  */
 export const PREEMPTION_TICKS = 30_000 / TICK_MS;
 /**
- * Number of ticks after a service has restarted or moved during which no node takes the ingress from a
- * working owner. In this time the service's node publishes its new affinity (benefit to clients, see
- * `affinityOf`).
+ * Number of ticks after a service has restarted or moved during which no node takes over the ingress from a
+ * working owner. This gives the service's node time to publish its updated election score (see `affinityOf`).
  */
 export const AFTER_SWITCH_TICKS = 5_000 / TICK_MS;
 /**

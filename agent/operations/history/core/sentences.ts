@@ -288,8 +288,8 @@ function outageText(part: StoredIncident, nowMs: number): string {
 }
 
 /**
- * Returns whether an outage was assumed to end when the container started, because the service has no health
- * check.
+ * Returns whether the end of an outage is only an assumption. If a service has no health check, its outage is
+ * taken to end when its container starts.
  */
 function isUnchecked({ kind, hasHealthCheck, downSinceMs, outcome }: StoredIncident): boolean {
   return downSinceMs === 0 && kind !== "unhealthy" && !hasHealthCheck && outcome !== "removed" &&

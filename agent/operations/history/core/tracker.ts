@@ -103,8 +103,8 @@ export class IncidentTracker {
     const isPending = rollout !== undefined && before?.update?.[0].revision === rollout.revision;
     const update = () => isPending && before?.update || beginUpdate(observation, { ...moment, before });
     if (rollout?.phase === "rolling") memory.update = update().map(advanced);
-    // Record a failed update only if this node saw it fail. A node that did not, such as a new node, gets the
-    // incident from other nodes.
+    // Record a failed update only if this node saw the rollout's state change. Other nodes, such as one that
+    // has just joined, fetch the incident from their peers instead.
     const isNews = before !== undefined && before.rollout !== memory.rollout && !rollout?.isOld;
     // Record an incident for a failed rollout, unless the rollout's revision is the one that is already
     // serving. In that case the rollout only adapts the application to a change of the nodes. It has not

@@ -327,8 +327,8 @@ function chooseBackups(
 }
 
 /**
- * Chooses the backup for a volume without a current backup on any node: the offsite backup, or else the
- * newest backup of data that a restore has replaced.
+ * Chooses a backup from which to restore a volume if no node has a backup of its current data. Prefers the
+ * offsite backup. Otherwise takes the newest backup of data that an earlier restore has rolled back.
  */
 function withoutNodeBackup(
   { offsiteAtMs, places }: VolumeInfo,

@@ -52,8 +52,9 @@ export function withCopies(
       ...service,
       template: { ...service.template!, volumeCopies },
     });
-    // `declaredCopies` is undefined for a service that was converted from a standalone workload. The origin
-    // of its number is unknown, so use the larger number.
+    // `declaredCopies` is undefined for a service that was converted from a standalone workload. It is then
+    // unknown whether the service's number of volume copies was set explicitly, so use the larger of that
+    // number and the application's.
     const count = service.declaredCopies === undefined
       ? Math.max(service.template!.volumeCopies, copies)
       : service.declaredCopies || copies;

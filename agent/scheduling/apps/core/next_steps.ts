@@ -217,7 +217,8 @@ function keep(
 ): AppStep[] {
   const { rollout, instances, memory, nowMs, isStopped } = situation;
   const starts = new StartPlan(situation, desired);
-  // The replicas of the serving revision must keep running even if its record is unreadable.
+  // After a failed rollout, also keep the replicas that were serving before it. Take their ids from the
+  // rollout, because the record of their revision may be unreadable.
   const isDesired = new Set([
     ...desired.map(({ id }) => id),
     ...(rollout.phase === "failed" ? rollout.servingIds : []),

@@ -87,7 +87,7 @@ export function planAtSources(
   const near = atSources(replicas, { ...cluster, sourceNodes });
   const plan = planRollingCapacity(near, cluster);
   if ("problem" in plan) return undefined;
-  // Fix the node of each replica that was restricted to its source node. Its volume may not exist yet, so
+  // Pin each replica that was restricted to the node with its source data. Its volume may not exist yet, so
   // nothing else would make the rollout place the replica there.
   const led = near.filter(({ nodeIds }, at) => nodeIds.length < replicas[at].nodeIds.length);
   for (const { id, nodeIds: [nodeId] } of led) plan.plannedNodes[id] = nodeId;

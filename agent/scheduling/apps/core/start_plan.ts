@@ -109,11 +109,11 @@ export class StartPlan {
   }
 
   /**
-   * Starts a replica of the serving revision that is missing from all nodes. Waits while the node with its
-   * volumes is unreachable.
+   * Starts a replica of the serving revision that exists on no node. If the replica's volumes are on an
+   * unreachable node, waits for that node.
    *
-   * Mirrored volumes normally fail over when their workload is rescheduled. If their node failed while it had
-   * no such workload, for example in the middle of an update, this start makes them fail over instead.
+   * Mirrored volumes normally fail over along with their workload. If their node failed while no workload
+   * used them, for example in the middle of an update, this start triggers their failover.
    */
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, instances, absentPrimary, declaredBy } = this.#situation;

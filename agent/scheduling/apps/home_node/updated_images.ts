@@ -13,7 +13,10 @@ interface ImageChange {
   services: readonly Service[];
   /** Name of the service that gets a new image from `hypercore update`. */
   updated?: string;
-  /** Returns whether the change gives a service the image from its Compose file. */
+  /**
+   * Returns whether the change sets a service's image to the one in its Compose file, as opposed to keeping
+   * an image set by `hypercore update`.
+   */
   isDeployed?: (service: string) => boolean;
 }
 

@@ -30,8 +30,8 @@ export interface ClaimSources {
 }
 
 /**
- * Returns an application's claims (its volumes and secrets without its name prefix): the stored claims merged
- * with those found in its revisions.
+ * Returns the volumes and secrets that belong to an application although their names lack its prefix. Merges
+ * the stored list with those found in the application's revisions.
  */
 export function claimsOf(application: string, { store, volumeRecords, next }: ClaimSources): AppClaims {
   const { claims: stored = create(AppClaimsSchema), origins, keptBackup } = store.folders(application);

@@ -282,8 +282,8 @@ export interface VoteRequest {
 }
 
 /**
- * Returns a voter's vote after a request, or the same object if nothing changes. The vote must be on disk
- * before it is sent.
+ * Applies a Paxos request to a voter's stored vote, and returns the new vote, or the same object if nothing
+ * changes. The caller must write the vote to disk before responding with it.
  */
 export function nextVote(stored: Vote | undefined, { base, ballot, value }: VoteRequest): Vote {
   const vote = stored === undefined || compareValues(base, stored.chosen) > 0 ? { chosen: base } : stored;

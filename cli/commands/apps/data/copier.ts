@@ -119,8 +119,8 @@ export class Copier implements Disposable {
   }
 
   /**
-   * Copies what has changed in the source directories since they were last copied. Whatever is written on the
-   * node after this call must be processed while the services are stopped, and so adds to the downtime.
+   * Copies what has changed in the source directories since they were last copied. Call this shortly before
+   * stopping the services, because all later changes must be copied during the downtime.
    */
   async catchUp(): Promise<void> {
     // Copy the largest first, so that few new changes accumulate while the smaller ones are copied.

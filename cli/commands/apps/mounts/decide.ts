@@ -86,8 +86,9 @@ export interface PathRow {
 }
 
 /**
- * Decides how each mounted path is provided. Returns one row per path, in the order of the mounts. A path has
- * a second row, of the kind `sent`, if only some of its services always get copies.
+ * Decides how each mounted path is provided to the services, for example as a bind mount or as a copy.
+ * Returns one row per path, in the order of the mounts. If some of a path's services always get a copy and
+ * others do not, the path gets a second row, of the kind `sent`.
  */
 export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): PathRow[] {
   const realPathOf = ({ path }: PathMount) => facts.paths.get(path)?.realPath ?? path;
