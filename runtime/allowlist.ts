@@ -185,7 +185,8 @@ export function parseAllowance(text: string): string {
 }
 
 /**
- * Restricts the entry `what` to one application. Returns the entry unchanged if there is no application.
+ * Restricts the allowlist entry `what` to one application. Returns the entry unchanged if `application` is
+ * not given.
  */
 export function entryFor(application: string | undefined, what: string): string {
   return application ? `app:${application}:${what}` : what;

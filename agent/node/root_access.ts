@@ -62,12 +62,12 @@ export class RootAccess {
   /**
    * Returns the allowlist entry that a mount still needs, or undefined if it needs none.
    *
-   * Also returns undefined if a confirmation prompt is not enough to allow the path, because it goes through
-   * a link that a workload controls, or contains the cluster's keys. The exception is a read-only mount of
-   * `/`, which most monitoring agents need. The prompt warns about it, and `checkMountRole` keeps tokens out.
+   * Also returns undefined if the user cannot allow the path at a confirmation prompt. That applies to a path
+   * that goes through a link which a workload controls, or that contains the cluster's keys. A read-only
+   * mount of `/` is an exception, because most monitoring agents need it. The prompt warns about it, and
+   * `checkMountRole` lets only administrators control such a service.
    *
-   * With `allowsSetuid`, a writable path without links also needs an entry that exempts it from the filter
-   * that blocks setuid files.
+   * With `allowsSetuid`, a writable path without links also needs an entry that allows setuid files in it.
    */
   async missingEntry(
     mount: Pick<Mount, "source" | "readOnly"> & { createSource?: boolean; allowsSetuid?: boolean },

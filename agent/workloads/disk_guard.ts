@@ -105,8 +105,8 @@ export class DiskGuard {
   }
 
   /**
-   * Free amount above the reserve at the last reading. Negative if the reserve is partly used, and infinite
-   * if there is no reserve.
+   * How many bytes or inodes were free at the last measurement, beyond the reserve that the disk must keep
+   * free. Negative if the reserve is partly used, and infinite if there is no reserve.
    */
   get headroom(): number {
     return this.#reserve > 0 ? this.#now!.free - this.#reserve : Infinity;

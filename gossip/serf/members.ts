@@ -109,7 +109,10 @@ export class Members {
     this.#emit("member-join", member);
   }
 
-  /** Handles a node that memberlist reports as dead or left. Without a leave intent, the node counts as failed. */
+  /**
+   * Handles a node that memberlist reports as dead or left. The node counts as failed unless it has announced
+   * that it is leaving.
+   */
   nodeLeft(node: Node, nowMs: number): void {
     const member = node as Member;
     if (member.status === MemberStatus.leaving) {

@@ -49,8 +49,8 @@ export interface Fence {
    */
   heartbeatSentMs(copyId: string): Promise<number | undefined>;
   /**
-   * Returns each container's earliest deadline (`atMs`), by container id. These are the deadlines that were
-   * set last, possibly by an earlier agent.
+   * Returns, by container id, the earliest time (`atMs`) at which the watchdog kills each container. These
+   * are the deadlines that were set last, possibly by an earlier agent.
    */
   read(): Promise<Map<string, number>>;
   /**

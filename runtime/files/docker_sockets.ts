@@ -52,7 +52,7 @@ export class DockerSockets implements AsyncDisposable {
     this.#handler.resolve(handler);
   }
 
-  /** Returns the host path that a container mounts. */
+  /** Returns the host path of the emulated Docker socket that a container mounts. */
   path(id: string): string {
     return `${this.#dir}/${id}/first`;
   }

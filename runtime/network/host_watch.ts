@@ -89,7 +89,10 @@ export class HostWatch implements AsyncDisposable {
     this.#forwardingEvents?.[Symbol.dispose]();
   }
 
-  /** Starts a poll, unless the previous poll for the same schedule is still running. */
+  /**
+   * Starts `poll`, which checks and restores a part of the containers' network. Does nothing if the previous
+   * check for the same schedule is still running.
+   */
   #start(schedule: CheckSchedule | undefined, poll: () => Promise<void>): void {
     if (this.#running.has(schedule)) return;
     const polled = poll().catch((error) => {

@@ -509,7 +509,8 @@ function mapElements(
 function removeChains(table: string, address: string): string[] {
   return RULE_MAPS.flatMap((map) => {
     const name = chainName(map, address);
-    // Deleting a missing object fails, but adding an existing one succeeds, so each object is added first.
+    // Add each object before deleting it. In nft, deleting a missing object fails, but adding an existing one
+    // succeeds.
     return [
       `add chain ${table} ${name}`,
       ...jumpElements(table, { map, address }).flatMap((element) => [`add ${element}`, `delete ${element}`]),

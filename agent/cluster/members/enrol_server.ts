@@ -52,8 +52,8 @@ export interface MemberAddress {
    */
   after(reachedAt: string): HostPort;
   /**
-   * Runs `enrol` and returns its result. If the result is true, this node advertises `after(reachedAt)` from
-   * then on.
+   * Runs `enrol`, which admits a node that connected to this node's address `reachedAt`, and returns its
+   * result. If that is true, this node advertises the address that `after(reachedAt)` returns from then on.
    */
   during(reachedAt: string, enrol: () => Promise<boolean>): Promise<boolean>;
 }

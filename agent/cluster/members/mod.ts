@@ -237,8 +237,8 @@ export class Members implements AsyncDisposable {
   }
 
   /**
-   * Last known addresses of the other members. Empty without enrolment, because a machine that has taken over the address of a
-   * former member could then be part of another cluster.
+   * Last known addresses of the other members. Empty if the cluster does not use join tokens, because it
+   * could then not tell a member from a machine of another cluster that has taken over the member's address.
    */
   get knownAddresses(): HostPort[] {
     return this.enrolled.isEnforced ? [...this.#addresses.all.values()] : [];

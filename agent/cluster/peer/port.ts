@@ -59,7 +59,10 @@ export interface PeerHandlers {
   enrolment?: SelfAuthenticating;
   /** Takes over an authenticated connection for calls. `key` is the key with which the caller authenticated. */
   calls: { take(socket: tls.TLSSocket, caller: Caller & { key: Uint8Array | undefined }): void };
-  /** Takes over a connection for the bulk data of a call. The connection is authenticated by its ticket. */
+  /**
+   * Takes over a separate connection that carries the bulk data of a call. Such a connection authenticates
+   * itself with a ticket instead of the usual handshake.
+   */
   bytes?: SelfAuthenticating;
 }
 

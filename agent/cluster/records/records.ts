@@ -268,7 +268,8 @@ export class RecordStore implements Records, AsyncDisposable {
    */
   async merge(records: readonly Record[], { isVouched = false } = {}): Promise<MergeResult> {
     const result: MergeResult = { taken: 0, refused: 0 };
-    // Merge revocations and member records first, because they decide whose other records are accepted.
+    // First merge the records that revoke nodes or admit members, because they decide which nodes' other
+    // records are accepted.
     const members = [DENIED_PREFIX, MEMBER_PREFIX].flatMap((prefix) =>
       records.filter(({ key }) => key.startsWith(prefix))
     );

@@ -434,8 +434,8 @@ function isRequested({ requestedMs }: StoredOrder, certificate: StoredCertificat
 }
 
 /**
- * Types of errors caused by DNS records that do not point to this cluster. `misdirected`: the domain needs a certificate. `unused`:
- * the domain is a sibling that only redirects.
+ * Types of errors for a domain whose DNS records do not point to this cluster. `misdirected`: the domain
+ * needs a certificate. `unused`: the domain only redirects to another one, as `www.example.org` does.
  */
 const MISDIRECTED = "misdirected", UNUSED = "unused";
 

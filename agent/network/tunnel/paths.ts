@@ -99,7 +99,7 @@ export class Paths {
     );
   }
 
-  /** Returns the result of the last probe. */
+  /** Returns the result of the last probe of the tunnel to the peer `id`. */
   statusOf(id: string): { status: "up" | "silent" | "unknown"; mtu?: number } {
     const path = this.#paths.get(id);
     if (path === undefined || path.probedMs === -Infinity || this.#options.tunnel.mtu === undefined) {

@@ -50,7 +50,7 @@ export class CatchUp {
     this.proceed();
   }
 
-  /** Asks more nodes in the background if too few have responded so far. */
+  /** Asks more nodes for their history in the background, if too few have responded so far. */
   proceed(): void {
     if (this.#asked.answered.size >= SOURCES) return;
     this.#running ??= this.#askAll().finally(() => this.#running = undefined);

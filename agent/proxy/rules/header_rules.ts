@@ -4,7 +4,7 @@ import type { Header, HeaderRule, PathRule } from "./path_rule.ts";
 
 /** Edits to the header fields of a request or response. */
 export interface HeaderEdits {
-  /** Reports whether the message's own fields with this name are dropped. */
+  /** Reports whether header fields with this name are removed from the original request or response. */
   removes(name: string): boolean;
   added: readonly Header[];
 }

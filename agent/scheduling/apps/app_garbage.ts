@@ -92,8 +92,8 @@ export class AppGarbage {
   constructor(options: AppGarbageOptions) {
     this.#options = options;
     options.store.watchRemovals((name, removed) => {
-      // Restore wrongly deleted records one at a time and in order, because a file content counts as needed
-      // only after the revision that refers to it has been restored.
+      // Restore wrongly deleted records one at a time and in order. A stored file counts as needed only after
+      // the application revision that refers to it has been restored.
       this.#restoring.run(name, () => this.#restore(name, removed)).catch((error) =>
         options.log.error("cannot restore a deleted record that an application still needs", {
           key: removed.key,

@@ -75,8 +75,8 @@ export class ImageUpdates {
   }
 
   /**
-   * Checks whether image tags now point to newer versions, for the applications for which this node ranks
-   * first. Logs failures.
+   * Checks whether image tags now point to newer versions. Each application is checked by one node, so this
+   * covers only the applications that this node is responsible for. Logs failures.
    */
   async check(signal: AbortSignal): Promise<void> {
     const { nodeId, store, core, log } = this.#options;

@@ -71,7 +71,8 @@ export class QueryAnswers {
   }
 
   /**
-   * Handles a gossip query. Ignores this node's own queries and those not named `hypercore_query`. At the limit, drops the query.
+   * Handles a gossip query. Ignores this node's own queries and those not named `hypercore_query`. Drops the
+   * query if too many are already being handled.
    */
   handle(query: Query): void {
     const { nodeName } = this.#options;

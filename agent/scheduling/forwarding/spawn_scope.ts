@@ -83,8 +83,8 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
   rules(api.HttpRedirectSchema, all("free", "pattern location isPermanent")),
   rules(api.HttpPathsSchema, all("free", "path match")),
-  // Headers, cookies and CORS affect only the service's own traffic. `parseRouteHeaders` keeps all clients
-  // from setting the proxy's own headers.
+  // A scoped token may freely set headers, cookies and CORS, because they affect only the service's own
+  // traffic. `parseRouteHeaders` already keeps all clients from setting the proxy's own headers.
   rules(api.HttpHeaderSchema, all("free", "name value needsHttps")),
   rules(api.HttpCookieSchema, all("free", "name attributes")),
   rules(api.HttpCorsSchema, {

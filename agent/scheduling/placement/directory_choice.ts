@@ -128,8 +128,8 @@ export function isSameUser(a: DirectoryUser, b: DirectoryUser): boolean {
 }
 
 /**
- * Returns the recorded directory uses whose nodes have data that a workload needs, according to rules 2 and 3
- * of {@linkcode chooseByDirectories}.
+ * Returns the records of the nodes on which a workload's bind-mounted host directories already have data,
+ * according to rules 2 and 3 of {@linkcode chooseByDirectories}.
  */
 function homesOf(
   request: VmSpawnRequest,

@@ -82,8 +82,8 @@ export const WEIGHT = {
    */
   previousNode: 1.5,
   /**
-   * Bonus for a node that already has the image, unless it has more than {@linkcode MAX_LEAD} workloads more
-   * than the least loaded node.
+   * Score bonus for a node that already has the image. It does not apply if the node has over {@linkcode
+   * MAX_LEAD} more workloads than the least loaded node.
    */
   imagePresent: 1,
   /**

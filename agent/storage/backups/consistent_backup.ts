@@ -234,8 +234,9 @@ class Capture {
       await this.#takeSnapshots(users, { allPaused, resume, signal: pause.signal });
       if (mayRetry) {
         await inTime(allPaused, pause.signal);
-        // The workloads of disk images were resumed after their snapshots. Only those of plain directories
-        // are still paused, so without such directories the wait for the other nodes needs no time limit.
+        // Limit the wait for the other nodes only if workloads are still paused. That is the case only if
+        // some volumes are plain directories. Workloads that use disk images were already resumed after their
+        // snapshots.
         const wait = this.#directories.length > 0 ? inTime : untilAborted;
         counts = !await wait(this.#anyRetries(Boolean(this.#snapshots?.unflushed.length)), pause.signal);
         if (!counts) return;

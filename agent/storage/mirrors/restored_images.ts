@@ -183,14 +183,14 @@ export class RestoredImages implements ImageRestores {
   }
 
   /**
-   * Removes from the registers the mirrors that failed restores have created for their data, including
-   * restores by a previous agent or primary. The mirrors' nodes then delete the files.
+   * Removes the mirrors that failed restores have left behind from the volumes' replicated state. This
+   * includes restores by a previous agent or primary. The mirrors' nodes then delete the files.
    */
   async dropAbandoned(): Promise<void> {
     const isNeeded = ({ id }: MirrorCopy) => this.#needed.has(id);
     for (const { mount } of this.#held.list()) {
-      // Skip a volume that is reserved for an operation. Removing mirrors starts a new epoch, which would
-      // abort a restore that is about to commit.
+      // Skip a volume that another operation is using. Removing mirrors increases the volume's epoch, which
+      // would abort a restore that is about to commit.
       if (stagedOf(mount.value).every(isNeeded) || this.#context.directories.reserved.has(mount.name)) {
         continue;
       }

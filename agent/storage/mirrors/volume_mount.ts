@@ -255,7 +255,8 @@ export class VolumeMount {
   close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
     this.#cancelCopying();
     return this.#turn.runExclusive(async () => {
-      // A previous agent, or a failed unmount, can leave a mount that this object has not opened.
+      // The volume may be mounted although this object has not mounted it, for example after a restart of the
+      // agent or a failed unmount.
       const isMounted = this.isOpen ||
         (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();

@@ -64,7 +64,7 @@ export interface ImageRestores {
   ): Promise<MirrorCopy[]>;
   /**
    * Returns the mirrors of a restored disk image that respond and still have the image. Throws `precondition`
-   * if they are too few for `min_copies`.
+   * if there are too few of them for `min_copies`.
    */
   confirmMirrors(name: string, image: DiskImage): Promise<MirrorCopy[]>;
   /**

@@ -123,7 +123,10 @@ export async function undecidedMoves(
   return moves;
 }
 
-/** Completes or reverts an undecided move without waiting for the next attempt. Throws `unavailable` if it is still undecided. */
+/**
+ * Immediately completes or reverts a move of this workload whose outcome is not known yet, instead of waiting
+ * for the next retry. Throws `unavailable` if the outcome is still unknown.
+ */
 export async function decideNow(context: WorkloadContext, workload: Workload): Promise<void> {
   await decide(context, workload, 0);
   if (workload.stopping !== undefined) return await workload.stopping;
@@ -162,7 +165,10 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
   }
 }
 
-/** Makes this node the owner of a moved workload whose volumes it has already accepted. Idempotent. */
+/**
+ * Makes this node the owner of a workload that was moved here, after this node has taken ownership of the
+ * workload's volumes. Idempotent.
+ */
 async function complete(context: WorkloadContext, workload: Workload): Promise<void> {
   const { engine, volumes } = context.options;
   const { id, record } = workload;

@@ -35,8 +35,8 @@ export async function rejectAmbiguousName(subcommand: CommandUnknownOpts, io: Io
     // Unlike the list of applications, this call also finds an application that is down.
     await api.client(AppService).listBackups({ application: word });
   } catch (error) {
-    // Treat "permission denied" as "no such application": a token that may not see the application cannot
-    // back it up either, so the word must mean the subcommand.
+    // Treat "permission denied" as "no such application". A token that may not see the application cannot
+    // back it up either, so the argument must be meant as a subcommand rather than as an application's name.
     const isAbsent = [Code.NotFound, Code.PermissionDenied].includes(ConnectError.from(error).code);
     // If the agent does not respond, it is unknown whether the word names an application. Assume the
     // subcommand, except for `restore`, the one subcommand that replaces data.

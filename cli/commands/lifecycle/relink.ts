@@ -154,8 +154,8 @@ function declaredPathOf(
   const realPath = hostPathOf(mount, folders);
   const home = managedDirectoryOf(mount, folders)?.node ?? mount.home;
   if (home !== "" && home !== node) return undefined;
-  // Whether root deployed this mount. Once an application has had bind mounts, only root can choose its
-  // mounts; a client with an API token cannot.
+  // Whether root deployed this mount. Only root can choose the mounts of an application that has ever had
+  // bind mounts. A client with an API token cannot.
   const isRoots = folders.hadRealPaths &&
     folders.rootMounts.some((each) => each.service === service && each.mount!.target === target);
   if (!isRoots) return undefined;

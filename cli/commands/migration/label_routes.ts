@@ -44,7 +44,10 @@ export function lostRoutes(containers: readonly LabeledContainer[]): LostRoutes[
   return [...lost.values()];
 }
 
-/** Returns a sentence for the plan. `place` is where the projects run before the migration. */
+/**
+ * Returns the warning, for a migration's plan, that a reverse proxy will no longer serve some routes. `place`
+ * is where the projects run before the migration.
+ */
 export function lostRoutesText(
   { site, proxy, staying, routes }: LostRoutes,
   place: "Docker" | "the cluster",

@@ -127,7 +127,10 @@ function distinct(items: readonly Value[], identity: (item: Value) => string): V
   return [...new Map(items.map((item) => [identity(item), item])).values()];
 }
 
-/** Returns the key pattern of a mapping's entry, such as `services.*.volumes`. */
+/**
+ * Returns the pattern for a key inside the mapping at `pattern`. Names that the user chooses become `*`, as
+ * in `services.*.volumes`.
+ */
 function below(pattern: string, key: string): string {
   const name = SECTIONS.has(pattern) ? "*" : key;
   return pattern === "" ? name : `${pattern}.${name}`;

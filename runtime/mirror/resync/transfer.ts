@@ -37,8 +37,8 @@ const QUEUE_MS = 50;
  */
 const [OVERRUN, MIN_OVERRUN_MS] = [4, 4_000];
 /**
- * Maximum amount that is copied while a flush is running, before the transfer waits for the flush, in bytes.
- * This bounds the duration of the next flush.
+ * Maximum number of bytes that a resync copies while a flush to disk is still running. It then waits for that
+ * flush. This limits how long the next flush takes.
  */
 const MAX_UNFLUSHED_BYTES = 64 << 20;
 /**

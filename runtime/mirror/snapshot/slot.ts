@@ -69,7 +69,10 @@ export class Slot {
     });
   }
 
-  /** Puts the filter into the data path, between two requests. That is the instant of the snapshot. */
+  /**
+   * Inserts QEMU's copy-before-write filter between two of the volume's I/O requests. The snapshot shows the
+   * data as of that instant.
+   */
   async insert(monitor: Monitor): Promise<void> {
     await monitor.execute("blockdev-reopen", { options: [this.#leadingTo(this.#filter)] });
   }

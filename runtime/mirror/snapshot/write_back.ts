@@ -23,7 +23,7 @@ const POLL_MS = 20;
 export interface Flushable {
   /** Writes all dirty pages of the page cache. */
   flush(signal: AbortSignal): Promise<void>;
-  /** Commits only the journal, without flushing file data. */
+  /** Commits the file system's journal, without flushing file data. */
   commit(signal: AbortSignal): Promise<void>;
   writtenBytes(): number;
 }

@@ -67,8 +67,9 @@ function mirrored(text: string, { volume, live }: CopyFacts & { volume?: Volume 
     const listed = volume?.copies.find((copy) => copy.node === node);
     if (!live.has(node) || words.join(" ") === "missing") return { node, state: "unreachable", tone: "bad" };
     if (words.join(" ") === "unconfirmed") return { node, state: "unconfirmed", tone: "warn" };
-    // A mirror that has rebooted is still reported as "in sync" by the service's state, until the volume's
-    // primary node drops it. Only the volume list shows that such a mirror is resyncing, so check that too.
+    // Check the volume list as well as the service's state. After a mirror's node has rebooted, the service's
+    // state still says "in sync" until the volume's primary notices. Only the volume list shows that the
+    // mirror is resyncing.
     if (words.join(" ") === "in sync" && listed?.state !== "catching up") {
       return { node, state: "in sync", tone: "good" };
     }

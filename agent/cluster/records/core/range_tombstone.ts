@@ -66,8 +66,9 @@ export class RangeTombstone {
       each.horizon.forEach(raise);
       each.removed.forEach((byte, at) => removed[at] |= byte);
     }
-    // Collect the keys that the new range tombstone must never treat as deleted. Start with those that all
-    // former range tombstones exempted, because this node may be missing some of those records.
+    // Collect the keys that the new range tombstone must not treat as deleted. Start with the keys that every
+    // former range tombstone exempted. This node's own records are not enough for that, because it may be
+    // missing some.
     const kept = former.reduce((all, each) => all.intersection(each.kept), new Set(former.at(0)?.kept));
     for (const { key } of others) kept.add(hashesOf(key).id);
     for (const tombstone of tombstones) {

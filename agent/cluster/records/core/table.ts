@@ -129,8 +129,8 @@ export class RecordTable {
   }
 
   /**
-   * Returns whether a range tombstone includes this revision, which means that the revision is an old
-   * tombstone or was deleted.
+   * Returns whether this version of a record is known to be deleted because a range tombstone includes it. A
+   * range tombstone is a summary of many old deletion markers.
    */
   isInRangeTombstone(revision: Revision): boolean {
     return this.#rangeTombstones.values().some((each) => each.covers(revision));

@@ -97,9 +97,9 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     if (isMoved && life !== "live") {
       change.disappeared.push(view);
       const ids = [...view.state?.workloads.keys() ?? []];
-      // Persist that this failed node had these workloads, so that their tombstones are kept longer if they
-      // are stopped later. The local agent may restart before that, and would then not know about the
-      // instances on the failed node.
+      // Record on disk that the failed node may come back with these workloads. If one of them is stopped
+      // later, its tombstone is then kept longer. Without the record, this agent would forget about the
+      // failed node's workloads when it restarts.
       if (ids.filter((id) => tombstones.expectReturn(id)).length > 0) {
         context.emit({ kind: "save-tombstones" });
       }

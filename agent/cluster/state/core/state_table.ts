@@ -195,7 +195,7 @@ export class StateTable {
     return view;
   }
 
-  /** Removes a node that was removed from the member list. Returns the ids of its workloads. */
+  /** Deletes the state of a node that is no longer in the member list. Returns the ids of its workloads. */
   forget(nodeId: string): Iterable<string> {
     const view = this.#nodes.get(nodeId);
     const ids = view?.state?.workloads.keys() ?? [];

@@ -114,7 +114,8 @@ export class TombstoneWatch {
       this.#conflicts.delete(id);
       const buried = this.tombstones.get(id);
       if (buried === undefined || instances.forbidden(id).length === 0) continue;
-      // Republish the tombstone with the current time, because other nodes reject an expired tombstone.
+      // A node still runs this workload although it was stopped. Publish its tombstone again with the current
+      // time, because other nodes reject an expired tombstone.
       this.tombstones.miss(id);
       this.stop(id, buried.tombstone.generation);
     }

@@ -277,9 +277,9 @@ export class AddressCore {
     if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
     effects.push(...probesOf(watch));
     watch.askedMs = nowMs;
-    // Unanswered probes do not prove that the owner is gone if the owner has never responded, or if this
-    // node's own cable is unplugged. To rule out the latter, the `roll-call` effect checks that a majority of
-    // the machines is reachable.
+    // Unanswered probes do not prove that the floating address's owner is gone. The owner may never have
+    // responded, or this node's own cable may be unplugged. To rule out the latter, the `roll-call` effect
+    // checks that a majority of the machines is reachable.
     const hasFallenSilent = ++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined;
     if (role.kind === "successor" && hasFallenSilent && watch.reachedAt === undefined) {
       effects.push({ kind: "roll-call" });

@@ -206,7 +206,7 @@ export function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadIn
 
 function outcomeText(snapshot: Snapshot, worst: readonly PredictedOutcome[]): string {
   const [{ outcome, reason, lacksFiles }] = worst;
-  // The finding gives only one reason, so name only the workloads to which that reason applies.
+  // The message gives only one reason, so name only the workloads to which that reason applies.
   const named = worst.filter((predicted) => predicted.reason === reason);
   const nodes = new Set(named.map(({ nodeId }) => nodeName(snapshot, nodeId)));
   const services = new Set(named.map(({ workload }) => shortName(workload)));

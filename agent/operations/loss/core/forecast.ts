@@ -139,8 +139,8 @@ export class Forecast {
     const predictions = groups.flatMap((group) => {
       const requests = group.map(({ request }) => request);
       const decisions = group.map(({ request, state: { sourceRequest, mirrored, status } }) =>
-        // Take the volumes from the workload's state, because only the state includes the volumes that the
-        // image declares.
+        // Take the volumes from the spawn request that the workload's node has published, because only that
+        // request includes the volumes that the image declares.
         decideFailover(request, {
           hasVolumes: requestedVolumes(sourceRequest!).length > 0,
           isMirrored: mirrored,

@@ -184,7 +184,7 @@ function isRefuted(
   );
 }
 
-/** Returns the finding for a group of similar failed probes. */
+/** Returns the health check's result for a group of similar failed probes. */
 function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Finding {
   const [{ need, from, to, protocol }] = group;
   const { topic, text, remedy } = symptomOf(group);

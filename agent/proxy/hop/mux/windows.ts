@@ -33,7 +33,10 @@ export class ReceiveWindow {
     return this.#bytes > INITIAL_WINDOW_BYTES;
   }
 
-  /** Accounts for received data. Returns false if the data exceeds the window. */
+  /**
+   * Counts received data against the stream's flow-control window. Returns false if the data exceeds the
+   * window.
+   */
   take(bytes: number): boolean {
     this.#credit -= bytes;
     return this.#credit >= 0;

@@ -12,8 +12,9 @@ import type { AppStore } from "../app_store.ts";
 const MAX_NAMED = 20;
 
 /**
- * Sets `isListed` on the services of a change by a token that is restricted to some applications. A service
- * stays visible through the Docker socket only if it was visible in `before`, and its labels are unchanged.
+ * Decides which services the emulated Docker socket lists (`isListed`) after a change by a token that is
+ * restricted to some applications. A service stays listed only if it was listed in `before`, and its labels
+ * are unchanged.
  */
 export function listedAsBefore(services: readonly Service[], before: readonly Service[]): Service[] {
   return services.map((service) => ({

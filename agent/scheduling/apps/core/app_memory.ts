@@ -64,8 +64,8 @@ export class AppMemory {
   }
 
   /**
-   * Ends an evaluation. Returns the time of the next scheduled one, in milliseconds since the epoch; `Infinity` if none is
-   * scheduled.
+   * Ends one reconciliation of the application. Returns the time at which the next one is due, in
+   * milliseconds since the epoch, or `Infinity` if none is scheduled.
    */
   end(): number {
     for (const key of this.#first.keys()) if (!this.#seen.has(key)) this.#first.delete(key);

@@ -27,7 +27,10 @@ export function laneCount(name: string, revisions: readonly (AppRevision | undef
   }));
 }
 
-/** Returns the zero-based index of the rolling-update lane to which a replica slot belongs. */
+/**
+ * A rolling update divides a service's replicas into `lanes` groups. Returns the zero-based index of the
+ * group for the replica with the number `slot`.
+ */
 export function laneOf(slot: number, lanes: number): number {
   return (slot - 1) % lanes;
 }

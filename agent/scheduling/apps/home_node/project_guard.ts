@@ -99,9 +99,9 @@ export class ProjectGuard {
     if (!isRoot(client)) return { ...folders, wantsCopies };
     const { nodeId, nodeName } = this.#options;
     const rootMounts = nodeMounts(services, { folders, isChosen });
-    // The record lists the host paths that the CLI read for the deployment. If only some services are
-    // deployed, keep the earlier entries, because the command may not have read the files of the other
-    // services.
+    // `readPaths` lists the host paths that the CLI has read for the deployment. If only some services are
+    // deployed, keep the paths from earlier deployments, because the CLI may not have read the files of the
+    // other services.
     const earlier = services.every(({ name }) => isChosen(name)) ? [] : folders.home?.readPaths ?? [];
     const readPaths = [...new Set([...earlier, ...from?.readPaths ?? []])].sort();
     const next = {

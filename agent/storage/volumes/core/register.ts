@@ -352,8 +352,8 @@ export interface Poll {
    */
   conflicts: number;
   /**
-   * Returns whether the votes received so far suffice, so that the caller need not wait for the remaining
-   * voters.
+   * Returns whether the Paxos votes received so far are enough for a decision, so that the caller need not
+   * wait for the remaining voters.
    */
   isEnough(votes: readonly Vote[]): boolean;
 }

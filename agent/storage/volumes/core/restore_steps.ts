@@ -26,7 +26,7 @@ export interface DiskImage {
  * consent.
  */
 export interface Offer {
-  /** The register's value after the primary has stopped the workloads and unmounted the volume. */
+  /** The volume's replicated state after the primary has stopped the workloads and unmounted the volume. */
   register: Register;
   /** Id of the primary's restored copy. */
   copyId: string;

@@ -41,8 +41,8 @@ export function nextVoters(current: readonly Voter[], electorate: Electorate): V
     !voters.some(({ id, nodeId }) => id === voter.id && nodeId === voter.nodeId);
   const [added] = wanted.filter(lacking(current));
   const surplus = current.filter(lacking(wanted));
-  // If a voter's store of votes has moved to another node, replace the old entry with the new one in a single
-  // change, so that the store cannot vote twice.
+  // If a voter's stored votes have moved to another node, replace the voter's old entry with the new one in a
+  // single change. While both entries are listed, that voter would count twice.
   const moved = surplus.find(({ id }) => id === added?.id);
   if (moved === undefined && current.length < wanted.length) return [...current, added];
   const removed = moved ?? surplus.find((voter) => electorate.stateOf(voter) !== "live") ?? surplus.at(0);

@@ -1,4 +1,7 @@
-/** Makes this node the home node of an application, without a deployment. Each step is idempotent. */
+/**
+ * Makes this node an application's home node, which has the project directory, without a deployment. Each
+ * step is idempotent.
+ */
 
 import { existsSync, readdirSync, statSync } from "node:fs";
 import { dirname, resolve } from "node:path";

@@ -120,7 +120,7 @@ export async function installCopies(
     }
   }
   held.dispose();
-  await root.putOldDirectoriesBack(); // At this point, this only withdraws root's consent for directories that no deployment has converted to volumes.
+  await root.putOldDirectoriesBack(); // Withdraw root's consent for any directories that no deployment has converted to volumes. At this point there are no old directories left to put back.
   await api.client(CoverService).settle({ application });
 }
 

@@ -513,7 +513,7 @@ export class FetchPlan {
   }
 }
 
-/** Returns the time at which a running fetch times out. */
+/** Returns the time at which the running fetch of a node's state times out. */
 function timeoutMs({ sinceMs = 0 }: Need): number {
   return sinceMs + FETCH_TIMEOUT_MS;
 }

@@ -419,7 +419,7 @@ export class Evacuations {
     this.#pending.set(effect.id, { effect, askedMs, dueMs: Infinity, failures: 0, isStandingBy: true });
   }
 
-  /** Handles the result of an effect. */
+  /** Handles the result of an attempt to evacuate a workload. Schedules a retry if the attempt has failed. */
   done(id: string, { ok }: { ok: boolean }): void {
     const each = this.#pending.get(id);
     if (ok || each === undefined) return void this.#pending.delete(id);

@@ -30,8 +30,8 @@ export class VersionSummary {
   readonly #buckets = new Uint32Array(BUCKETS);
 
   /**
-   * Updates a node's contribution to the digests. Must be called after each change of its state, reachability
-   * or kind.
+   * Updates the digests with which nodes compare their knowledge of each other's states. Must be called
+   * whenever a node's state, reachability or kind has changed.
    */
   update(view: Summarized): void {
     const { kind, life, state } = view;
