@@ -43,7 +43,7 @@ class Shop {
     }),
     discovery: { directory: new Directory() },
   });
-  readonly list = () => this.#containers.list({ id: "client", networks: [] });
+  readonly list = () => this.#containers.list({ networks: [] });
   readonly watch = new ContainerWatch(this.list);
   readonly api = dockerApi(fake<DockerApiOptions>({
     watch: this.watch,
@@ -108,6 +108,19 @@ Deno.test("inspect has private labels and Docker's names, but no variables", asy
   assert.doesNotMatch(text, /hunter2|hypercore\.docker/);
   const { Config, NetworkSettings } = JSON.parse(text);
   assert.deepEqual([Config.Labels.users, Object.keys(NetworkSettings.Networks)], ["hash", ["My.Net"]]);
+});
+
+Deno.test("a service in another service's network names that service's container", async () => {
+  const shop = new Shop();
+  const [{ id }] = shop.list();
+  const template = { networkMode: "service:web" };
+  const { services } = create(AppRevisionSchema, {
+    services: [{ replicaIds: ["b"], service: { name: "guest", isListed: true, template } }],
+  });
+  shop.serving.services.push(...services);
+  shop.deploy(shop.serving);
+  const { HostConfig } = await (await shop.api.request("/containers/shop-guest-1/json")).json();
+  assert.equal(HostConfig.NetworkMode, `container:${id}`);
 });
 
 Deno.test("only allowed reading calls are served, and only with the grant", async () => {

@@ -8,6 +8,7 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Availability } from "../../cluster/state/core/routing/temporary_unavailability.ts";
 import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
 import { DOCKER_NAMES, listedLabels } from "../../spec/labels.ts";
+import { joinedService } from "../../spec/namespaces.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { AppStore } from "../apps/app_store.ts";
 import { desiredReplicas } from "../apps/core/situation.ts";
@@ -32,6 +33,8 @@ interface Description {
   /** TCP ports that are not published: from `expose`, from the image, and the targets of Hypercore's proxy. */
   exposedPorts: readonly number[];
   hostname: string;
+  /** Id of the listed container whose network this container joins. Traefik uses that container's address. */
+  joinedId?: string;
 }
 
 /**
@@ -74,8 +77,8 @@ export class Containers {
     options.apps.watch((name) => this.#described.delete(name));
   }
 
-  /** Returns all containers, with the addresses that the local workload `client` can use. */
-  list(client: { id: string; networks: readonly string[] }): Container[] {
+  /** Returns all containers, with the addresses that a local workload in these networks can use. */
+  list(client: { networks: readonly string[] }): Container[] {
     const { core, apps, discovery: { directory } } = this.#options;
     const instances = core.list().filter(({ workload }) => workload.sourceRequest !== undefined);
     const byOwner = Map.groupBy(instances, ({ workload }) => ownerOf(workload));
@@ -148,6 +151,7 @@ function describeService(application: string, release: ServiceRelease): Descript
   const containerName = replicas.length === 1 ? labels[DOCKER_NAMES.container] : undefined;
   const exposed = labels[DOCKER_NAMES.expose]?.split(",").map(Number) ?? [];
   const shown = Object.entries(labels).filter(([name]) => !name.startsWith(DOCKER_NAMES.prefix));
+  const joined = joinedService(template!);
   return replicas.map(({ id, slot }) => ({
     ...describe(template!, slotId({ application, service, slot })),
     exposedPorts: [...Object.values(template!.ports), ...exposed],
@@ -159,6 +163,7 @@ function describeService(application: string, release: ServiceRelease): Descript
     owner: `${application}/${service}`,
     slot,
     workloadId: id,
+    joinedId: joined && dockerId(slotId({ application, service: joined, slot: 1 })),
     hostname: release.hostnames[id] ?? template!.hostname,
     labels: {
       ...Object.fromEntries(shown),

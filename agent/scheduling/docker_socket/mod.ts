@@ -18,6 +18,7 @@ import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { CLIENT } from "../../rpc/principal.ts";
 import { DOCKER_SOCKET } from "../../spec/grants.ts";
+import { joinedWorkload } from "../../spec/namespaces.ts";
 import { owningApplication } from "../../spec/replica_name.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { AppStore } from "../apps/app_store.ts";
@@ -59,6 +60,11 @@ function clientOptions(
 ): DockerApiOptions {
   const { containers, manager, apps, engine, stats } = options;
   const request = () => manager.find(id)?.record.request;
+  const networks = () => {
+    const own = request();
+    const owner = own && manager.find(joinedWorkload(own) ?? id);
+    return owner?.record.request.networks ?? [];
+  };
   // Give each container that uses the Docker socket its own client name. Log streams are limited per client
   // name, so one container cannot use up all log streams of a node.
   const principal = { name: `docker-socket-${id}`, role: "operate" } as const;
@@ -67,7 +73,7 @@ function clientOptions(
     ({ values, signal, requestHeader: new Headers() }) as HandlerContext;
   return {
     node: { ...options.node, memoryBytes: engine.memory.totalBytes() },
-    watch: new ContainerWatch(() => containers.list({ id, networks: request()?.networks ?? [] })),
+    watch: new ContainerWatch(() => containers.list({ networks: networks() })),
     isGranted() {
       const own = request();
       return own !== undefined && apps.isGranted(owningApplication(own) ?? "", DOCKER_SOCKET);

@@ -1,6 +1,6 @@
 /**
  * Converts containers to the JSON objects of the Docker Engine API, version 1.44. Commands, environment
- * variables and mounts are always empty, because they may contain secrets.
+ * variables and mounts are never shown, because they may contain secrets.
  */
 
 import type { WorkloadStats } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
@@ -8,6 +8,8 @@ import { type Container, dockerId } from "./containers.ts";
 
 /** Docker's value for a time that is not set. */
 const NEVER = "0001-01-01T00:00:00Z";
+/** Shown instead of the command. Glances fails on a container without a command. */
+const HIDDEN_COMMAND = "(hidden)";
 const UNITS = [["days", 86_400_000], ["hours", 3_600_000], ["minutes", 60_000], ["seconds", 1_000]] as const;
 
 /** Returns an item of `GET /containers/json`. */
@@ -18,7 +20,7 @@ export function summaryOf(container: Container) {
     Names: [`/${name}`],
     Image: request.imageRef,
     ImageID: request.imageDigest,
-    Command: "",
+    Command: HIDDEN_COMMAND,
     Created: Math.floor(Number(workload?.createdAtMs ?? 0) / 1000),
     Ports: portsOf(container),
     Labels: labels,
@@ -67,7 +69,7 @@ export function detailsOf(container: Container) {
       Labels: labels,
       Tty: request.tty,
       Env: [],
-      Cmd: [],
+      Cmd: [HIDDEN_COMMAND],
       ExposedPorts: Object.fromEntries(Array.from(ports.keys(), (port) => [port, {}])),
     },
     HostConfig: {
@@ -144,7 +146,8 @@ function portsOf({ request, exposedPorts }: Container) {
   return [...published, ...others];
 }
 
-function networkMode({ request, networks }: Container): string {
+function networkMode({ request, networks, joinedId }: Container): string {
+  if (joinedId !== undefined) return `container:${joinedId}`;
   if (request.networkMode === "host" || request.networkMode === "none") return request.networkMode;
   return Object.values(networks).at(0) ?? "default";
 }

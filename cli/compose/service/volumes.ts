@@ -14,6 +14,7 @@ import {
   isNull,
   itemsOf,
   parsedBy,
+  plain,
   requiredEntry,
   textOf,
   type Value,
@@ -217,6 +218,14 @@ function mountDockerSocket(entry: VolumeEntry, draft: ServiceDraft): void {
     subject: name,
     sentence: (services) => `for ${services}, Docker's socket is ${limit}`,
   });
+  const others = JSON.stringify(draft.project.sections.filter((each) => each !== section).map(plain));
+  if (/tcp:\/\/[\w.-]+:2375\b/.test(others)) {
+    notes.action(
+      entry.item,
+      "the addresses that Docker's socket lists work only in the service that mounts it; " +
+        "if a reverse proxy reads them through a socket proxy, mount the socket in the reverse proxy instead",
+    );
+  }
   const mode = entryOf(section, "network_mode");
   if (mode === undefined || isNull(mode) || textOf(mode) !== "host") return;
   notes.action(
