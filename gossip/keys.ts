@@ -19,7 +19,7 @@ export interface KeyHolder {
 export interface Rotation {
   /** Whether the rotation is complete: every alive member has the new key and no other. */
   ok: boolean;
-  /** The last step that ran. */
+  /** The last step of the key rotation that ran. */
   step: "install" | "use" | "remove";
   /** Result of the last step that ran. */
   result: KeyResult;

@@ -58,8 +58,8 @@ export class CallLimits {
 /** A token bucket for each name. */
 class Buckets {
   /**
-   * For each name, the time at which the bucket will be full again, in milliseconds. Full buckets are removed
-   * when a new bucket is added.
+   * For each name, the time at which its token bucket will be full again, in milliseconds. Full buckets are
+   * removed when a new bucket is added.
    */
   readonly #fullAtMs = new Map<string, number>();
 

@@ -23,7 +23,7 @@ export interface ServiceGroup {
    * global, or if it has no volumes and shares no network namespace.
    */
   services: Service[];
-  /** Names of the volumes in the templates of the group's services. */
+  /** Names of the volumes that the group's services mount. */
   volumes: string[];
   /**
    * Ids of all replica slots (positions within a service) that these services have had. Volumes that an image

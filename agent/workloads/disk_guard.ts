@@ -68,8 +68,8 @@ interface DiskUsageRecord {
   rate: number;
   /**
    * The baseline from which the workload's long-term growth is calculated: the disk's free space and the
-   * workload's usage at the last measurement before the disk's reserve was touched. If there was none, those
-   * of the first measurement.
+   * workload's disk usage. Both are from the last measurement before the free space fell below the reserve
+   * or, if there was none, from the first measurement.
    */
   origin?: { free: number; used: number };
   /**

@@ -195,8 +195,8 @@ export class Members {
   }
 
   /**
-   * Reports whether this node must contradict a join or leave announcement (intent), because it is about this
-   * node, and this node is not leaving.
+   * Reports whether a gossiped join or leave announcement is about this node, while this node is not leaving.
+   * This node must then refute it.
    */
   #concernsThisNode({ node }: JoinIntent): boolean {
     return node === this.#options.selfName && !this.leaving;

@@ -7,7 +7,10 @@
  * @module
  */
 
-/** Size of an encoded stamp, in bytes. It is one sector, which a disk writes atomically. */
+/**
+ * Size of an encoded version stamp of a volume copy, in bytes. It is one sector, which a disk writes
+ * atomically.
+ */
 export const STAMP_BYTES = 512;
 const FORMAT = /^hypercore-stamp (complete|incomplete) ([\w-]{1,36}) (\d{1,9}) (\d{1,15}) (\d{1,15})\n/;
 

@@ -30,8 +30,8 @@ export class AlertPlan {
   #sinceMs = new Map<string, number>();
 
   /**
-   * Returns the alerts that are due. Each call returns the same alerts again until `reported` includes them.
-   * `nowMs` is monotonic.
+   * Returns the alerts that must be sent to the webhook now. Each call returns the same alerts again until
+   * `reported` includes them. `nowMs` is monotonic.
    */
   due(
     { findings, isOver }: Assessment,

@@ -126,8 +126,8 @@ export class Survey {
     if (id === nodeId) return stack.use(await own.open()).targets;
     const end = stack.adopt(new AbortController(), (controller) => controller.abort());
     const options = { signal: AbortSignal.any([signal, end.signal]), timeoutMs: OPEN_MS };
-    // Give up early on a node that has not responded to the check and may be dead. A node that is only slow
-    // gets the full timeout.
+    // Give up early on a node that has not responded to the earlier calls of this connectivity check, because
+    // it may be dead. A node that is only slow gets the full timeout.
     groundwork.then(({ hasAnswered }) => hasAnswered(id) || end.abort(), () => end.abort());
     const timer = setTimeout(
       () => end.abort(new Error("the node did not set up its test network in time")),

@@ -38,7 +38,7 @@ export class Balancer {
     return load;
   }
 
-  /** Removes the load of a workload. */
+  /** Forgets the load balancer's counts of requests and failures for a workload. */
   forget(id: string): void {
     this.#loads.delete(id);
   }

@@ -26,9 +26,10 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidate that has the data of a workload's volumes or, if those volumes are new, the data of
-   * the workload's group. Returns all candidates if no data exists yet. If no candidate has the data, or
-   * several do, throws `precondition` with the location of the data.
+   * Returns the candidate node that has the data of a workload's volumes. If those volumes are new, returns
+   * the node with the data of the workloads that must run on the same node. Returns all candidates if no data
+   * exists yet. If no candidate has the data, or several do, throws `precondition` with the location of the
+   * data.
    */
   withData<N extends { id: string; name: string }>(
     request: VmSpawnRequest,

@@ -44,9 +44,9 @@ export function expiredBackups({ backups }: Pick<BackupCatalog, "backups">, keep
 }
 
 /**
- * Returns whether the catalog `other` has backups that should be retained and are missing from `catalog`.
- * This happens if a node with backups was replaced while it was unreachable, so that its successor could not
- * copy them.
+ * Returns whether the list of backups `other` has unexpired backups that are missing from `catalog`. This
+ * happens if a node that stored backups was replaced while it was unreachable, so that its replacement could
+ * not copy them.
  */
 export function hasMoreBackups(
   other: Pick<BackupCatalog, "backups">,

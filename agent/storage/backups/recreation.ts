@@ -56,7 +56,7 @@ export async function recreateVolume(
   ];
 }
 
-/** Returns the mirror state of a new volume with these settings. */
+/** Returns the mirroring state of a new volume that has these settings but no copies yet. */
 function withoutCopies(settings: NonNullable<RecoveredVolume["mirroring"]>): Mirroring {
   const { wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes } = settings;
   return { ...PLAIN, wanted, snapshots, requested, minCopies, requestedMin, sizeBytes, limitBytes };

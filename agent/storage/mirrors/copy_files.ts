@@ -55,8 +55,8 @@ export class CopyFiles {
   }
 
   /**
-   * Finds the copies' files on the disk, and unmounts the draft images that a previous agent was still
-   * writing.
+   * Finds the disk images of the volume copies on this node, and unmounts any unfinished images that a
+   * previous agent was still writing.
    */
   static async open(options: CopyFilesOptions): Promise<CopyFiles> {
     const files = new CopyFiles(options);

@@ -187,8 +187,9 @@ export class EligibleNodes {
   }
 
   /**
-   * Returns whether a node has capacity for a group. All groups of this node fail over at once, so groups
-   * with mirrors on the same node share its capacity, in the order of their keys.
+   * Returns whether another node would have the capacity to take over a group of workloads that share
+   * volumes. If this node fails, all its groups fail over at once. So the groups with mirrors on that node
+   * share its capacity, in the order of their keys.
    */
   #hasCapacity(
     group: MirroredGroup,

@@ -140,8 +140,8 @@ export class Repairs {
   }
 
   /**
-   * Lets the destination node of a move have an extra copy until the result is disposed, and for {@linkcode
-   * MOVE_PEER_MS} after that.
+   * Lets the destination node of a move have a copy of the volume beyond the configured number. This lasts
+   * until the result is disposed, and for {@linkcode MOVE_PEER_MS} after that.
    */
   pinCopyOn(nodeId: string, role: "destination" | "successor"): Disposable {
     const pinned = this.#movePeer = { nodeId, role, untilMs: Infinity };

@@ -73,7 +73,10 @@ export class VolumeDirectory {
     );
   }
 
-  /** Removes the mount point after an unmount. Keeps the files of a conversion that was interrupted. */
+  /**
+   * Removes a volume's mount point after an unmount, if it is empty. It can contain files if a conversion to
+   * a disk image was interrupted.
+   */
   async dropMountPoint(): Promise<void> {
     if (await exists(this.data) && (await readdir(this.data)).length === 0) {
       await Deno.remove(this.data).catch(ignoreMissing);

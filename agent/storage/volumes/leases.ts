@@ -298,8 +298,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Renews leases with as few calls as possible, by first asking only a bare majority of the voters. Returns
-   * whether all leases were renewed.
+   * Renews the leases of volumes with as few calls as possible, by first asking only a bare majority of the
+   * nodes that vote on each volume. Returns whether all leases were renewed.
    */
   async #renewAll(leases: readonly Lease[]): Promise<boolean> {
     const { fence, leaseMs } = this.#options;

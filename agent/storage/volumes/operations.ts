@@ -18,7 +18,8 @@ export interface OperationOptions {
 /** A running operation on a volume. It is listed until it is disposed. */
 export interface Operation extends Disposable {
   /**
-   * Reports progress. Cheap enough to call for each chunk. A lower byte count than before starts a new pass.
+   * Reports progress. Cheap enough to call for each chunk. A lower byte count than before means that the
+   * operation has begun another pass over the data.
    */
   report: OnProgress;
 }

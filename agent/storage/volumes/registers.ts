@@ -72,7 +72,10 @@ export interface RegistersOptions {
   log: Log;
 }
 
-/** Reads and changes the registers of volumes by calling their voters, and answers the calls of other nodes. */
+/**
+ * Reads and changes the replicated state of volumes (their registers) by asking the nodes that vote on it.
+ * Also answers such requests from other nodes.
+ */
 export class Registers {
   readonly records: VolumeRecords;
   readonly votes: VoteStore;

@@ -463,9 +463,10 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Finds or creates the register for a volume directory that belongs to no known register. That happens if
-   * its metadata was damaged, its creation or renaming was interrupted, or an operator has put it there. If
-   * another volume has the same name, returns why the directory is outdated.
+   * Handles a volume directory that matches no volume known to the cluster: finds the volume that it belongs
+   * to, or registers it as a new one. This happens if the directory's metadata was damaged, its creation or
+   * renaming was interrupted, or an operator has put it there. If another volume has the same name, returns
+   * why the directory is outdated.
    */
   async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { store, nodeId } = this.#options;

@@ -30,7 +30,7 @@ export class VoteStore implements AsyncDisposable {
   onChosen: (value: Register) => void = () => {};
   readonly #options: VoteStoreOptions;
   readonly #votes: Map<string, StoredVote>;
-  /** Ids of the registers whose vote is not on disk yet. */
+  /** Ids of the volumes for which this node's latest vote is not on disk yet. */
   readonly #unsaved = new Set<string>();
   /**
    * Number of entries appended since the last compaction. `Infinity` if the next write must replace the file.

@@ -141,7 +141,9 @@ export function verifyAttestation(
   return { statement, text, signature: signatureBytes, publicKey };
 }
 
-/** Returns the attested values, without the fields that all statements have. */
+/**
+ * Returns the values that a node's attestation vouches for, without the fields that every attestation has.
+ */
 export function attributesOf({ statement }: Attested): AttestedAttributes {
   return Object.fromEntries(
     Object.entries(statement).filter(([name, value]) =>

@@ -123,7 +123,7 @@ export class Reputation {
     this.#selfId = options.selfId;
   }
 
-  /** Number of nodes whose events are stored. */
+  /** Number of nodes for which reputation events are stored. */
   get size(): number {
     return this.#seen.size;
   }

@@ -231,7 +231,8 @@ async function replace(
     await writeWhole(previousOf(installed), (copy) => Deno.copyFile(saved, copy), 0o644);
     const { sha256 } = await readContent(installed);
     await installPackage(path).catch(async (error) => {
-      // dpkg undoes a failed unpacking, but not a failed configuration.
+      // If the failed installation has changed the executable, restore the old package. dpkg rolls back by
+      // itself if unpacking fails, but not if the configuration step fails.
       if ((await readContent(installed)).sha256 !== sha256) await restore();
       throw error;
     });

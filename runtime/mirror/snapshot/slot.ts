@@ -47,8 +47,8 @@ export class Slot {
   }
 
   /**
-   * The QEMU option that adds this slot's block node, without a snapshot filter, to the daemon. It must come
-   * after the option of the block node below it.
+   * The QEMU command-line option that adds the block node into which a snapshot can later be inserted. It
+   * must come after the option of the block node below it.
    */
   get option(): DaemonOption {
     return ["blockdev", this.#leadingTo(this.#below)];

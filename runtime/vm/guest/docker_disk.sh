@@ -41,7 +41,8 @@ grow() {
   truncate -s "${new}M" $FILE && losetup -c "$device" && tool resize2fs "$device" && old=$new
 }
 
-# The working directory keeps referring to the shared directory beneath the mount.
+# Enter the directory now, so that relative paths still reach the image file after the image is mounted over
+# the directory.
 cd "$FOLDER"
 if [ ! -e $FILE ]; then
   rm -f $FILE.new

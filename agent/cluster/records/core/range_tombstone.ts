@@ -119,12 +119,12 @@ export class RangeTombstone {
   }
 
   /**
-   * Returns whether a revision is one of the tombstones that this range tombstone summarizes, or was deleted
-   * by one of them.
+   * Returns whether a version of a record counts as deleted by this range tombstone, which summarizes many
+   * individual tombstones.
    *
-   * A revision does not count as deleted merely because the node that created the range tombstone lacked it.
-   * A record that was written while that node was offline has a counter beyond `horizon`. An older record
-   * that the node missed or lost is not in the Bloom filter of removed keys.
+   * A version does not count as deleted merely because the node that created the range tombstone lacked it. A
+   * record that was written while that node was offline has a counter beyond `horizon`. An older record that
+   * the node missed or lost is not in the Bloom filter of removed keys.
    */
   covers({ key, version: { counter, writer } }: Revision): boolean {
     const { kind, horizon, removed, kept } = this;

@@ -48,8 +48,8 @@ export class SyncPlan {
   }
 
   /**
-   * Id of the member that most recently announced a digest different from this node's; undefined if there is
-   * none.
+   * Id of the member that has most recently announced that its records differ from this node's; undefined if
+   * there is none.
    */
   get latest(): string | undefined {
     return [...this.#differing.keys()].at(-1);
@@ -93,7 +93,7 @@ export class SyncPlan {
     }
   }
 
-  /** Cancels the scheduled transfer from a member whose records are now the same as this node's. */
+  /** Cancels the planned fetch of records from a member whose records are now the same as this node's. */
   agrees(nodeId: string): void {
     this.#differing.delete(nodeId);
   }

@@ -214,7 +214,10 @@ export const FETCH_DELAY_MS = 300;
  * the same state at once.
  */
 export const FETCH_SPREAD_MS = 2;
-/** Upper limit for the jitter of a fetch, regardless of the cluster size, in milliseconds. */
+/**
+ * Upper limit for the random delay before another node's state is fetched, regardless of the cluster size, in
+ * milliseconds.
+ */
 export const FETCH_SPREAD_MAX_MS = 3_000;
 /** Number of consecutive failed fetches from a node after which its state is requested from another node. */
 export const FETCH_FAILURES_BEFORE_RELAY = 3;

@@ -78,8 +78,9 @@ export interface NodeView {
   /** Whether the node's latest heartbeat reported that its link passes only small packets. */
   hasBadLink?: boolean;
   /**
-   * For a node whose link drops large packets, the time at which its test of that link last passed. Its later
-   * heartbeats are small enough to arrive, so they do not prove that the node was able to serve.
+   * For a node whose link drops large packets: when the node's own test of that link last passed. Its later
+   * heartbeats do not prove that it could still serve requests, because heartbeats are small enough to get
+   * through.
    */
   linkWorkedMs?: number;
   /**

@@ -265,8 +265,8 @@ export class AddressCore {
     watch.ticksAhead = isAhead ? watch.ticksAhead + 1 : 0;
     if (watch.ticksAhead >= ADVANTAGE_TICKS) return true;
     const mayReturn = nowMs - watch.sinceMs < RESTART_S * 1_000 && role.kind === "elected";
-    // Ignores responses from nodes that were declared dead. Such a node has lost the right to the address,
-    // even if the machine, or a switch on the machine's behalf, still responds.
+    // Ignore answers for the floating address from nodes that were declared dead. Such a node has lost the
+    // right to the address, even if its machine, or a switch on the machine's behalf, still responds.
     const dead = ballot.hasSmallFrames
       ? []
       : ballot.others.filter(({ isLive, hasLeft }) => !isLive && !(hasLeft && mayReturn));

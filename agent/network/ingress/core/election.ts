@@ -104,9 +104,12 @@ export type Role =
   | { kind: "none" };
 
 /**
- * Decides the role of the node whose election state is `own`. The owner keeps the ingress until another node
- * is more eligible or takes over by `Preemption`. There is no lease: having two owners for a moment damages
- * no data, and the higher term wins once the two see each other.
+ * Decides this node's role in the election of the ingress, the node to which outside clients are directed.
+ * `own` is this node's election state. The current owner stays until another node is more eligible or takes
+ * over by `Preemption`.
+ *
+ * No lease is needed: having two owners for a moment damages no data, and the one with the higher election
+ * term wins once they see each other.
  */
 export function elect(own: ElectionState, { selfId, hasQuorum, others }: ElectionInputs): Role {
   if (!hasQuorum) return { kind: "none" };

@@ -50,10 +50,10 @@ export function degradedFindings(applications: readonly AppState[]): Finding[] {
 }
 
 /**
- * Merges two lists of findings about applications and workloads: predictions of what a node's failure would
- * cause, and reports that they are down now. A report that something is down replaces its prediction. If the
- * prediction already says that it is down, it is kept instead, because it names the missing nodes, and any
- * other causes are appended.
+ * Merges two lists of check results about applications and workloads: `forecasts` of what a node's failure
+ * would cause, and reports of what is `down` now. A report replaces the forecast for the same subject. The
+ * exception is a forecast that already says that the subject is down: it is kept because it names the missing
+ * nodes, and the report's other causes are appended.
  */
 export function withDown(forecasts: readonly Finding[], down: readonly Finding[]): Finding[] {
   const keyOf = ({ topic, subject }: Finding) => `${topic} ${subject}`;

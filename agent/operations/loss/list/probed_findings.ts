@@ -27,8 +27,8 @@ export class ProbedFindings {
   #answered = new Set<string>();
   #probedAtMs: number;
   /**
-   * Whether the latest probes included starting test containers. `#areTrialsAwaited` says whether the next
-   * probes must include them, to recheck an earlier finding.
+   * Whether the latest health probes included starting test containers. `#areTrialsAwaited` says whether the
+   * next probes must include them, to recheck a problem that was found earlier.
    */
   #hadTrials = false;
   #areTrialsAwaited = false;

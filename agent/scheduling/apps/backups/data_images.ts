@@ -94,8 +94,8 @@ export class DataImages {
   }
 
   /**
-   * Returns the names of the services whose images did not match the latest restore, and that have not
-   * started since. Includes completed services.
+   * Returns the names of the services that the latest restore has left stopped because their images had
+   * changed since the backup, and that have not started since. Includes completed services.
    */
   #unstarted(application: string): string[] {
     const { stopped = {} } = this.#options.versions.dataImages(application) ?? {};

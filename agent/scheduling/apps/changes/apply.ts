@@ -143,9 +143,9 @@ export class ChangeApplier {
         })
         : directories.dockerMigration && withoutMountedVolumes(directories.dockerMigration, revision),
     };
-    // If the deployment has copied data into volumes, mark the copies as complete only after the
-    // application's record is stored. If this agent dies before that, the source data is still the one in
-    // use.
+    // If the deployment has copied host files into volumes, mark those volumes as complete only after the
+    // application's record is stored. If this agent dies before that, the services keep using the original
+    // files, and the volumes become outdated.
     const hasCopies = Boolean(asked.sources?.copyId);
     if (hasCopies) await store.putPendingDirectories(name, { revision: key, folders: stored });
     else await store.putDirectories(name, stored);

@@ -101,7 +101,9 @@ export class AppsCore {
     this.#dueMs.set(application, 0);
   }
 
-  /** Records the result of a step; `failure` is absent after a success. */
+  /**
+   * Records the result of a step of an application's rollout or removal. `failure` is absent after a success.
+   */
   done({ application, key }: AppEffect, nowMs: number, failure?: { reason: string; isFinal: boolean }): void {
     this.#memories.get(application)?.done(key, nowMs, failure);
     this.changed(application);

@@ -82,9 +82,9 @@ export function partialRevision(
     services,
     previous: lastComplete(rollout.serving, serving),
     backup: serving.backup,
-    // If the old and the new revision differ in their number of volume copies, store neither value. With
-    // either one, the next automatic replacement of replicas would change the copies of some services'
-    // volumes.
+    // If the old and the new revision ask for different numbers of volume copies, store neither number. This
+    // revision mixes services from both, so either number would change the copies of some volumes when
+    // replicas are next replaced.
     copies: target.copies === serving.copies ? target.copies : undefined,
   };
   const ids = services.flatMap(({ replicaIds }) => replicaIds);

@@ -302,8 +302,8 @@ export class StartPlan {
     if (!memory.isBackingOff(step, nowMs)) {
       const request = this.#request(replica);
       const { imageRef, imageDigest } = request;
-      // Ask the old replica's node whether it can start the new replica only if the new replica is known to
-      // start there. That is not the case for an additional replica, or for one that leaves a cordoned node.
+      // Have the old replica's node also check that it can start the new replica, but only if the new replica
+      // will run on that node. An additional replica, or one that leaves a cordoned node, may run elsewhere.
       const checked = this.#situation.isCordoned(serving.nodeId) && !hasData(request)
         ? undefined
         : predecessor && request;
@@ -537,7 +537,10 @@ export function blockingReplicas(
   });
 }
 
-/** Reports whether two services were found to write to the same files. The order does not matter, because a rollback reverses it. */
+/**
+ * Reports whether a new and an earlier service were found to write to the same files. The two may be passed
+ * in either order, because a rollback swaps their roles.
+ */
 export function sharesMounts(
   [a, b]: readonly [string, string | undefined],
   sharedData: readonly SharedData[],

@@ -72,9 +72,9 @@ export function nextRecord(proposal: Proposal, present: readonly Service[]): App
 }
 
 /**
- * Returns where each volume's initial data came from, after a proposed deployment, rollback or job. Marks the
- * data that it has copied into volumes as complete, and records the latest project path of each seeded
- * volume, even one that started empty.
+ * Returns where each volume's initial data came from, as it will be recorded after a deployment, rollback or
+ * job. Marks the volumes into which that change has copied data as complete. Also records the current project
+ * path of each volume that stands in for one, even if the volume started empty.
  */
 function nextOrigins({ application, services, sources, folders }: Proposal): VolumeOrigin[] {
   const mounts = placedMounts(services);

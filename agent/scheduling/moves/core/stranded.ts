@@ -12,7 +12,7 @@
  */
 export const TAKE_BACK_MS = 10_000;
 
-/** What the old node knows about a workload that an interrupted move has stranded. */
+/** What a workload's old node knows about it after an interrupted move has left the workload stopped. */
 export interface StrandedState {
   /**
    * The state of the volumes' new primary:
@@ -41,7 +41,10 @@ export interface StrandedState {
   strandedMs: number;
 }
 
-/** The next step for a stranded workload. `fail-over` starts it on a third node that has in-sync copies. */
+/**
+ * The next step for a workload that an interrupted move has left stopped. `fail-over` starts it on a third
+ * node that has in-sync copies of its volumes.
+ */
 export type RecoveryStep = "wait" | "remove" | "start-on-holder" | "take-back" | "fail-over";
 
 /**

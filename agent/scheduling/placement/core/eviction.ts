@@ -38,8 +38,8 @@ export type Dialogue<Answer, T> = Generator<
 >;
 
 /**
- * Waits until a node routes to the remaining instance. Returns false if the node counts as live but has not
- * confirmed the route in time.
+ * Before a duplicate instance of a workload is stopped, waits until a node routes to the instance that
+ * remains. Returns false if the node counts as live but has not confirmed the route in time.
  */
 export function* awaitRoute(nowMs: number): Dialogue<RouteAnswer, boolean> {
   const answer = yield* askPatiently<RouteAnswer>(nowMs);

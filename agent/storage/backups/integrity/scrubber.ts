@@ -41,7 +41,7 @@ export interface ScrubberOptions extends Pick<CheckedRepository, "restic"> {
   log: Log;
 }
 
-/** The scrubber's in-memory state for a repository on one node. */
+/** What this node remembers in memory about checking one backup repository for damage. */
 interface Memory {
   /**
    * Time of the last verification of file contents that was followed by a completed check for missing files,

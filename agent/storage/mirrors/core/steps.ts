@@ -209,7 +209,10 @@ export function endMount(primary: Primary, from: Stamp | undefined): Update {
     amend(primary, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
 }
 
-/** Records an error in the primary's file system. Repeating it before the next mount changes nothing. */
+/**
+ * Returns an update of a volume's replicated state that records a file system error on the primary. Recording
+ * another error before the next mount changes nothing.
+ */
 export function recordError(primary: Primary): Update {
   return (current) => amend(primary, afterError(current))(current);
 }

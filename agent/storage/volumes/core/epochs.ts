@@ -32,12 +32,12 @@ export const MAX_KEPT_SPANS = 8;
 export type Epoch = Pick<Register, "generation" | "epoch">;
 
 /**
- * State of a copy on a node's disk:
+ * State of a volume's copy on a node's disk:
  *
  * - `current`: the node may mount it
- * - `foreign`: it is the newest copy, but the register names a different node id, because the disk was moved
- *   or the node's identity was replaced
- * - `pending`: it was made for an epoch that is not known to have begun
+ * - `foreign`: it is the newest copy, but the cluster lists it under a different node id, because the disk
+ *   was moved or the node's identity was replaced
+ * - `pending`: it was made for a change of the volume, such as a move, that is not known to be committed
  * - `outdated`: another copy is current, or the volume was removed
  */
 export type CopyState = "current" | "foreign" | "pending" | "outdated";

@@ -51,7 +51,10 @@ export interface ManagedDirectoryFacts {
 export interface ManagedDirectoryChoice {
   /** The directories to convert. They are not nested, and do not overlap an existing managed directory. */
   readonly folders: readonly string[];
-  /** The reason, by path, why a path that should be mirrored or backed up stays a plain bind mount. */
+  /**
+   * For each path that should be mirrored or backed up, but stays a plain bind mount: the reason why it
+   * cannot be converted.
+   */
   readonly obstacles: ReadonlyMap<string, string>;
 }
 

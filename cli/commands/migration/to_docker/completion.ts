@@ -55,8 +55,8 @@ export async function completeMigrationsToDocker(
     using held = new DisposableStack();
     const leaving = { ...await returningProjectOf(migration, undoing), held };
     await requireStopped(migration.destinations, leaving);
-    // Copy the volumes' data to its destinations again. Since the command died, the agent may have remounted
-    // the managed directories, and local programs may have written to them.
+    // Copy the volumes' data to the host paths and Docker volumes again. Since the interrupted command died,
+    // the agent may have remounted the managed directories, and local programs may have written to them.
     const copies = await openCopies(migration.destinations, leaving);
     await requireSpace(copies, leaving);
     await beginCopies(copies, leaving);

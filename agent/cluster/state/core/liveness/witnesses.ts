@@ -18,7 +18,10 @@ interface Case {
    */
   deadMs: number;
   askedMs: number;
-  /** Responses by witness id: true if the witness cannot reach the node either. */
+  /**
+   * The answers of the other nodes that were asked about the failed node, by their id: true if that node
+   * cannot reach it either.
+   */
   answers: Map<string, boolean>;
 }
 
@@ -65,7 +68,10 @@ export class Witnesses {
     return false;
   }
 
-  /** Returns the questions to send now, and records them as sent. `others` returns the live nodes except this one. */
+  /**
+   * Returns the questions to send now, each asking another node whether it can reach the nodes that seem to
+   * have failed. Records them as sent. `others` returns the live nodes except this one.
+   */
   due(nowMs: number, others: () => string[]): WitnessQuestion[] {
     if (this.#wanted.size === 0) return [];
     const about = [...this.#wanted];
