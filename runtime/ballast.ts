@@ -15,7 +15,10 @@ export const LARGE_FILE = "reserve";
 export const MAX_LARGE_BYTES = 268_435_456;
 /** Name of the directory with the small ballast files, in the data directory. */
 export const BALLAST_DIR = "ballast";
-/** Number of small files in a complete ballast. There are many, because a disk can also run out of inodes. */
+/**
+ * Number of small ballast files, which occupy disk space so that it can be freed when the disk is full. There
+ * are many, because a disk can also run out of inodes.
+ */
 const FILES = 512;
 /**
  * Size of each small ballast file, in bytes. On a disk below 128 MiB the files are smaller, so that together
@@ -119,7 +122,10 @@ export class Ballast implements AsyncDisposable {
     });
   }
 
-  /** Returns whether the disk is full. Restores the ballast first, if there is enough free space. */
+  /**
+   * Returns whether the disk is full. If there is enough free space, first recreates the ballast files, which
+   * reserve space for when the disk is full.
+   */
   async isFull(): Promise<boolean> {
     await this.#exclusively(async () => {
       const isShort = this.#isFull || this.#count < FILES;

@@ -137,8 +137,9 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
         }
       }
     }
-    // If several addresses have refused this node, report a network error (such as a closed port) in
-    // preference to the others. Only a member of the right cluster gets far enough to report one.
+    // If several of the join addresses have refused this node, prefer to report a network error, such as a
+    // closed port. Such an error comes from a member of the right cluster, whereas other refusals may come
+    // from another cluster.
     if (refusals.length > 0) {
       throw refusals.find(({ cause }) => cause instanceof JoinNetworkError) ?? refusals[0];
     }

@@ -92,14 +92,14 @@ export function parseEntry(line: string): AuditEntry | undefined {
 }
 
 /**
- * Returns whose share of the audit log an entry counts toward. A full log is trimmed fairly: first among
- * parties, then among each party's groups (see `fairShare`).
+ * Returns the party and the group whose share of the audit log an entry uses. A full log is trimmed fairly:
+ * first among parties, then among each party's groups (see `fairShare`).
  *
- * The party is the client. For a forwarded call it is the forwarding node, which could otherwise invent
- * client names to get a larger share.
+ * The party is normally the client. For a forwarded call it is the forwarding node, which could otherwise
+ * invent client names to get a larger share.
  *
- * Each client has two groups. One has the results of the client's accepted calls, which the token's rate
- * limit keeps few. The other has all remaining entries, such as refusals.
+ * Each client has two groups. One has the results of the client's accepted calls, whose number is bounded by
+ * the token's rate limit. The other has all remaining entries, such as refusals.
  */
 export function accountOf({ who, via, from, result }: NewEntry): { party: string; group: string } {
   const group = [STARTED, NAMED, ...Object.values(REFUSED)].includes(result) ? `${who} other` : who;

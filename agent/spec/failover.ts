@@ -11,7 +11,8 @@ import { usesHttp } from "./routing.ts";
 import { exclusiveShares } from "./shares.ts";
 
 /**
- * How long a mirrored workload may keep running without its agent while a majority is up, in milliseconds.
+ * How long a workload with mirrored volumes may keep running while its node's agent is down and a majority of
+ * the nodes is up, in milliseconds.
  */
 export const AGENT_GRACE_MS = 120_000;
 

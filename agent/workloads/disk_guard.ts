@@ -93,9 +93,10 @@ export class DiskGuard {
   #now?: Reading;
   #reserve = 0;
   /**
-   * Free amount below which workloads that fill the disk are stopped. It starts at the reserve, and each stop
-   * lowers it to half of what is then free. A stopped workload keeps its files, so the free amount stays
-   * below the reserve. With a fixed threshold, all other workloads would then be stopped one after another.
+   * Free space below which workloads that fill the disk are stopped. It starts at the disk's reserve, and
+   * each stop lowers it to half of what is then free. The reason is that a stopped workload keeps its files,
+   * so the free space stays low. With a fixed threshold, all other workloads would be stopped one after
+   * another.
    */
   #threshold = Infinity;
 
@@ -199,8 +200,8 @@ export class DiskGuard {
   }
 
   /**
-   * Returns the ids of the workloads to stop: the one with the largest share of the drop in free space, and
-   * any with at least half that share.
+   * Returns the ids of the workloads to stop because they are filling the disk. These are the workload that
+   * has recently used up the most space, and any that have used at least half as much.
    */
   judge(): string[] {
     if (!this.#isLow) return [];

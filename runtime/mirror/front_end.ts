@@ -348,9 +348,9 @@ export class FrontEnd {
   }
 
   /**
-   * Starts a new dirty bitmap of the blocks that a mirror may lack, and then calls `settle`. If `settle`
-   * returns true, the mirror's disk has all earlier writes, and the new bitmap replaces the previous one.
-   * Otherwise the previous bitmap stays in force.
+   * Starts a new dirty bitmap, which tracks the blocks that a mirror may lack, and then calls `settle`. That
+   * callback returns whether the mirror's disk has all earlier writes. If so, the new bitmap replaces the
+   * previous one. Otherwise the previous bitmap stays in use.
    */
   async advanceBitmap(
     peerId: string,
@@ -364,7 +364,10 @@ export class FrontEnd {
     await writeAtomically(this.#bitmapRecord(peerId), next, { isVolatile: true });
   }
 
-  /** Forgets a peer's dirty bitmap, which means that the peer may differ in any block. */
+  /**
+   * Forgets which blocks a mirror lacks (its dirty bitmap). From then on, the mirror must be assumed to
+   * differ in any block.
+   */
   forgetBitmap(peerId: string): Promise<void> {
     return removeAll(this.#bitmapRecord(peerId));
   }

@@ -18,8 +18,8 @@ const COUNT_MS = 5_000;
 /** Fraction of the conntrack table that each container may always use. */
 const GUARANTEED = 0.01;
 /**
- * Change of the fill level that triggers an immediate count per container, as a fraction of the conntrack
- * table.
+ * If the conntrack table's fill level changes by this fraction of its size, each container's connections are
+ * counted immediately.
  */
 const STEP = 0.05;
 /**

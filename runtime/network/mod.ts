@@ -139,7 +139,8 @@ export class ContainerNetworks implements Network {
    */
   readonly #subnet: Subnet;
   /**
-   * The subnets for which all rules are known to be installed. Only addresses from these subnets are leased.
+   * The subnets for which all firewall rules are known to be installed. Containers get addresses only from
+   * these subnets.
    */
   #usable: readonly string[];
   readonly #adding = new Mutex();

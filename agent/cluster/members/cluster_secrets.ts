@@ -48,7 +48,7 @@ export class ClusterSecrets {
     }
   }
 
-  /** Whether this node has secrets, which means that it is enrolled. */
+  /** Whether this node has the cluster's secret keys, which means that it was admitted as a member. */
   get exist(): boolean {
     return this.#ring.secrets.length > 0;
   }

@@ -73,7 +73,7 @@ export class Certificates implements Feature {
       },
     },
     access: {
-      // Denied to tokens with a scope, because it lists the domains of all workloads.
+      // Tokens with a scope may not make this call, because it lists the domains of all workloads.
       list: READ,
       renew: changes("operate", "name"),
       replaceKey: changes("admin"),

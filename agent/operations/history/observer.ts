@@ -179,8 +179,8 @@ export class Observer {
   }
 
   /**
-   * Returns an instance together with its node's absence, if any. The absence lasts until the node has
-   * reported the instance's current state.
+   * Returns a workload's instance, together with details if its node is unreachable. A node that is back
+   * still counts as unreachable for a short time, until it has reported the instance's current state.
    */
   #confirmed(instance: ListedInstance, nowMs: number): ListedInstance & { absence?: Absence } {
     const { nodeId, isLive, workload } = instance;

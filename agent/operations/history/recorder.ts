@@ -133,7 +133,10 @@ export class Recorder implements Disposable {
     }
   }
 
-  /** Schedules an observation of the application with this name, or the workload with this id. */
+  /**
+   * Schedules a check for new or ended incidents of the application with this name, or of the workload with
+   * this id.
+   */
   changed(subject: string): void {
     this.#changed.subjects.add(subject);
     this.#schedule();

@@ -277,8 +277,9 @@ export class Coordinator implements AsyncDisposable {
     const expired = new Set(expiredSnapshots(snapshots, settings));
     const backups = backupsIn(snapshots);
     const descriptions = new Set(backups.map(({ id }) => id));
-    // Remove the snapshots that describe the expired backups before those with their volumes. An interruption
-    // then leaves no listed backup with missing volumes.
+    // An offsite backup consists of one restic snapshot that describes it, and one per volume. Remove the
+    // descriptions of the expired backups first. If this is interrupted, no backup is then listed whose
+    // volumes are missing.
     await repository.forget([...expired].filter((id) => descriptions.has(id)));
     await repository.forget([...expired].filter((id) => !descriptions.has(id)));
     // Do not prune a damaged repository, because restic refuses to prune while a snapshot lacks data.

@@ -36,9 +36,10 @@ export async function deleteFromBackups(repository: TargetRepository, deletion: 
   );
   const deletedIds = new Set(deleted.map((snapshot) => tagOf(snapshot, "id")));
   const replaced: string[] = [];
-  // Handle all descriptions of the same backup together; they have the same label. An interrupted deletion
-  // leaves both the old and the rewritten description. Writing a third would count as an additional backup,
-  // and make the oldest one expire early.
+  // Each backup has a snapshot that describes it, which must be rewritten without the deleted data. If an
+  // earlier deletion was interrupted, a backup has two descriptions with the same label: the old one and the
+  // rewritten one. So group them by label. Writing a third would count as an additional backup, and make the
+  // oldest backup expire early.
   for (const backups of Map.groupBy(backupsIn(snapshots), ({ label }) => label).values()) {
     const outdated: { id: string; after: SavedCluster }[] = [];
     for (const { id } of backups) {

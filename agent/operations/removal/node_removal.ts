@@ -138,8 +138,8 @@ export class NodeRemoval {
     const keptImages = new Set<string>();
     for (let round = 1;; round++) {
       const { transfers, own } = await this.#requirePlan();
-      // Check for new workloads. The cordon does not keep out a workload that moves back after a failed move
-      // or update.
+      // Check that no workload has started on this node since it was drained. Although the node is cordoned,
+      // a workload can still move back to it after a failed move or update.
       const arrived = manager.list().map(nameOf);
       if (arrived.length > 0) {
         throw this.#refusal(`${someOf(arrived)} has started on it meanwhile, after the node was drained`);

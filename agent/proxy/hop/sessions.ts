@@ -40,7 +40,9 @@ export interface HopSessionsOptions {
 
 const REVOKED = "the node or its certificate was revoked";
 
-/** State of a session pool that is shared by all of the pool's {@linkcode Peer} objects. */
+/**
+ * State that a pool of sessions with other nodes' proxies shares with each of its {@linkcode Peer} objects.
+ */
 interface Shared {
   /**
    * Maps every open session to the remote node. Includes sessions with nodes that were removed from the

@@ -78,7 +78,10 @@ interface Return {
    */
   awaited: string;
   move?: Promise<void>;
-  /** The group's updated record, if the move back to the home node has failed. */
+  /**
+   * Set if the move back to the home node has failed. It is the failback state of the group of services,
+   * updated with that failure.
+   */
   failed?: HomeGroup;
 }
 

@@ -208,8 +208,8 @@ export class FailedStarts implements AsyncDisposable {
         count: count + 1,
         untilMs: performance.now() + backoffMs(count, AFTER_FAILED_MOVE),
       });
-      // Add the target to the nodes that have failed only if the epoch has changed. Otherwise the target
-      // never became the primary, and so has not tried to start the workload.
+      // Record that the target node has failed to start the workload only if the volume's epoch has changed.
+      // Otherwise the target never became the volume's primary, and so has not tried to start the workload.
       if (registers.records.get(first.id)?.epoch !== first.epoch) {
         await this.#store(first, { revision, nodeIds: [...nodeIds, target.id] });
       }

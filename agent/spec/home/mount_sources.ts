@@ -168,7 +168,10 @@ export function choiceProblem(
     }"; name a service and a path in its container`;
 }
 
-/** Returns a service's mounts whose requested sources differ from the recorded ones in `guards`. */
+/**
+ * Returns a service's mounts whose requested sources differ from where their data currently is, according to
+ * `guards`.
+ */
 export function sourceChanges(
   service: Service,
   { guards, choices }: { guards: readonly GuardedMount[]; choices: readonly MountChoice[] },

@@ -36,8 +36,8 @@ export interface HomeRequest {
 }
 
 /**
- * Returns the error message, with a remedy, for an API token that tries to deploy an application with a home
- * node.
+ * Returns the error message, with a remedy, for an API token that tries to deploy an application which root
+ * deploys from a project directory on one node (its home node).
  */
 export function tokenProblem(home: ProjectHome, { isDeployed }: { isDeployed: boolean }): string {
   return runOnHomeNodeAdvice(home) + (isDeployed ? ', or change an image with "hypercore update"' : "");

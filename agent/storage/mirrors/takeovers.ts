@@ -232,8 +232,8 @@ export class Takeovers {
   }
 
   /**
-   * Returns the mirrored volumes whose primary is another node, among those of a workload and those that fail
-   * over with them. Uses this node's cached registers.
+   * Returns the mirrored volumes whose primary is another node. Considers a workload's volumes, and the
+   * volumes that fail over together with them. Uses this node's cached state of the volumes.
    */
   heldElsewhere(request: Pick<VmSpawnRequest, "mounts" | "replica">): Register[] {
     return this.#context.groups.heldElsewhere(requestedVolumes(request), request.replica);

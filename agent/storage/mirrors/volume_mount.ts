@@ -422,9 +422,9 @@ export class VolumeMount {
       return { state, drop: { epoch: this.value.epoch, kept } };
     }
     const retriesAll = needsBackEnd && kept?.length === 0 && this.#needsVerdict;
-    // With `retriesAll`, reconnect to all mirrors instead of dropping the last ones. An earlier change that
-    // failed halfway may have closed their NBD exports, so their silence does not prove that they have
-    // failed.
+    // Update which mirrors receive the volume's writes. With `retriesAll`, reconnect to all mirrors instead
+    // of dropping the last ones. They may be silent only because an earlier change failed halfway and left
+    // their NBD exports closed.
     if (kept !== undefined || needsBackEnd) {
       await this.#run(shrinkInSync(this.primary, retriesAll ? state.peers : kept ?? state.peers));
     }

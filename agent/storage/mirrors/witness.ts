@@ -121,8 +121,8 @@ export class Witness {
   }
 
   /**
-   * Probes the primary, which is the first of `nodeIds`, and the mirrors. Stops as soon as the primary's
-   * probes are done, because writes are waiting.
+   * Probes a volume's primary, which is the first of `nodeIds`, and its mirrors. Stops as soon as the
+   * primary's probes are done, because the volume's writes are blocked until there is a result.
    */
   async #measure(nodeIds: string[], series: ProbeSeries): Promise<Evidence> {
     const { nodes, signal } = this.#context;

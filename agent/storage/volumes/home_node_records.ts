@@ -207,7 +207,7 @@ export class HomeNodeRecords {
     }
   }
 
-  /** Stores the state of an application's failback to this node. */
+  /** Stores the state of an application's failback, the automatic return of its services to this node. */
   async setGroups({ application, askedAtMs }: Home, groups: HomeGroup[]): Promise<void> {
     const { nodeId, records } = this.#options;
     const key = `${FAILBACK_PREFIX}${application}@${nodeId}`;

@@ -22,8 +22,8 @@ export const LEASE_MS = 25_000;
  */
 const RESTART_LEASE_MS = 120_000;
 /**
- * Number of attempts to get the longer lease for a restart. Each voter must write it to its disk, which can
- * be briefly slow.
+ * Number of attempts to extend the volumes' leases for a restart of the agent. An attempt can time out,
+ * because each voter must write the extension to its disk, which can be briefly slow.
  */
 const EXTEND_ATTEMPTS = 3;
 /**
@@ -179,8 +179,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Returns the lease state of a volume, creating it if necessary. Returns undefined if the volume needs no
-   * lease.
+   * Returns the state of this node's lease on a volume, and starts tracking the lease if necessary. Returns
+   * undefined if the volume needs no lease.
    */
   #track({ name, copy, isLeased: isMarked = false }: StoredVolume): Lease | undefined {
     const known = this.#leases.get(name);

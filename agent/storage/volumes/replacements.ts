@@ -223,8 +223,8 @@ export class Replacements {
         keptAs[name] ??= "";
         if (old?.isMirrored && !await images!.retire(old)) await copies.discard(name);
         else if (old !== undefined) keptAs[name] = await copies.setAside(old, "was replaced");
-        // The old disk image now is a volume of its own. Reserve it so that it is not mounted yet, because
-        // that would compete with the start of the workloads.
+        // The replaced disk image is now kept as a separate volume. Keep that volume from being mounted for
+        // now, because mounting it would slow down the start of the restored workloads.
         if (old?.isMirrored && keptAs[name] !== "") copies.reserved.set(keptAs[name], JUST_REPLACED);
         await images?.adopt(staged.path(name), restored.copy!);
         await Deno.rename(staged.path(name), store.path(name));

@@ -73,7 +73,7 @@ export interface VolumeCluster {
   leaving(): string[];
   /** Returns a node's name for messages, or the start of its id if the name is unknown. */
   nodeName(nodeId: string): string;
-  /** Returns the voters of all other live members, in order of preference. */
+  /** Returns all other live members as possible voters on a volume's state, in order of preference. */
   voters(): Voter[];
   /** Emits a message to `hypercore events`. */
   note(text: string): void;
@@ -212,7 +212,9 @@ export class VolumeCopies implements AsyncDisposable {
     return this.#mirrored.has(name);
   }
 
-  /** Returns the register fields that make this node the primary with the given copy. */
+  /**
+   * Returns the fields of a volume's replicated state that make this node the primary with the given copy.
+   */
   holding({ id }: Pick<VolumeCopy, "id">): Holding {
     return { holder: this.#options.nodeId, holderName: this.#options.nodeName, copyId: id };
   }
@@ -398,7 +400,10 @@ export class VolumeCopies implements AsyncDisposable {
     await this.#asked.get(known.id);
   }
 
-  /** Waits until the former primary's lease has certainly ended, and records that in the register. */
+  /**
+   * Waits until the lease of the volume's former primary has certainly ended, and records that in the
+   * volume's replicated state.
+   */
   async #awaitPriorLease(register: Register, signal: AbortSignal): Promise<void> {
     const { id, name, generation, epoch } = register;
     const key = `${id}/${generation}/${epoch}`;

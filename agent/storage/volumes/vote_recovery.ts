@@ -29,7 +29,9 @@ export class VoteRecovery {
   readonly #options: VoteRecoveryOptions;
   readonly #lock = new KeyedLock();
   readonly #joined = Promise.withResolvers<void>();
-  /** Ids of the voters that have answered, by the id of the register. */
+  /**
+   * For each volume id, the ids of the voters that have already sent their votes on that volume to this node.
+   */
   readonly #heard = new Map<string, Set<string>>();
   /** Until when each unresponsive voter is not asked again, by voter id, in monotonic milliseconds. */
   readonly #retryAtMs = new Map<string, number>();

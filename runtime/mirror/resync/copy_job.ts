@@ -28,7 +28,10 @@ interface JobInfo {
 
 /** The block nodes of a {@linkcode CopyJob}, as options of `blockdev-add`. */
 export interface JobNodes {
-  /** The node to copy from. It must report no holes, because the job would write allocated zeros for them. */
+  /**
+   * The QEMU block node to copy from. It must not report any holes, because the job would write allocated
+   * zeros for them.
+   */
   source: object;
   target: object;
   sizeBytes: number;

@@ -45,7 +45,7 @@ export class MemorySnapshot implements Snapshot {
     return Promise.try(() => this.broken.throwIfAborted());
   }
 
-  /** Breaks the snapshot. */
+  /** Invalidates the simulated snapshot, so that further use of it fails with `reason`. */
   end(reason: string): void {
     this.#ended.abort(new RuntimeError("unavailable", reason));
     if (this.#dir !== undefined) rmSync(this.#dir, { recursive: true, force: true });

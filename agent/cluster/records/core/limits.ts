@@ -49,7 +49,10 @@ export const MAX_DIFFERING = 4_096;
 export const MAX_FORMER_DIGESTS = 1_024;
 /** Maximum number of concurrent transfers of records from other members. Further transfers wait. */
 export const MAX_PULLS = 4;
-/** Time after which a running transfer counts as slow, in milliseconds. Another transfer may then run concurrently. */
+/**
+ * Time after which fetching the records of another member counts as slow, in milliseconds. A fetch from a
+ * second member may then run concurrently.
+ */
 export const SLOW_PULL_MS = 1_000;
 /**
  * Maximum jitter before a transfer, in milliseconds per member of the cluster. Without jitter, all members would fetch a new record

@@ -130,7 +130,7 @@ function isStoppedOrStopping({ isStopped, replicas }: ObservedService): boolean 
 }
 
 /**
- * Returns the faults of a service's replicas that are supposed to serve. Also stores all of the service's
+ * Returns the faults of those replicas of a service that should be serving. Also stores all of the service's
  * replicas in `memory`.
  */
 function faultsOf(

@@ -548,9 +548,9 @@ function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
 }
 
 /**
- * Returns advice for the case that a volume cannot get another mirror, because the only node for it is filled
- * by an old copy of the volume that was kept after it diverged. The advice lists the operator's options.
- * Returns undefined in all other cases.
+ * Returns the operator's options if a volume cannot get another mirror because of a diverged copy. That is an
+ * old copy of the volume, which was kept as a separate volume and fills the only suitable node. Returns
+ * undefined in all other cases.
  */
 function spaceDecision({ volumes, nodes }: Snapshot, register: Register): string | undefined {
   const copies = copiesOf(register);

@@ -151,8 +151,9 @@ function domainFindings(
     );
     const [only, ...more] = new Set(owners.flat());
     if (only === undefined || more.length > 0 || owners.some(({ length }) => length === 0)) continue;
-    // Skip the domain if it points at a floating address, which has its own finding, or at the node that runs
-    // the ingress command, which updates the DNS records on failover.
+    // Do not warn if the domain points to a floating address, which is checked separately. Do not warn either
+    // if it points to the node that runs the ingress command, because that command updates the DNS records on
+    // failover.
     if (addresses.some((address) => floating.includes(address)) || only.id === runner?.id) continue;
     const sameVersion = floating.filter((each) =>
       each !== COMMAND && each.includes(":") === (addresses === ipv6)

@@ -40,8 +40,8 @@ export interface LeftGroup {
   from: string;
   to: string;
   /**
-   * Set if the node `from` is unreachable. It is the id of a node with in-sync mirrors, which takes the
-   * volumes over first.
+   * Set if the node `from` is unreachable. It is the id of a node with in-sync mirrors of the volumes, which
+   * first becomes their primary.
    */
   mirror?: string;
 }

@@ -36,7 +36,7 @@ export function guardsWith(
   return [...guards.values()];
 }
 
-/** Returns the name of a guarded mount, as `SERVICE:TARGET`. */
+/** Returns the name of a service's mount, as `SERVICE:TARGET`. */
 export function nameOf({ service, mount }: GuardedMount): string {
   return mountName({ service, target: mount!.target });
 }

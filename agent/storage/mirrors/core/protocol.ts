@@ -75,8 +75,8 @@ export type Effect =
    */
   | { kind: "equalize"; mirror: MirrorCopy; isNeeded: boolean }
   /**
-   * Adds or removes one of the volume's copies as `nextChange` decides, if possible. The copies `ids` are
-   * treated as having failed for so long that they should be replaced.
+   * Adds or removes one copy of the volume, if possible, in order to replace the failed copies `ids`.
+   * `nextChange` decides which, and treats these copies as if they had been failing for a long time.
    */
   | { kind: "replace"; ids: string[] }
   | { kind: "mount"; mirrors: MirrorCopy[]; identity: MountIdentity }

@@ -354,7 +354,7 @@ function ifEnough(next: Register | undefined): Register | undefined {
   return next !== undefined && hasMinCopies(next) ? next : undefined;
 }
 
-/** Reports whether two values of a register have the same generation and epoch. */
+/** Reports whether two versions of a volume's replicated state have the same generation and epoch. */
 export function isSameEpoch(a: Epoch, b: Epoch): boolean {
   return a.generation === b.generation && a.epoch === b.epoch;
 }

@@ -28,7 +28,7 @@ export const NO_REWIND: Rewind = { restoredAtMs: 0, replacedAfterMs: 0, replaced
  */
 export const MAX_KEPT_SPANS = 8;
 
-/** An epoch of a volume. */
+/** Identifies a period in which a volume's primary and its copy stay the same. */
 export type Epoch = Pick<Register, "generation" | "epoch">;
 
 /**

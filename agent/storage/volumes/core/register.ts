@@ -398,7 +398,10 @@ export function* readRegister(known: Register, proposer: string): Operation {
   return { value: base, isCurrent: false };
 }
 
-/** Compare-and-set: replaces the current value of a register by the result of `update`. `proposer` must be unique. */
+/**
+ * Compare-and-set on a volume's replicated state (its register): replaces the current value by the result of
+ * `update`. `proposer` must be unique.
+ */
 export function* changeRegister(
   known: Register,
   { proposer, update }: { proposer: string; update: Update },

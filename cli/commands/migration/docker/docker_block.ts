@@ -158,7 +158,8 @@ export async function blockDuringMove(
 }
 
 /**
- * Blocks the named containers, and occupies their names with placeholders. Idempotent. Throws `CommandError`.
+ * Keeps Docker from starting the named containers, and occupies their names with placeholder containers.
+ * Idempotent. Throws `CommandError`.
  */
 async function blockContainers(
   names: readonly string[],

@@ -120,7 +120,7 @@ export async function installCopies(
     }
   }
   held.dispose();
-  await root.putOldDirectoriesBack(); // Withdraw root's consent for any directories that no deployment has converted to volumes. At this point there are no old directories left to put back.
+  await root.putOldDirectoriesBack(); // At this point, this call only withdraws root's consent for directories that no deployment has converted to volumes.
   await api.client(CoverService).settle({ application });
 }
 

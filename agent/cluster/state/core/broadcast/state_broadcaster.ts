@@ -53,7 +53,9 @@ export class StateBroadcaster {
   #hasNewRecords = false;
   /** Last announced digest of this node's records. */
   #digest = 0n;
-  /** Number of events sent since the last one that contained the digest. */
+  /**
+   * Number of gossip events that this node has sent since it last included the digest of its records in one.
+   */
   #eventsSinceDigest = 0;
   readonly #isMixed: () => boolean;
   readonly #records: () => bigint;

@@ -399,7 +399,7 @@ export class FetchPlan {
     this.#random = random;
   }
 
-  /** Number of nodes with a pending or running fetch. */
+  /** Number of nodes whose state is being fetched or is waiting to be fetched. */
   get size(): number {
     return this.#waiting.size + this.#underWay.size;
   }

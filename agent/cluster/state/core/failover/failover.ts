@@ -557,7 +557,8 @@ export class Failover implements RescheduleView {
 function isRestorableByOperator(state: WorkloadState): boolean {
   const { replica, backup } = state.sourceRequest ?? {};
   if (replica !== undefined || (backup === undefined && state.backupAtMs === 0n)) return false;
-  // Treat a stopped workload as running, so that it keeps its stored request.
+  // Treat a stopped workload as running, so that its stored spawn request is kept and an operator can still
+  // restore it.
   const failover = failoverOf(state, state.status === "stopped" ? { status: "running" } : {});
   return failover.failsOver || failover.reason === "no-mirror";
 }

@@ -113,9 +113,9 @@ export class Heartbeats {
   }
 
   /**
-   * Answers a comparison of known states. Nodes are divided into hash buckets, and `theirs` has the other
-   * node's digest of each. For every bucket that differs, sends the state versions and reachability of the
-   * nodes in it.
+   * Answers another node that compares its knowledge of all nodes' states with this node's. The nodes are
+   * divided into hash buckets, and `theirs` has the other node's digest of each bucket. For every bucket that
+   * differs, sends the state version and reachability of each node in it.
    */
   #listDifferences(to: readonly string[], theirs: readonly number[]): void {
     const { table, own, random } = this.#context;

@@ -21,7 +21,7 @@ export class NetworkPlan {
   readonly #unavailability?: UnavailabilityView;
   readonly #members = new Map<string, PlannedMember>();
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
-  /** The network members that have an instance on this node, by network. */
+  /** For each private network, its workloads that have an instance on this node. */
   readonly #local = new Map<string, Set<PlannedMember>>();
   /**
    * The object that {@linkcode list} last returned for each member, so that an unchanged member keeps its

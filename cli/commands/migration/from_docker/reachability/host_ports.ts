@@ -89,7 +89,7 @@ export interface HostLosses {
   unused: HostPort[];
   /** Service settings that contain an address of this machine, but no port on which anything listens. */
   unclear: (Use & { service: string })[];
-  /** Uses of addresses that will no longer exist after the migration. */
+  /** Service settings that contain an address which will no longer exist after the migration. */
   vanishing: (Use & { service: string })[];
 }
 
