@@ -27,8 +27,9 @@ import { MemberAddresses } from "./member_addresses.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
 /**
- * When a node dies, the tunnel starts to refuse connections to it. This is the longest that the tunnel first
- * waits for the kernel rules that hold back such connections until failover, in milliseconds.
+ * When a node dies, the tunnel starts to refuse connections to it. First, however, it waits for the firewall
+ * rules that instead hold back connections to workloads that will fail over. This is the timeout of that
+ * wait, in milliseconds.
  */
 const HOLD_MS = 2_000;
 

@@ -103,7 +103,7 @@ export interface StorageRecords {
   registers: Registers;
   backupRecords: BackupRecords;
   imageRecords: ImageRecords;
-  /** Id under which this node votes (as a Paxos acceptor) on changes to the volumes' registers. */
+  /** Id under which this node votes (as a Paxos acceptor) on changes to the replicated state of volumes. */
   voterId: string;
 }
 

@@ -164,7 +164,7 @@ export class DiskGuard {
     return lost >= STEP * since.free ? "soon" : undefined;
   }
 
-  /** Records that the measurement of a workload begins. */
+  /** Records that a measurement of a workload's disk usage begins. */
   begin(id: string): void {
     this.#accounts.get(id)!.measuring = this.#now;
   }

@@ -39,9 +39,9 @@ export const MAX_UNANSWERED = 4_096;
  */
 const DIRECT_TARGETS = 16;
 /**
- * A query that is addressed directly to some nodes is broadcast to all members anyway once in this many
- * Lamport times. That keeps the query clocks of all members close together, which matters because a member
- * ignores queries that are far behind its own clock.
+ * A query is normally sent only to the nodes that it addresses. But one in this many queries, by Lamport
+ * time, is broadcast to all members. That keeps the members' query clocks close together, which matters
+ * because a member ignores queries that are far behind its own clock.
  */
 export const CLOCK_SYNC_INTERVAL = 64;
 /** Name prefix of Serf's internal queries, which are not delivered to applications. */

@@ -207,7 +207,7 @@ export class Creation {
 
   async #closeStreams(): Promise<void> {
     await Promise.allSettled([this.#openingStreams]);
-    // Keep a log that is not empty, because the output may explain why the start failed.
+    // Keep the container's log unless it is empty, because the output may explain why the start failed.
     await this.#context.io.release(this.#spec.id, { keepLog: "unless-empty", labels: this.#spec.labels });
   }
 

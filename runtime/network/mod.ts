@@ -261,7 +261,8 @@ export class ContainerNetworks implements Network {
     if (restored) await this.#forwarding.forgetUnmasked();
     await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
     const wereMissing = await this.#restoreOtherRules(signal) || restored;
-    // While a subnet is being added, its rules are expected to be missing, so do not report them.
+    // Return whether any firewall rules were missing. Return false while a subnet is being added, because its
+    // rules are then expected to be missing.
     return wereMissing && usable.length === cidrsOf(this.#subnet).length;
   }
 

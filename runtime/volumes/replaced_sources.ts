@@ -169,10 +169,9 @@ function contains(mount: HostMount, { device, root }: Pick<HostMount, "device" |
 }
 
 /**
- * Returns whether a container's source path `source` was a bind mount of the directory at `location`, and has
- * been unmounted on the host since the container started. In the mount tables, this looks the same as a
- * rename of `source` to `location`. But a rename would have changed the ctime of a directory on the path to
- * `source`.
+ * Returns whether a container's mount source `source` was itself a bind mount of the directory `location`,
+ * and has since been unmounted on the host. In the mount tables, this looks the same as a rename of `source`
+ * to `location`. The two are told apart by ctime, which a rename changes on a parent directory of `source`.
  */
 async function wasBindMount(
   source: string,
@@ -184,16 +183,16 @@ async function wasBindMount(
     const stat = await Deno.lstat(path).catch(ignoreMissing);
     if (stat === undefined) continue;
     exists = true;
-    // Deno rounds `ctime` down to whole seconds.
+    // Add a second, because Deno rounds `ctime` down to whole seconds.
     if (stat.ctime!.getTime() + 1_000 > startedAtMs) return false;
   }
   return true;
 }
 
 /**
- * Compares the container's mounted file with the current source. Returns "same" if they are the same file
- * after all, for example under another spelling. Otherwise returns whether the mounted file holds data that
- * could be lost: "some" or "none".
+ * Compares the file that a container has mounted with the file that is now at the mount's source path.
+ * Returns "same" if they are the same file. Otherwise returns "some" if the mounted file holds data that
+ * could be lost, and "none" if not.
  */
 async function compareFiles(
   mounted: string,

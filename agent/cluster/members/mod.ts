@@ -427,8 +427,8 @@ export class Members implements AsyncDisposable {
 
   /**
    * Throws an Error if other nodes of this cluster run without cluster keys, because this node would lose
-   * contact with them by using its keys. `answered` lists the nodes that responded that they have no keys. A
-   * known node that was never enrolled also counts, even if it is down.
+   * contact with them by using its keys. Counts the nodes in `answered`, which have responded that they have
+   * no keys. Also counts known nodes that were never enrolled, even if they are down.
    */
   #refuseOpenPeers(answered: readonly HostPort[]): void {
     const { enrolled } = this;

@@ -52,8 +52,8 @@ interface Known {
   /** Id of the agent instance whose calls are accepted. */
   admitted?: string;
   /**
-   * When to check again that the accepted agent instance is not a clone, in monotonic milliseconds. Absent if
-   * it has already answered such a check at its node's gossip address.
+   * When to check again that the node's accepted agent process is not a clone, in monotonic milliseconds.
+   * Absent once a call back to the node's gossip address has confirmed that.
    */
   recheckAtMs?: number;
   /** Id of the agent instance that was most recently rejected as a clone. */

@@ -30,7 +30,8 @@ const MERGE_BYTES = 1 << 20;
 /** Maximum number of received records that are merged in one batch. */
 const MERGE_RECORDS = 128;
 /**
- * Maximum number of bucket parts whose versions are requested in one call, so that the response fits into a
+ * When two nodes sync their cluster records, they compare them in hash buckets, which are split into parts.
+ * This is the maximum number of parts whose record versions one call lists, so that the response fits into a
  * message.
  */
 const LISTED_PARTS = 256;

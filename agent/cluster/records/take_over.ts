@@ -15,9 +15,9 @@ export interface TakeOverOptions {
 }
 
 /**
- * Re-signs other nodes' records with this node's key, because members reject signatures of nodes that are not
- * members. If an operator must confirm a record, the new revision names the former writer. Skips unreadable
- * records, so that they do not block a revocation.
+ * Re-signs the cluster records of nodes that are leaving the cluster with this node's key, because members
+ * reject signatures of non-members. If a record still needs an operator's confirmation, the new version names
+ * its former writer. Skips unreadable records, so that they do not block a revocation.
  */
 export async function takeOver(
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain">,

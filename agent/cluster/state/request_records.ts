@@ -256,7 +256,7 @@ export class RequestRecords implements StoredRequests {
     return values;
   }
 
-  /** Returns the records with a node's requests. */
+  /** Returns the cluster records that hold the spawn requests of a node's workloads. */
   #recordsOf(nodeId: string): StoredRecord[] {
     const keys = this.#keys.get(nodeId) ?? new Set<string>();
     const found: StoredRecord[] = [];

@@ -144,7 +144,7 @@ export class Subnets {
     return isIPv4(address) && this.allOf(nodeId).some((cidr) => overlaps(`${address}/32`, cidr));
   }
 
-  /** How many addresses this node can have. */
+  /** How many IP addresses this node can provide to its workloads. */
   get supply(): AddressSupply {
     return addressSupply({
       cidrs: this.#ownSubnets,

@@ -10,8 +10,8 @@ const UNSEEN_EXIT = create(StallSchema, {
  * Marks a workload as stalled if its process has exited but the container runtime has not reported the exit.
  * Clears the mark once the runtime has.
  *
- * This keeps the workload's status accurate while the runtime hangs but the node does not report a fault:
- * either not yet, or never, because a restart of the runtime fixes it first.
+ * This keeps the workload's status accurate while the runtime hangs and the node has not yet reported that as
+ * a fault.
  */
 export async function markUnseenExits(
   { manager, processes }: Pick<UnservedWorkloadsOptions, "manager" | "processes">,

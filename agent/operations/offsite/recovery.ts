@@ -252,9 +252,9 @@ export class Recovery {
     const name = request.name || id;
     onStep(`starting workload ${name}`);
     outcome.warnings.push(...directoryWarnings(name, request));
-    // Drop the request's constraint to a specific node, because that node is gone. Keep it if the workload
-    // mounts host directories that tie it to the node, because only the operator knows where their data is
-    // now.
+    // Drop the request's constraint to a specific node, because that node belonged to the lost cluster. Keep
+    // the constraint if the workload mounts host directories there, because only the operator knows where
+    // their data is now.
     const node = pinnedDirectories(request).length > 0 ? request.node : "";
     try {
       if (core.find(id).kind !== "found") await placer.place({ ...request, node }, { id, signal });

@@ -118,8 +118,8 @@ export class Uploader implements AsyncDisposable {
         };
         await this.#inTime(group, { ...session, work: (late) => read = work(late) });
       });
-      // Wait for the volumes to be read only after leaving the backup session, which handles one application
-      // at a time. If reading misses the deadline, the next application can then start while it continues.
+      // Wait for the volumes to be read only now, outside the section that admits one application at a time.
+      // This way, slow reading that misses the deadline does not hold up the next application's backup.
       await read;
       return {};
     };

@@ -15,8 +15,8 @@ export class StreamSlots implements Occupant {
   ) {}
 
   /**
-   * Whether the pool may evict these streams first, as idle ones. That is so until the first request on the
-   * connection has named a workload.
+   * Whether these streams count as idle, so that the pool evicts them first when it is full. They do until
+   * the first request on the connection has been routed to a workload.
    */
   get isIdle(): boolean {
     return this.#slots[0]?.workload === "";

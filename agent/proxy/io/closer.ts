@@ -132,7 +132,7 @@ export class Closer implements Watched {
     this.#isBlind = true;
   }
 
-  /** Removes a connection from `#ending`. Returns false if it was already removed. */
+  /** Stops tracking a connection that was being closed. Returns false if it was no longer tracked. */
   #ended(ending: Watched): boolean {
     this.options.deadlines.remove(ending);
     this.#ending.get(ending)?.release();

@@ -228,9 +228,9 @@ export class RouteTable {
 }
 
 /**
- * Keeps the HTTP/2 flag on workloads and services that spoke HTTP/2 `before` and are now temporarily
- * unavailable. The proxy needs the flag to hold a client's whole connection until it can be passed through to
- * the workload.
+ * Carries the HTTP/2 flag over from the previous targets (`before`) to workloads and services that are now
+ * temporarily unavailable. With this flag, the proxy holds a client's whole connection until it can be passed
+ * through to the workload.
  */
 function withProtocols(group: RouteGroup, before: readonly Target[]): RouteGroup {
   const keyOf = ({ hostPort, id }: Destination) => `${hostPort} ${id}`;

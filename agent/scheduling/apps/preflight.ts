@@ -385,8 +385,8 @@ export class Preflight {
   }
 
   /**
-   * Asks a node whether it would accept the new replicas, and excludes it for those that it rejects.
-   * `capacity` in the result is absent if the node does not respond.
+   * Asks a node whether it would accept the new replicas. For each replica that it rejects, removes the node
+   * from that replica's candidates. `capacity` in the result is absent if the node does not respond.
    */
   async #survey(
     nodeId: string,

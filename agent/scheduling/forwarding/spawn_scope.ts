@@ -42,9 +42,9 @@ export const SPAWN_FIELDS: FieldRules = [
     runtime: limitPrivileged,
     ...all("nested", "health mounts publish job backup files"),
     ...all("free", "volumeCopies volumeMinCopies"),
-    // A token that is restricted to some applications may set the image digest only for those applications'
-    // built images. For other images, the nodes set it. The digest cannot select a foreign image, because it
-    // is looked up only within the image's repository.
+    // A token that is restricted to some applications may set an image digest only for images that were built
+    // for those applications. This cannot give access to another application's image, because a digest is
+    // looked up only within the named image's repository.
     imageDigest({ imageRef, imageDigest }, scope) {
       if (imageDigest === "" || scope.covers(ownerOfImage(parseReference(imageRef)) ?? "")) return;
       throw denied("set field", "image_digest", "it must be empty, except for a built image");

@@ -346,8 +346,8 @@ export class ClusterMoves {
     for (let attempt = 1;; attempt++) {
       const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
       const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
-      // Find the workloads of the group that run on the node being left, anew at each attempt. Their
-      // application's controller can start them there at any time.
+      // Find which of the accompanying workloads currently run on the source node. Check again at each
+      // attempt, because their application's controller can start them there at any time.
       const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
       try {
         await this.#options.placer.putBack(request, {

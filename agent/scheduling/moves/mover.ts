@@ -175,8 +175,9 @@ export class Mover {
       // Stop the new instance only if the old one still exists. Otherwise the new instance is all that is
       // left of the workload.
       if (!isKept && this.#cluster.generation(workload) !== undefined) {
-        // Stop the new instance whatever its generation number, which increases with each of its restarts. If
-        // it kept running, its higher generation would make it replace the old instance.
+        // Stop the new instance regardless of its generation number, which may have increased through
+        // restarts. If the new instance kept running, its higher generation would make the cluster prefer it
+        // to the old one.
         const all = {
           generation: Number.MAX_SAFE_INTEGER,
           remainingNodeId: workload.nodeId,

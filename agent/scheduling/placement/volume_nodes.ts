@@ -140,8 +140,8 @@ export class VolumeNodes {
     const recorded = volumeRecords.holders(volume);
     // The record of a new volume may arrive later than the state of the workload that uses it.
     const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
-    // Ignore a workload on an unreachable node if the volume has been removed. A node that was declared lost
-    // still has its workloads listed after its volumes were discarded.
+    // Ignore a workload on an unreachable node if its volume has been removed. The workloads of a node that
+    // was declared lost can still be listed after its volumes were discarded.
     const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0 ? undefined : listed;
     return (user === undefined ? recorded : [user]).map((primary) => ({
       ...primary,

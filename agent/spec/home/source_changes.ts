@@ -24,8 +24,8 @@ export function withSource(mount: Mount, changes: readonly SourceChange[]): Moun
 }
 
 /**
- * Whether a change of a mount's source applies to this mount. The access mode must match too: an earlier
- * revision may mount the old source with more access than root has now allowed for the new one.
+ * Whether a change of a mount's source applies to `mount`. The read-only flag must match too, so that an
+ * earlier revision's writable mount does not get a new source that root has allowed only read-only.
  */
 function isChangedBy(mount: Mount, { mount: old }: SourceChange): boolean {
   return mount.target === old!.target && mount.readOnly === old!.readOnly &&

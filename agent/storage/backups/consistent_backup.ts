@@ -323,7 +323,10 @@ class Capture {
     this.#atMs = Math.max(ownMs, ...reports.map(({ atMs }) => Number(atMs)));
   }
 
-  /** Waits for the other participating nodes, and returns whether this node or any other wants to retry. */
+  /**
+   * Waits for the other nodes in the backup, and returns whether any node, including this one, wants to retry
+   * it.
+   */
   async #anyRetries(retries: boolean): Promise<boolean> {
     return (await this.#barrier({ retries })).some((report) => report.retries) || retries;
   }

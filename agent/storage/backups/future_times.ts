@@ -129,7 +129,8 @@ export class FutureTimes {
       nowMs(),
       ...await Promise.all(places.map((place) => repositoryNodes.clockMs(place, run))),
     );
-    // Postpone if all clocks are implausibly early, because a power cut can reset all of them at once.
+    // Do not correct any backup times if even the latest clock reading is implausibly early. A power cut can
+    // reset the clocks of all nodes at once.
     if (clockMs < EARLIEST_NOW_MS) return POSTPONED;
     const isAhead = isAheadOf(clockMs);
     const backups = stored.flatMap(({ catalog }) => catalog.backups).filter(({ atMs }) =>

@@ -70,8 +70,8 @@ export class Fetch {
   }
 
   /**
-   * Compares this node's copy with the mirror, and returns whether they are equal. If not, sets this node's
-   * copy aside and replaces it with a blank one.
+   * Compares this node's copy of the volume with the mirror's, and returns whether they are equal. If they
+   * differ, sets this node's copy aside and replaces it with a blank one.
    */
   async #keepUnlessEqual(signal: AbortSignal): Promise<boolean> {
     try {

@@ -102,8 +102,8 @@ export class HeldVolumes implements AsyncDisposable {
       } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
       const directory = new VolumeDirectory(name, this.#context);
       await directory.dropMountPoint();
-      // An interrupted conversion can leave the volume's files behind outside the disk image. Turn them back
-      // into a plain volume directory, which is then set aside like that of any outdated volume.
+      // An interrupted conversion to a disk image can leave files in the volume's directory. Mark the volume
+      // as a plain directory again, so that these files are set aside like those of any outdated volume.
       if (await directory.hasPlainFiles()) await directory.unmark();
     });
   }

@@ -160,9 +160,9 @@ export class SettingsManager {
           // shares it may already have changed them.
           const isFilled = !hasImage(volume.mount.value) && volume.conversions.problem === undefined &&
             (await store.get(name))?.workload === "";
-          // Do not create mirrors yet for a volume that is being filled with initial data. Mirrors belong on
-          // nodes that can run the volume's workloads, which do not exist yet. With a `min_copies` above 1,
-          // the mirrors are needed at once, though.
+          // Delay creating mirrors while the volume is being filled with initial data. Mirrors should go to
+          // nodes that can run the volume's workloads, and those workloads do not exist yet. Do not delay if
+          // `min_copies` is above 1, because writes then need a mirror.
           const defersMirrors = filling !== undefined && request.minCopies < 2;
           if (defersMirrors) volume.defersMirrorsUntil = filling.signal;
           if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {

@@ -198,7 +198,8 @@ export class Takeovers {
   }
 
   /**
-   * Returns whether a workload has started with the moved volumes on this node, in which case they stay here.
+   * Returns whether a workload on this node is already using the volumes that were moved here. If so, the
+   * move is not rolled back.
    */
   isInUse({ names }: Switch): boolean {
     return names.flatMap((name) => this.#context.manager.usersOf(name)).some(({ phase }) =>

@@ -213,7 +213,7 @@ export class Leases implements AsyncDisposable {
       } catch (error) {
         log.error("cannot renew the leases on volumes", { reason: reasonOf(error) });
       }
-      await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // the sleep is aborted when the agent stops
+      await sleep(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, signal).catch(() => {}); // Ignore the error with which the sleep is aborted when the agent stops.
     }
     await this.#lock.idle();
   }
@@ -430,7 +430,10 @@ export class Leases implements AsyncDisposable {
     });
   }
 
-  /** Explains to the operator which nodes must answer before a leased volume can be used. */
+  /**
+   * Returns a message for the operator about a volume lease that cannot be renewed. It says which nodes must
+   * respond before the volume can be used.
+   */
   #whyUnconfirmed(value: Register): string {
     const { cluster } = this.#copies;
     const { nodeId } = this.#options;

@@ -1,8 +1,8 @@
 /**
  * Volumes: decides which node's copy of a volume is current, and whether this node may mount it.
- * node_volumes.ts manages this node's copies. A consensus register per volume names its primary
- * (registers.ts, with the rules in core/). leases.ts stops the workloads of a node that may have lost a
- * volume. Moves and backups have their own directories.
+ * node_volumes.ts manages this node's copies. Each volume has a register, a small piece of state replicated
+ * by Paxos, which names its primary node (registers.ts, with the rules in core/). leases.ts stops a node's
+ * workloads if another node may have taken over their volume. Moves and backups have their own directories.
  */
 
 import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";

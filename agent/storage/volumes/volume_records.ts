@@ -83,7 +83,10 @@ export class VolumeRecords {
     ];
   }
 
-  /** Publishes a chosen value, unless the record already has this version or a later one. */
+  /**
+   * Publishes a volume's agreed state to all members as a cluster record, unless that record already has this
+   * version or a later one.
+   */
   async publish(value: Register): Promise<void> {
     const published = this.published(value.id);
     if (published !== undefined && compareValues(published, value) >= 0) return;

@@ -65,7 +65,8 @@ class LogVerifier {
   #verdict?: ProofVerdict;
   #line = 0;
   /**
-   * Index in `#keys` of the key that signed the last proof. Later proofs must not use earlier keys, because these were rotated out.
+   * Index in `#keys` of the node's key that signed the latest verified proof. Later proofs must not be signed
+   * with an earlier key, because a key rotation has retired it.
    */
   #keyIndex = 0;
   #first?: ProofEntry;

@@ -68,8 +68,8 @@ export async function down(
 }
 
 /**
- * Runs `down` for an application that differs from its Compose files. Deletes only the volumes that the files
- * name for active services.
+ * Runs `down` for an application that has services besides those in the current Compose files. Deletes only
+ * the volumes that these files name for active services.
  */
 async function removePart(
   { name: application, revision, status }: AppState,

@@ -227,8 +227,8 @@ export class InstanceIndex {
   }
 
   /**
-   * Returns whether the node `nodeId` has confirmed, since `sinceMs`, that the local copy of its state is up
-   * to date.
+   * Returns whether, since `sinceMs`, the node `nodeId` has confirmed that this node has the latest version
+   * of its published state.
    */
   isCurrent(nodeId: string, sinceMs: number): boolean {
     return this.#lookups.isCurrent(nodeId, sinceMs);

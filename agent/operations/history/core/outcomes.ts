@@ -77,8 +77,8 @@ export function ended(
   end: Pick<StoredIncident, "outcome" | "outcomeDetail" | "endedAtMs">,
 ): StoredIncident {
   const { kind, hasHttp, outageMs, startedAtMs } = incident;
-  // An agent that was merely stopped causes no outage, because containers keep running without it. The
-  // exception is an HTTP service whose proxy was down too, which is what `hasHttp` records.
+  // Count no downtime if the agent was merely stopped and has come back, because containers keep running
+  // without it. This does not apply to an HTTP service whose proxy was down too (`hasHttp`).
   const hasServed = kind === "agent-stopped" && end.outcome === "recovered" && !hasHttp;
   // Never end an incident before its start, even if the clock was set back.
   return {

@@ -197,9 +197,9 @@ export function mirrorsToKeep(
 }
 
 /**
- * Brings the copies that are listed as in sync up to date with the newest one. Returns the ids of the mirrors
- * that now equal the primary's copy, or why the volume must wait. Adds unresponsive mirrors to `failed`, so
- * that the mount does not wait for them again.
+ * Before a volume is mounted, makes all of its in-sync copies equal to the newest one. Returns the ids of the
+ * mirrors that now equal the primary's copy, or the reason why the mount must wait. Adds unresponsive mirrors
+ * to `failed`, so that the mount does not wait for them again.
  */
 function* reconcile(
   value: Register,

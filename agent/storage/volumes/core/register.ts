@@ -67,9 +67,9 @@ export interface Register {
    */
   restoredAtMs: number;
   /**
-   * Start of the interval (`replacedAfterMs`, `replacedUntilMs`] whose backups contain changes that restores
-   * have rolled back, except for the backups in `keptSpans`. Both times are in milliseconds since 1970, and
-   * zero if there was no restore.
+   * Start of the time range (`replacedAfterMs`, `replacedUntilMs`] whose changes to the volume were rolled
+   * back by restores. Backups from this range contain discarded data, except for those in `keptSpans`. Both
+   * times are in milliseconds since 1970, and zero if there was no restore.
    */
   replacedAfterMs: number;
   replacedUntilMs: number;
@@ -463,7 +463,10 @@ function* poll(
   return count(yield { request, conflicts, isEnough });
 }
 
-/** Reports whether a majority of a register's voters is on nodes for which `isLive` holds. */
+/**
+ * Reports whether a majority of the nodes that vote on a volume's replicated state is live, according to
+ * `isLive`.
+ */
 export function hasLiveMajority(value: Register, isLive: (nodeId: string) => boolean): boolean {
   return value.voters.filter(({ nodeId }) => isLive(nodeId)).length >= majorityOf(value);
 }

@@ -68,8 +68,8 @@ export function* changeInTransaction(
 }
 
 /**
- * Locks registers for a transaction, and returns their values. If one cannot be locked, aborts the
- * transaction and returns its outcome.
+ * Locks the replicated state (register) of each volume in a transaction, and returns the locked values. If
+ * one cannot be locked, aborts the transaction and returns the transaction's outcome.
  */
 function* lockAll(
   changes: readonly Change[],

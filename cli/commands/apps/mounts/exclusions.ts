@@ -49,8 +49,8 @@ export function rememberedExclusions(deployment: Mounting): string[] {
 }
 
 /**
- * Returns the paths given with `--include-folder`. They need not be remembered, because a managed directory
- * stays managed.
+ * Returns the paths given with `--include-folder`. The flag need not be stored for later deployments, because
+ * a directory stays managed once it has been converted.
  */
 export function includedDirectories(deployment: Mounting): string[] {
   return resolved(deployment.options.includeFolder, deployment);

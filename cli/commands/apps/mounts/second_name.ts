@@ -37,7 +37,7 @@ export async function refuseSecondName(rows: readonly PathRow[], mounting: Mount
     }
   }
   for (const [name, path] of writers) {
-    // An application that was deployed directly through the API has no stored project.
+    // Fetch the other application's Compose project. It has none if it was deployed directly through the API.
     const other = await api.client(AppService).getProject({ application: name }).catch((error) =>
       ConnectError.from(error).code === Code.NotFound ? undefined : api.failure(action)(error)
     );

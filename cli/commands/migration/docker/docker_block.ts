@@ -126,8 +126,8 @@ export async function prepareBlock(
   application: string,
   { engine, journal, io }: { engine: DockerEngine; journal: Journal; io: Io },
 ): Promise<void> {
-  // If an earlier deployment has already blocked the project in Docker, do not record the block in this
-  // journal. A rollback then leaves that block in place.
+  // If an earlier deployment has already blocked Docker from starting the project, do nothing. The block then
+  // stays out of this command's undo journal, so a rollback leaves it in place.
   if (await hasDockerBlock(application, io)) return;
   const dockerBlock = journal.changes.covers.find((each) => each.application === application)!;
   dockerBlock.isRaised = true;

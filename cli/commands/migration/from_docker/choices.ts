@@ -101,7 +101,10 @@ export function declaredCopies(
   });
 }
 
-/** Returns the host names that Docker has chosen for the containers, by slot id. */
+/**
+ * Returns the random host names that Docker has given to the project's containers, keyed by the slot id of
+ * the replica that replaces each container.
+ */
 export function hostnamesOf(
   { application: { name: application, services }, project }: MigrationSource,
 ): Record<string, string> {

@@ -213,8 +213,8 @@ export class Rescheduler {
         postpone(each, nowMs);
         continue;
       }
-      // A workload that waits for a dependency does not count as in progress, so it blocks neither its
-      // dependencies nor other applications.
+      // Postpone a workload that must wait for a dependency. It does not count towards the limit on
+      // concurrent reschedules, so it blocks neither that dependency nor other applications.
       const wait = view.dependencyWait(id);
       if (wait !== undefined && nowMs - (each.waitingMs ?? nowMs) < wait.limitMs) {
         if (each.waitingMs === undefined && each.position === 0) actions.push({ kind: "wait", lost, wait });
@@ -391,8 +391,8 @@ export class Evacuations {
   }
 
   /**
-   * Queues a `reschedule` effect, which {@linkcode tick} emits repeatedly until it succeeds or becomes
-   * obsolete.
+   * Queues the rescheduling of a workload. {@linkcode tick} retries it until it succeeds or is no longer
+   * needed.
    */
   add(effect: Reschedule): void {
     const { nowMs } = this.#context;

@@ -81,9 +81,9 @@ export class AgentlessProxies {
   }
 
   /**
-   * Checks whether a workload's instances on unreachable nodes have been replaced. A workload with volumes
-   * counts as replaced as soon as another node starts it. Any other workload counts as replaced once the new
-   * instance is serving.
+   * Checks whether a workload on an unreachable node has been replaced by an instance elsewhere. A workload
+   * with volumes counts as replaced as soon as another node starts it. Any other workload counts as replaced
+   * once the new instance is serving.
    */
   check(id: string): void {
     const { instances } = this.#context;

@@ -67,7 +67,10 @@ export function missesRecords(conditions: readonly Condition[]): boolean {
   return conditions.includes("disk") || conditions.includes("network");
 }
 
-/** Returns a clause about a node, such as "it cannot write to its disk"; undefined without conditions. */
+/**
+ * Describes a node's faults as a clause for messages, such as "it cannot write to its disk". Returns
+ * undefined if there are none.
+ */
 export function conditionText(conditions: readonly Condition[]): string | undefined {
   return conditions.map((each) => CONDITIONS[each].text).join(", and ") || undefined;
 }
