@@ -6,7 +6,10 @@ import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
 import type { Log } from "./lib/log.ts";
 import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
 
-/** Name of the large ballast file in the data directory. */
+/**
+ * Name of the large ballast file in the data directory, which holds disk space that is freed when the disk is
+ * full.
+ */
 export const LARGE_FILE = "reserve";
 /**
  * Maximum size of the large ballast file, in bytes. If the disk reserve (the space that workloads must leave

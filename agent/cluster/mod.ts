@@ -191,7 +191,7 @@ export interface GossipOptions {
   desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps"> & {
     secretUsers(core: ClusterCore): Map<string, string[]>;
   };
-  /** Access to the stored records of volumes. */
+  /** Provides the id under which this node votes on the replicated state of volumes. */
   stored: Pick<ClusterOptions, "voterId">;
 }
 

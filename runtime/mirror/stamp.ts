@@ -29,7 +29,10 @@ export interface Stamp {
    * cluster's successive decisions about which node is the primary and which copies are in sync.
    */
   epoch: number;
-  /** Sequence number, which increases by one with each stamp and continues across mounts. */
+  /**
+   * Sequence number of this version stamp. It increases by one with each stamp, and continues across mounts
+   * of the volume.
+   */
   counter: number;
   /** Time at which this version stamp was written, in milliseconds since 1970. Used only for messages. */
   atMs: number;

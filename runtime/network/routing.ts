@@ -73,9 +73,9 @@ export class Routing {
       else if (existsSync(this.#file)) await Deno.remove(this.#file);
     }
     const result = await guard(isRouter ? "all" : await this.#routed());
-    // Enable the default for new interfaces first. An agent that finds this default off assumes that the
-    // machine's owner enabled all forwarding interfaces, which would be wrong if this agent were interrupted
-    // halfway.
+    // Enable forwarding in the default setting for new interfaces first, and then on each interface. In the
+    // other order, an interruption would leave the default off, and the next agent would wrongly assume that
+    // the machine's owner had enabled those interfaces.
     const missing = isRouter
       ? []
       : off.filter((name) => name !== ALL).sort((a, b) => +(b === DEFAULT) - +(a === DEFAULT));

@@ -202,7 +202,10 @@ interface Period {
  * repeats are summarized once a minute.
  */
 export class Refusals {
-  /** The current aggregation periods, by client name and then by the fields of the audit entry. */
+  /**
+   * The periods during which identical refused calls are being counted, by client name and then by the fields
+   * of the audit entry.
+   */
   readonly #clients = new Map<string, Map<string, Period>>();
 
   /**

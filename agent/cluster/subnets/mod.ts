@@ -375,8 +375,8 @@ export class Subnets {
   #freeForgotten(membership: SubnetGossip): void {
     const { nodeId, records, isEnforced, log } = this.#options;
     const members = membership.members();
-    // Only the live member with the lowest id frees subnets, because concurrent writes are reported as
-    // conflicts.
+    // Only the live member with the lowest id frees subnets. If several nodes deleted the same record, that
+    // would be reported as a write conflict.
     if (isEnforced() || members.values().some(({ id, status }) => status === "alive" && id < nodeId)) return;
     for (const id of records.claims.nodeIds.filter((id) => !members.has(id))) {
       records.remove(id).catch((error) =>

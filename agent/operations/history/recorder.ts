@@ -193,7 +193,7 @@ export class Recorder implements Disposable {
     if (this.#observer !== undefined) this.#timer ??= setTimeout(() => this.#observe(), delayMs);
   }
 
-  /** Records any change in how completely this node can observe the cluster. */
+  /** Checks whether this node can reach a majority of the cluster, and records any change in the history. */
   #look(nowMs: number): void {
     const { store, seesCluster, askOthers } = this.#options;
     const before = this.#visibility;

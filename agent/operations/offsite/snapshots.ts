@@ -146,7 +146,7 @@ export function nextLabel(
   return `${generation}.${numbers.reduce((a, b) => Math.max(a, b + 1), nowMs)}`;
 }
 
-/** Reports whether a snapshot is a part of a backup. */
+/** Reports whether a restic snapshot belongs to the given offsite backup. */
 export function isPartOf(snapshot: Snapshot, { label, uses }: ClusterSnapshot): boolean {
   return tagOf(snapshot, "backup") === label || uses.has(snapshot.id.slice(0, SHORT_ID));
 }

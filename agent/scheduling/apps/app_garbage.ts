@@ -68,7 +68,10 @@ interface Search {
   passes: readonly number[];
   /** Application whose lock the caller holds. */
   locked?: string;
-  /** Whether applications other than `locked` keep the revision that `rollback` would restore. */
+  /**
+   * If true, the revisions that `rollback` would restore are never deleted, except in the application
+   * `locked`.
+   */
   sparesOthers?: boolean;
   isDryRun?: boolean;
 }

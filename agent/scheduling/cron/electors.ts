@@ -79,8 +79,8 @@ export class Electors {
     const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
     const ask = async (id: string) => live.has(id) ? await this.#ask(id, { scheduleId, dueMs }) : undefined;
     const answers: (VoteAnswer | undefined)[] = [];
-    // All nodes ask the electors in the same order, so that the first elector breaks the tie between nodes
-    // that ask at the same time.
+    // Ask the nodes that vote on this schedule one by one, until one agrees. Every node asks in the same
+    // order, so if two ask at the same time, the first voter decides between them.
     while (answers.length < electors.length && answers.at(-1)?.objection !== "") {
       const answer = await ask(electors[answers.length]);
       if (answer?.taken) return answer.objection;

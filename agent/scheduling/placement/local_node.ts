@@ -297,7 +297,8 @@ export class LocalNode {
       await this.#pullBeforeTakeover(wanted, options);
       await this.#options.takeovers.failOver(request, options.signal);
     }
-    // Check the cordon again, because a drain that finished during the transfer did not see this workload.
+    // Check again that this node is not cordoned. A drain that finished while the volumes were being
+    // transferred would have missed this workload.
     if (lease !== undefined || lostNodeId !== undefined) this.#checkOpen(options);
     const start = lease === undefined ? options : { ...options, ...startOf(lease, options) };
     await manager.spawn(wanted, start).catch((error) => {
@@ -454,7 +455,7 @@ export class LocalNode {
 
   async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
     const { nodeId, manager, images } = this.#options;
-    const present = await images.names().catch(() => []); // Ignore a failure to list the images. The offer is valid without saying whether the image is present.
+    const present = await images.names().catch(() => []); // Ignore a failure to list the images. This node can still offer to run the workload; it then just reports that it lacks the image.
     const capacity = manager.room();
     const active = [...this.#active().values()];
     return create(OfferSchema, {

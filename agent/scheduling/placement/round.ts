@@ -279,8 +279,8 @@ export class Round {
   }
 
   /**
-   * Reuses the offers that nodes have made to an identical replica. Asks the remaining nodes unless those
-   * offers are enough.
+   * Collects the nodes' offers to run the workload. First reuses the offers that they have made for an
+   * identical replica, and asks the remaining nodes only if none of those is good enough.
    */
   async #askFirst(asked: readonly string[]): Promise<void> {
     const { offers } = this.#shared;
@@ -448,8 +448,8 @@ export class GroupCapacity {
 }
 
 /**
- * Returns spawn requests for the other replicas that a replica's group should have. They include jobs that
- * may already have completed.
+ * Returns spawn requests for the other replicas that must run on the same node as this replica. They include
+ * jobs that may already have completed.
  */
 export function plannedGroupMembers({ replica }: VmSpawnRequest, groups: ServiceGroups): VmSpawnRequest[] {
   if (replica === undefined) return [];

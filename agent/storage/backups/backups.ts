@@ -37,7 +37,7 @@ export interface PlannedVolume {
 /** Volumes that are backed up together, as one restore point. */
 export interface BackupScope {
   volumes: readonly PlannedVolume[];
-  /** Whether the scope contains all volumes of the application or workload. */
+  /** Whether `volumes` contains all volumes of the application or workload. */
   isWhole: boolean;
 }
 

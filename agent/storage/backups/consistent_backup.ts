@@ -347,8 +347,8 @@ class Capture {
   }
 
   /**
-   * Throws `precondition` if a workload that is not paused uses one of the volumes, because the backup could
-   * then be inconsistent.
+   * Throws `precondition` if one of the volumes is used by a workload that is not paused, because the backup
+   * could then be inconsistent.
    */
   async #requireOnly(paused: readonly string[], sources: readonly VolumeSource[]): Promise<void> {
     for (const [id, name] of await this.#usersOf(sources)) {

@@ -83,9 +83,9 @@ export class FutureTimes {
   }
 
   /**
-   * Replaces future-dated backup times in all catalogs of a volume, and in its history of restores. Call this
-   * only after all volumes have the new backup: an interruption leaves the volumes of an affected restore
-   * point with different times, which makes it unusable.
+   * Corrects the backup times that lie in the future, in all lists of a volume's backups and in its history
+   * of restores. Call this only after all volumes have the new backup. If it is interrupted, the volumes of
+   * an older restore point have different times, which makes that restore point unusable.
    */
   async correct(
     { volume, repository }: OpenRepository,

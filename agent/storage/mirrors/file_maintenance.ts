@@ -67,8 +67,9 @@ async function settle(
 }
 
 /**
- * Decides what to do with a copy's file, like {@linkcode actionForFile}. Also reads the version stamp in the
- * file, to detect writes that the volume lacks.
+ * Decides whether to keep, delete or set aside the disk image of a volume copy, like {@linkcode
+ * actionForFile}. Also reads the version stamp in the image, to detect writes that the volume's current data
+ * lacks.
  */
 async function actionFor(
   { files, registers }: MirrorContext,
@@ -83,7 +84,8 @@ async function actionFor(
   }
   const { stamp } = await files.get(file.id).mirror.inspect();
   if (!hasDiverged(stamp, value)) return action;
-  // The copy's version stamp may be newer than this node's cached register, so read the current register.
+  // The copy may only seem to have diverged because this node's cached state of the volume is outdated. Check
+  // again with the current state.
   const { value: latest, isCurrent } = await registers.read(value);
   return isCurrent && !isInSync(latest) && hasDiverged(stamp, latest) ? "diverged" : "keep";
 }

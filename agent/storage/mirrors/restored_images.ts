@@ -67,8 +67,9 @@ export class RestoredImages implements ImageRestores {
       if (reason !== undefined) throw refusal(name, { action: "restore", reason });
     };
     await guarded(async (signal) => {
-      // Use epoch 0, which precedes the volume's history. If the restore is abandoned, the mirrors of this
-      // image are then deleted, instead of being kept as copies with writes that the volume lacks.
+      // Mark the restored image's data as older than any of the volume's own, by using epoch 0. If the
+      // restore is abandoned, the image's mirrors are then deleted, instead of being set aside as if they had
+      // newer writes.
       await primary.mount([], { mountId: randomId(), epoch: 0 });
       await primary.bind(`${dir}/data`);
       await content.fill(dir, signal);

@@ -422,8 +422,8 @@ export class SettingsManager {
   }
 
   /**
-   * Returns the settings with sizes that the data fits into. Throws `precondition` if the cluster cannot
-   * provide the copies.
+   * Validates the new mirror settings of volumes, and returns them with sizes that are large enough for the
+   * existing data. Throws `precondition` if the cluster cannot provide the copies.
    */
   async #checked(
     changes: ReadonlyMap<string, MirrorSettings>,

@@ -69,8 +69,8 @@ export class VolumeGroups {
   }
 
   /**
-   * Returns the registers of the existing volumes that a workload mounts, and of the volumes that fail over
-   * with them, on any node.
+   * Returns the replicated state of each existing volume that a workload mounts, and of the volumes that fail
+   * over with those, on any node.
    */
   ofWorkload(
     mounted: readonly string[],

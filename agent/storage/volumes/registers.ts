@@ -36,8 +36,9 @@ import { randomId, type VoteStore } from "./vote_store.ts";
 /** Timeout of a voter's response, in milliseconds. */
 const ANSWER_MS = 4_000;
 /**
- * Timeout of the calls with which a restarted voter asks the other voters for votes that it may have lost, in
- * milliseconds. It is half the normal timeout, because a proposer may be waiting for that voter's response.
+ * Timeout of the calls with which a restarted node asks others for the votes on volumes that it may have
+ * lost, in milliseconds. It is half the normal timeout, because another node may be waiting for this node's
+ * vote meanwhile.
  */
 const RECOVERY_MS = ANSWER_MS / 2;
 /**
@@ -62,7 +63,7 @@ export interface RegistersOptions {
   votes: VoteStore;
   records: VolumeRecords;
   network: Pick<PeerNetwork, "client">;
-  /** Reports whether gossip lists a voter as alive. */
+  /** Reports whether gossip lists as alive a node that votes on the state of volumes. */
   isAlive: (voter: Voter) => boolean;
   /**
    * Returns whether a volume has backups. If so, its record is kept after its removal, because the record

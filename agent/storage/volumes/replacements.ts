@@ -134,9 +134,9 @@ export class Replacements {
   }
 
   /**
-   * Does the final preparations for a restore that need not wait for the workloads to stop: checks that the
-   * registers can be changed, flushes the volumes, and drops failed mirrors of the restored data. Throws the
-   * errors of {@linkcode check}.
+   * Does the last preparations for a restore before the workloads are stopped. Checks that a majority can
+   * still change the volumes' replicated state, flushes the volumes, and drops the failed mirrors of the
+   * restored data. Throws the errors of {@linkcode check}.
    */
   async recheck({ volumes }: Replacement, signal: AbortSignal): Promise<void> {
     const images = this.#options.copies.mirrors?.images;

@@ -37,8 +37,8 @@ const MAX_FIRST_READS = 32;
  */
 const REPLACE_VOTER_MS = 600_000;
 /**
- * Time after which any voter republishes a stale record or finishes an interrupted transaction, in
- * milliseconds.
+ * Time after which any node that votes on a volume's state repairs it, in milliseconds. It publishes the
+ * state again if the published record is stale, and finishes an interrupted transaction.
  */
 const REPAIR_MS = 10_000;
 /**

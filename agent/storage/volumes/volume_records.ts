@@ -25,9 +25,9 @@ export interface VolumeRecordsOptions {
 }
 
 /**
- * The latest known values of the registers of all volumes. The record `volume/ID` publishes a chosen value to
- * all members, so that they can find the volume and its voters. The record can be out of date, and is never
- * authoritative.
+ * The latest known replicated state (register) of every volume. Once a majority has chosen a state, it is
+ * published to all members in the record `volume/ID`, so that they can find the volume and the nodes that
+ * vote on it. That record can be out of date, and is never authoritative.
  */
 export class VolumeRecords {
   /** The records about home nodes and their managed directories. */

@@ -73,7 +73,7 @@ export class VoteRecovery {
     });
   }
 
-  /** Forgets which voters of a register have answered. */
+  /** Forgets which other nodes have reported their votes on the state of the volume `id`. */
   forget(id: string): void {
     this.#heard.delete(id);
   }

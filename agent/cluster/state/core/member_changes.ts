@@ -14,7 +14,10 @@ export interface MembershipChange {
   forgotten: NodeView[];
   /** Whether the ranking of the nodes that reschedule workloads may have changed. */
   isRankingChanged: boolean;
-  /** Whether nodes were added or removed, or have changed their kind. */
+  /**
+   * Whether the ring of nodes that decides who monitors whom must be rebuilt, because nodes were added or
+   * removed, or have changed their kind.
+   */
   isRingChanged: boolean;
 }
 

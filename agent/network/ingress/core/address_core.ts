@@ -80,7 +80,8 @@ interface Watch {
    */
   reachedAt?: number;
   /**
-   * Number of consecutive ticks in which this node had better connectivity than the current address owner.
+   * Number of consecutive ticks in which this node had better connectivity than the node that has the
+   * floating address.
    */
   ticksAhead: number;
 }

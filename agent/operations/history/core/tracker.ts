@@ -20,7 +20,10 @@ import {
 } from "./observation.ts";
 import { ended, endOf, progressOf } from "./outcomes.ts";
 
-/** The context in which an observation is made. */
+/**
+ * When this node observes an application for the incident history, and how well it could see the cluster at
+ * that time.
+ */
 export interface Moment {
   /** Time of the observation, in milliseconds since the Unix epoch. */
   nowMs: number;

@@ -66,8 +66,8 @@ export function keptDataFinding(application: string, volumes: readonly Inventory
 }
 
 /**
- * Returns the finding about replicas that are running away from their home node. It is not a warning, because
- * they can serve from other nodes.
+ * Returns the check result for replicas that are running on a node other than their usual one (the home
+ * node). Its status is `ok`, because they can serve from other nodes.
  */
 export function absenceFinding(application: string, text: string): Finding {
   return { status: "ok", topic: "home", subject: application, text, remedy: "" };

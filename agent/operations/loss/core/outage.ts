@@ -129,8 +129,8 @@ function outageEffects(snapshot: Snapshot, down: readonly NodeInfo[]) {
 }
 
 /**
- * Returns the forecast for the death of a node that is already unreachable, computed as if that node were
- * still live.
+ * Predicts what happens to the workloads of a node that has become unreachable. Reuses the forecast for a
+ * live node's failure, by treating the node as still live.
  */
 function predictedOutcomesOf(
   node: NodeInfo,

@@ -94,8 +94,8 @@ export class Remover {
   }
 
   /**
-   * Deletes the home node assignment of an application that is being removed. The assignment is kept for the
-   * next `up` if volumes remain, or if the project was migrated from Docker.
+   * Forgets on which node an application that is being removed normally runs (its home node). The assignment
+   * is kept for the next `up` if volumes remain, or if the project was migrated from Docker.
    */
   async #leaveHome(name: string, { keepsVolumes }: { keepsVolumes: boolean }): Promise<void> {
     const { homes } = this.#options.volumeRecords;

@@ -47,8 +47,8 @@ export function keptReplicas(situation: Situation): DesiredReplica[] {
  */
 export function isUndecided(situation: Situation): boolean {
   const { instances, memory, nowMs } = situation;
-  // Use `filter` instead of `some` to evaluate every replica, because `memory` drops observations that are
-  // not repeated.
+  // Use `filter` instead of `some`, so that every replica is evaluated. `memory` forgets how long a replica
+  // has been up unless it is asked on each evaluation.
   return dataWriters(situation).filter((replica) => {
     if (failureOf(situation, replica) !== undefined || isReady(situation, replica)) return false;
     const instance = instances.get(replica.id);

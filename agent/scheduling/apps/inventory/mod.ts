@@ -151,8 +151,8 @@ export class AppInventory {
     const stored = store.folders(application).dockerMigration;
     const home = volumeRecords.homes.assigned(application);
     if (stored !== undefined || !home?.isMovedIn) return stored;
-    // Version 0.4.0 did not record the migration itself. Use the time at which the node became the home node,
-    // which the first migration caused.
+    // Version 0.4.0 did not record when the application was migrated from Docker. Use the time at which this
+    // node became the application's home node, because the migration caused that.
     return create(DockerMigrationSchema, { node: home.node, nodeId: home.nodeId, atMs: home.askedAtMs });
   }
 

@@ -212,7 +212,8 @@ function isGrantedBy(mount: Mount, { granted, folders }: { granted: Mount; folde
  * home node still allows that path.
  */
 function isOnSameNode(mount: Mount, { granted, folders }: { granted: Mount; folders: AppFolders }): boolean {
-  // Without a home node, tokens define the services themselves, and their mounts name no node.
+  // If the application is not tied to a project directory on a node, its mounts name no node, so there is
+  // nothing to compare.
   if (folders.home === undefined || mount.type !== "bind") return true;
   return granted.home === "" || mount.home === granted.home;
 }

@@ -21,7 +21,8 @@ export interface ReadProgress {
  * verification.
  */
 export function dueParts({ readPart, readAtMs }: ReadProgress, nowMs: number): number[] {
-  // Use the absolute difference, because a time in the future means that a clock was ahead.
+  // Use the absolute difference. If a wrong clock has dated the last verification in the future, the next one
+  // would otherwise be postponed until then.
   const intervals = Math.floor(Math.abs(nowMs - Number(readAtMs)) / READ_EVERY_MS);
   return Array.from({ length: Math.min(intervals, READ_PARTS) }, (_, i) => (readPart + i) % READ_PARTS + 1);
 }

@@ -107,7 +107,8 @@ export function changedMinimums(group: readonly GroupVolume[], requested: number
 
 /**
  * Returns whether a volume was restored without its mirror settings, for example from a backup that predates
- * them. Its workload then requests the settings again, and must start even if the copies cannot be made yet.
+ * them. Its workload then requests the settings again, and must be allowed to start even if the mirrors
+ * cannot be created yet.
  */
 export function mayHaveLostSettings(register: Register | undefined): boolean {
   return register !== undefined && register.mirroring === undefined && register.generation > 0 &&

@@ -1,7 +1,7 @@
 /**
- * State transitions ("steps") of a volume's register. An epoch is a fencing token: it increases whenever the volume may pass to
- * another node or copy, and only the copy of the newest epoch is mounted. Each step is an {@linkcode Update} that applies only to the
- * epoch for which it was prepared.
+ * State transitions ("steps") of a volume's register, its replicated state. An epoch is a fencing token: it
+ * increases whenever the volume may pass to another node or copy, and only the copy of the newest epoch is
+ * mounted. Each step is an {@linkcode Update} that applies only to the epoch for which it was prepared.
  *
  * @module
  */

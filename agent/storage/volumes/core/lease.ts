@@ -30,8 +30,8 @@ export function canFailOver({ voters }: Pick<Register, "voters">): boolean {
 }
 
 /**
- * Returns how long a new primary must wait before it mounts a volume, in milliseconds from when it learns of
- * its epoch.
+ * Returns how long a new primary must wait for the old primary's lease to expire before it mounts a volume,
+ * in milliseconds from when it learns that it is the primary.
  */
 export function waitMsOf({ priorLeaseMs }: Pick<Register, "priorLeaseMs">): number {
   return priorLeaseMs * MARGIN;

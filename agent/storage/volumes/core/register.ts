@@ -261,7 +261,10 @@ export interface Ballot {
 
 /** What a voter stores about a register. It is also the voter's response to every request. */
 export interface Vote {
-  /** Latest value that the voter knows to be chosen. The other fields concern its successor. */
+  /**
+   * The latest state of the volume that this voter knows a majority to have chosen. The other fields are
+   * about the Paxos round for the next state.
+   */
   chosen: Register;
   promised?: Ballot;
   accepted?: { ballot: Ballot; value: Register };
@@ -358,7 +361,7 @@ export interface Poll {
   isEnough(votes: readonly Vote[]): boolean;
 }
 
-/** Result of an operation on a register. */
+/** Result of reading or changing a volume's replicated state (its register). */
 export interface Outcome {
   /** Latest value that is known to be chosen. */
   value: Register;

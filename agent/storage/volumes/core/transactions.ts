@@ -17,8 +17,9 @@ export interface Change {
 }
 
 /**
- * A generator that yields changes to different registers. Its caller applies them concurrently, and passes
- * back the resulting values. Without a majority, the caller abandons the generator.
+ * A generator that yields changes to the replicated state of several volumes. Its caller applies them
+ * concurrently, and passes back the resulting states. If no majority responds, the caller abandons the
+ * generator.
  */
 export type Changes<T> = Generator<Change[], T, Register[]>;
 
@@ -28,7 +29,10 @@ export type Changes<T> = Generator<Change[], T, Register[]>;
  */
 export type TransactionOutcome = "done" | "refused" | "undone";
 
-/** Changes one register, after finishing any transaction that has locked it. Returns the resulting value. */
+/**
+ * Changes the replicated state (register) of one volume, after finishing any transaction that has locked it.
+ * Returns the resulting state.
+ */
 export function* changeAlone({ id, update }: Change): Changes<Register> {
   for (;;) {
     const [value] = yield [{

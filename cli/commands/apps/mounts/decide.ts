@@ -107,8 +107,8 @@ export function decideMounts(mounts: readonly PathMount[], facts: MountFacts): P
     }
     if (!isOfProject) return undefined;
     if (isReadOnly(mount)) return "sent";
-    // Give each replica of a global service a volume instead of the bind mount, but only if the path does not
-    // exist on this machine. An existing directory would stay behind with outdated files.
+    // For a service that runs on every node, replace the bind mount with one volume per replica, but only if
+    // the path does not exist on this machine. An existing directory would stay behind with outdated files.
     const isAbsent = (each: PathMount) =>
       each.nodes === "each" && facts.paths.get(each.path)?.type === "absent";
     return related(mount).every(isAbsent) ? "filled" : undefined;

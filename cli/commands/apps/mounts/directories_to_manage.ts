@@ -19,8 +19,8 @@ export interface ForeignPath {
   /** Who uses the path, for messages. For example, "Docker's project mail". */
   readonly owner: string;
   /**
-   * Whether the same command also migrates the path's owner, which then restarts on the managed directory.
-   * Any other owner would keep using the old directory.
+   * Whether the project that uses this path is migrated from Docker in the same command, and so is restarted
+   * on the new managed directory. Any other user of the path would keep using the old directory.
    */
   readonly isMigrating?: boolean;
 }

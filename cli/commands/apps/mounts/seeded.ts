@@ -64,7 +64,10 @@ export async function planSeeding(
   ));
 }
 
-/** Returns the entry of `MountSources.copies` for a path. */
+/**
+ * Returns the record that a volume was filled from this path of the project, as an entry of
+ * `MountSources.copies`.
+ */
 export function originOf({ volume, label }: SeededPath): VolumeOrigin {
   return create(VolumeOriginSchema, { volume, kind: "project", path: label });
 }

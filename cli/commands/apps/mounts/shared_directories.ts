@@ -50,7 +50,10 @@ export function sharingParagraph(all: readonly Sharing[]): Paragraph | undefined
   return { text: formatLines([...new Set(lines)]), general: [advice], needsConsent: true };
 }
 
-/** Whether a bind mount refers to this managed directory, rather than to the same path on another node. */
+/**
+ * Whether a service's bind mount refers to the given managed directory of another application, rather than to
+ * the same path on another node.
+ */
 function isMeant(
   directory: SharedFolder,
   { bind: { service, path }, known }: { bind: Bind; known: Known },

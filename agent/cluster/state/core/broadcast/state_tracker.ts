@@ -97,7 +97,7 @@ export class StateTracker {
     return { fetches: this.#fetches.size, fetchesInFlight: this.#fetches.inFlight };
   }
 
-  /** Handles a member that became reachable. */
+  /** Schedules fetching the published state of a member that has become reachable. */
   appeared(view: NodeView): void {
     const { nowMs } = this.#context;
     if (view.kind !== "hypercore") return;
@@ -232,7 +232,7 @@ export class StateTracker {
       this.#fetches.waitedMs(nodeId, this.#context.nowMs) >= SILENT_FETCH_MS;
   }
 
-  /** Emits the fetches that are due. */
+  /** Starts the fetches of other nodes' states that are due. */
   tick(): void {
     const { nowMs, table } = this.#context;
     this.#fetchAll();
