@@ -122,8 +122,8 @@ export class Workload {
   /** Time of the next restart, in milliseconds since the epoch. Valid only in the phase "backing-off". */
   restartAtMs?: number;
   /**
-   * Whether the next restart skips the backoff, because the workload's dependencies have recovered since its
-   * last start began.
+   * Whether the next restart skips the backoff delay. Set if the services that the workload depends on have
+   * recovered since its last start began.
    */
   skipsBackoff = false;
   /** Incremented by each change. A reconciliation skips workloads whose version has changed since it read their state. */

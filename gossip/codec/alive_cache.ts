@@ -69,7 +69,10 @@ export class AliveCache {
   readonly #states: (AliveRecord | undefined)[];
   readonly #mask: number;
   readonly #reader = new MsgpackReader({ strings: this.strings });
-  /** Meta data and versions of the latest record. New records with equal values reuse these arrays to save memory. */
+  /**
+   * The meta data and protocol versions of the most recently decoded alive message. Later messages with equal
+   * values reuse these arrays to save memory.
+   */
   #common: CommonFields = { meta: NO_BYTES, vsn: NO_BYTES };
   #block = NO_BYTES;
   #blockUsed = 0;

@@ -27,8 +27,8 @@ const CONFIRMED_TIMEOUT_FACTOR = 0.5;
 /** Maximum number of alive messages from one push/pull that are forwarded by gossip. */
 const MAX_FORWARDED_PER_MERGE = 64;
 /**
- * Expected number of nodes that immediately send the last probe to a suspected node before declaring it dead.
- * All other nodes wait first, to avoid a burst of probes.
+ * Expected number of nodes that probe a suspected node one last time without delay, before they declare it
+ * dead. All other nodes wait before their last probe, to avoid a burst of probes.
  */
 const IMMEDIATE_FINAL_PROBERS = 64;
 /** How many of its own former addresses the local node remembers. */

@@ -225,8 +225,8 @@ export class Members {
   }
 
   /**
-   * Removes expired intents, and members that failed or left longer ago than the respective timeout. Calls `forgotten` for each
-   * failed member that it removes.
+   * Removes expired announcements of joins and leaves. Also removes members that failed or left longer ago
+   * than the respective timeout. Calls `forgotten` for each failed member that it removes.
    */
   reap(
     nowMs: number,

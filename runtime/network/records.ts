@@ -151,7 +151,10 @@ export class NetworkRecords {
   }
 }
 
-/** Returns the link of a network that was created completely; otherwise undefined. */
+/**
+ * Returns the veth link of a container's network. Returns undefined unless the network was created
+ * completely.
+ */
 export function completeLink(record: NetworkRecord | undefined): VethLink | undefined {
   return record?.complete && record.result ? vethLink(record.result) : undefined;
 }

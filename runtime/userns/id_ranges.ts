@@ -53,8 +53,8 @@ export class IdRanges {
   readonly #groups = new Map<string, number>();
 
   /**
-   * Returns the first host id of a container's range. If the container has no range yet, assigns the range of
-   * its group, or a free range. Throws `exhausted` if no range is free.
+   * Returns the first id of the range of host user ids that a container uses. If the container has no range
+   * yet, assigns the range of its group, or a free range. Throws `exhausted` if no range is free.
    *
    * A container that is recreated usually gets the same range again, because the search for a free range
    * starts at a hash of the container's id.

@@ -99,7 +99,7 @@ function isDenial({ key }: Record): boolean {
 export interface ReportedDenial {
   /** The node that is said to be revoked. */
   target: string;
-  /** The node that signed the denial. */
+  /** The node that signed the revocation. */
   writer: string;
   /**
    * The node whose response contained the denial. A revoked node can sign with a newly created identity, but

@@ -49,7 +49,10 @@ export interface InstancesOptions {
 
 /** What this node knows about the agent instances that claim another node's identity. */
 interface Known {
-  /** Id of the agent instance whose calls are accepted. */
+  /**
+   * Id of the agent process from which calls in that node's name are accepted. Calls from a clone of the node
+   * have another id.
+   */
   admitted?: string;
   /**
    * When to check again that the node's accepted agent process is not a clone, in monotonic milliseconds.

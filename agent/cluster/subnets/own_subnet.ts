@@ -161,7 +161,7 @@ export interface MachineSubnets {
   furtherSubnets: string[];
 }
 
-/** Returns the subnets of a claim. */
+/** Returns the first subnet and the additional subnets that a node has claimed for its containers. */
 export function machineSubnets({ cidr, further = [] }: Pick<Claim, "cidr" | "further">): MachineSubnets {
   return { subnet: cidr, furtherSubnets: further.map((each) => each.cidr) };
 }

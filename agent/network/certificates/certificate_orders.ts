@@ -20,7 +20,7 @@ import { renewalIdOf, RenewalTimes } from "./renewal_times.ts";
 
 /** Maximum number of certificate orders that a node processes concurrently. Further orders wait. */
 export const MAX_ORDERS = 4;
-/** Delay before the next attempt if another node is processing the order, milliseconds. */
+/** Delay before the next attempt if another node is processing the certificate order, in milliseconds. */
 const TAKEN_MS = 5_000;
 /**
  * Retry delay if the failure of an order cannot be stored, in milliseconds. It is fixed, because the exponential backoff depends on

@@ -44,7 +44,7 @@ export class CatchUp {
     this.#options = options;
   }
 
-  /** Starts over, because the history has a new gap. */
+  /** Asks the other nodes for their history again, because the local history has a new gap. */
   restart(): void {
     this.#asked = { answered: new Set(), failures: new Map() };
     this.proceed();

@@ -137,7 +137,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
   unconfirmed: Pick<UnconfirmedRecords, "list">;
 }
 
-/** A set of findings, and the cluster state from which they were derived. */
+/** The results of a health check, and the cluster state from which they were derived. */
 export interface CheckResult {
   snapshot: Snapshot;
   applications: readonly AppState[];

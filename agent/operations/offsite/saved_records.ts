@@ -147,8 +147,8 @@ async function rollOutAgain(
   const key = revisionKey(number, newId());
   const value = create(AppRevisionSchema, {
     ...base.value,
-    // Treat all services as away from their home node. A new node may have the home node's name, but does not
-    // have its files.
+    // Configure all services as if they ran on another node than the one with the project directory (the home
+    // node). A node of the new cluster may have the home node's name, but does not have its files.
     services: base.value.services.map((release) => ({
       ...release,
       service: { ...release.service!, template: awayFromHome(release.service!.template!) },

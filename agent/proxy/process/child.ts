@@ -63,7 +63,10 @@ export class ProxyChild {
     Deno.writeTextFileSync(`${this.folder}/${KIND_FILE}`, kind);
   }
 
-  /** Prevents later agents from adopting the process. */
+  /**
+   * Keeps later agents from adopting this proxy process, by deleting the file that says which kind of process
+   * it is.
+   */
   forgetKind(): void {
     rmSync(`${this.folder}/${KIND_FILE}`, { force: true });
   }

@@ -155,8 +155,9 @@ export class AppGarbage {
     this.#reserved.add(contents);
     stack.defer(() => this.#reserved.delete(contents));
     check("applications");
-    // Deleting revisions now frees only bytes, not record slots. A deleted record leaves a tombstone, which
-    // counts towards the record limit until a range tombstone replaces it.
+    // Calculate how much space must be freed by deleting old revisions. Count only bytes, because a deletion
+    // does not lower the number of records at once. It leaves a tombstone, which counts as a record until it
+    // is compacted.
     const lack = quotaSpaceOf((quota) => {
       const { used, limit } = store.level(quota);
       const { bytes } = added[quota];

@@ -268,8 +268,8 @@ export class Scheduler implements Disposable {
   }
 
   /**
-   * Emits an event, once per run, when this node lacks the quorum to start the run. In a partition, the other side may still start
-   * it.
+   * Emits an event if this node cannot start a scheduled run because it lacks a quorum, at most once per run.
+   * In a partition, the other side may still start the run.
    */
   #blocked({ id, request }: Schedule, { dueMs, obstacle }: { dueMs: number; obstacle: string }): void {
     if (this.#blockedMs.get(id) === dueMs) return;

@@ -1,6 +1,6 @@
 import { allDone } from "../../../runtime/lib/async.ts";
 
-/** Maximum number of sources whose first items are awaited together. */
+/** Maximum number of log streams that the merge opens concurrently. */
 const MAX_OPENED_AT_ONCE = 32;
 
 /** A sequence of items that are sorted by time. */

@@ -440,8 +440,8 @@ class GroupMove {
   }
 
   /**
-   * Moves the volumes, and the members that have started on `node`, back to the old node. Then starts the
-   * remaining members there too.
+   * Reverts the move of a group of workloads. Moves the volumes, and the workloads that have already started
+   * on `node`, back to the old node. Then starts the group's other workloads there too.
    */
   async #moveBack(all: readonly Moved[], node: Target): Promise<void> {
     const { workload: { nodeId }, isSetMember, by } = this.#options;

@@ -124,7 +124,10 @@ export interface Companion {
  * disposed, or when this node takes over the workload.
  */
 export interface SourceLease extends AsyncDisposable {
-  /** Generation of this node's instance, higher than that of the source node's instance. */
+  /**
+   * Generation (count of starts) of the workload's instance on this node. It is higher than that of the
+   * instance on the source node.
+   */
   generation: number;
   /** Aborts when the lease is lost. The source node may then restart the workload. */
   signal: AbortSignal;

@@ -125,8 +125,8 @@ export class Uniqueness {
       }
       const lock = await locks.take(lockKey(address), id);
       if (lock.kind === "held") {
-        // Restart the wait whenever the lock passes to another spawn. The previous holder may have been
-        // rejected, and the new one may be rejected too, in which case the name stays free.
+        // Restart the wait whenever the lock on the name passes to another starting workload. That start may
+        // be rejected like the previous one, in which case the name stays free.
         if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
         const error = taken(address, `${rival.id}, which is being started`);
         // A lock held under the requester's own id was left by an agent that has died, so wait for it to

@@ -35,7 +35,10 @@ export interface FutureTimesOptions {
  */
 type Run = Pick<Retention, "volumes" | "isWhole"> & Participant;
 
-/** The corrections of future times on which the nodes taking part in a backup have agreed. */
+/**
+ * Backups can have timestamps in the future if a clock was wrong. These are the corrections on which the
+ * nodes that take part in a new backup have agreed.
+ */
 export interface TimeCorrections {
   /** The times to correct, oldest first. */
   future: number[];

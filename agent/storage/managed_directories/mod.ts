@@ -243,8 +243,8 @@ export class ManagedDirectories implements Feature, ManagedDirectoryVolumes {
 
   async #settle({ application, awaitsInspection }: SettleCoversRequest) {
     const own = async () => (await this.#read()).filter((each) => each.application === application);
-    // Run two passes, because a node that replaces another home node mounts the directories only after it has
-    // published that it is the home node.
+    // Reconcile the managed directories twice. If this node has just become the application's home node, the
+    // first pass only publishes that fact, and the second pass mounts the directories.
     for (let pass = 0; pass < 2; pass++) {
       await allDone((await own()).map((managed) => this.#reconcile(managed)));
       if (awaitsInspection) await allDone((await own()).map((managed) => this.#inspect(managed)));

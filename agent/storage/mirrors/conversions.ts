@@ -65,7 +65,10 @@ export class Conversions {
     return state !== undefined && !state.isDamaged && state.filledBytes < sizeBytes;
   }
 
-  /** Like {@linkcode convert}, but rethrows the error of a failed resize instead of restarting the workloads for another attempt. */
+  /**
+   * Converts or resizes the volume if necessary, like {@linkcode convert}. If an earlier resize has failed,
+   * throws its error instead of restarting the workloads for another attempt.
+   */
   async convertIfDue(): Promise<void> {
     if (!await this.isDue()) return;
     if (this.#failedGrowth !== undefined) throw this.#failedGrowth;

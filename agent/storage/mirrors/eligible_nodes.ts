@@ -83,7 +83,7 @@ export interface EligibleNodesOptions {
   log: Log;
 }
 
-/** Remembers on which nodes the workloads of this node's mirrored volumes could run. */
+/** Remembers which other nodes could run the workloads that use this node's mirrored volumes. */
 export class EligibleNodes {
   readonly #options: EligibleNodesOptions;
   readonly #groups = new Map<string, MirroredGroup>();

@@ -113,7 +113,10 @@ export class Repairs {
   readonly #comparing = new Semaphore(1);
   #movePeer: MovePeer | undefined;
   #reviewMs = 0;
-  /** The fewest bytes that each copy still lacked when one of its resyncs failed, by copy id. */
+  /**
+   * For each copy's id, the smallest number of bytes that were still to be sent when a resync of that copy
+   * failed.
+   */
   readonly #leastLeft = new Map<string, number>();
   /** Resyncs in progress, by copy id. */
   readonly #resyncs = new Map<string, Promise<void>>();
@@ -406,8 +409,8 @@ export class Repairs {
   }
 
   /**
-   * Asks the best candidates for a new copy whether they could run the volume's workloads, until the
-   * top-ranked candidates have all answered.
+   * Before a new copy of the volume is placed, asks the best candidate nodes whether they could run the
+   * volume's workloads. Repeats this until the top-ranked candidates have all answered.
    */
   async #askCandidates(plan: () => Plan): Promise<void> {
     const { eligible } = this.#context;

@@ -265,8 +265,8 @@ export class Takeovers {
   }
 
   /**
-   * Takes volumes from the primaries named in `values`, either all or none, and mounts them. Throws the
-   * errors of {@linkcode failOver}.
+   * Makes this node the primary of the volumes whose states are given in `values`, and mounts them. Takes
+   * either all of them or none. Throws the errors of {@linkcode failOver}.
    */
   async take(values: readonly Register[], { isUnchanged = false } = {}): Promise<void> {
     const { nodeId, files, registers, directories } = this.#context;

@@ -233,8 +233,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns whether an operator has moved a group of replicas off its home node since root last chose that
-   * home node.
+   * Returns whether an operator has moved a group of replicas away from its home node, the node on which it
+   * normally runs. Moves from before root last chose that home node do not count.
    */
   isMovedAway(moved: GroupOfHome): boolean {
     return this.#options.records.get(markKey(moved))?.value?.toHex() === markOf(moved.home).toHex();

@@ -218,11 +218,11 @@ export class Registers {
   }
 
   /**
-   * Changes a register like {@linkcode change}. If no majority responds, replaces the voters by force (a new
-   * generation) and applies the update anyway. Use this only for an operator's decision.
+   * Changes a volume's replicated state like {@linkcode change}. If no majority responds, replaces the voters
+   * by force and applies the update anyway. Use this only for an operator's decision.
    *
-   * If a transaction has locked the register, only the voters are replaced and the update is not applied,
-   * because the transaction must end in the same way for all its volumes.
+   * If a transaction has locked the volume's state, only the voters are replaced and the update is not
+   * applied, because the transaction must end in the same way for all its volumes.
    */
   async force(known: Register, update: Update): Promise<Register> {
     const { value, isCurrent } = await this.#changeIfPossible(known, update);

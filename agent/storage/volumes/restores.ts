@@ -228,8 +228,7 @@ export class Restores {
     try {
       await copies.lockAll(names, work);
     } finally {
-      // Delete the restored copies that the registers do not name as current, as soon as that outcome is
-      // certain.
+      // Delete any restored copy that has not become its volume's current data, as soon as that is certain.
       for (const name of names) copies.settleSoon(name);
     }
     await Promise.all(names.map((name) => copies.require(name)));

@@ -20,8 +20,8 @@ export interface VoteStoreOptions {
 }
 
 /**
- * Stores this node's votes on the registers of volumes, in memory and in a journal. It also has the latest
- * known value of each register that this node has used.
+ * Stores this node's Paxos votes on the replicated state of volumes, in memory and in a journal file. It also
+ * has the latest known state of each volume that this node has used.
  */
 export class VoteStore implements AsyncDisposable {
   /** Id of this voter. */

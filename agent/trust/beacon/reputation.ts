@@ -39,13 +39,19 @@ export const EVENT_WEIGHTS: Readonly<Record<ReputationEvent, { good: number } | 
  * EVENT_WEIGHTS}.
  */
 export const START_WEIGHT = 10;
-/** Maximum total weight of a node's events. The cap ensures that new failures still count after a long good record. */
+/**
+ * Maximum total weight of the successes and failures that make up a node's reputation. The cap ensures that
+ * new failures still count after a long good record.
+ */
 export const MAX_EVIDENCE = 200;
 /** Maximum total weight that the ratings by other nodes can have in one node's reputation. */
 export const MAX_PEER_WEIGHT = 20;
 /** Maximum weight that the rating by a single other node can have in a node's reputation. */
 const MAX_WEIGHT_PER_PEER = 4;
-/** Half-life of an event's weight, milliseconds. */
+/**
+ * Time after which a success or failure counts only half as much towards a node's reputation, in
+ * milliseconds.
+ */
 export const HALF_LIFE_MS = 86_400_000;
 /**
  * Maximum number of nodes whose reputation events are stored. Beyond the limit, the least recently observed

@@ -144,7 +144,10 @@ function spreadMeasures(
   });
 }
 
-/** Returns the affinity term: the fraction of the `prefer_beside` and `prefer_not_beside` rules that a node meets. */
+/**
+ * Returns a node's affinity score for placement: the fraction of the `prefer_beside` and `prefer_not_beside`
+ * rules that the node meets.
+ */
 function affinityMeasures(
   policy: Policy,
   request: PlacementRequest,

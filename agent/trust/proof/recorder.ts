@@ -222,8 +222,8 @@ export class ProofRecorder implements AsyncDisposable {
         if (workload === undefined) return;
         return void this.#note({
           id,
-          // A suspended virtual machine has not exited: it resumes later with the same usage counters. So
-          // record an ordinary periodic proof for it.
+          // A suspended virtual machine has not exited, and resumes later with the same usage counters. So
+          // record an ordinary periodic usage report for it, rather than an exit.
           kind: type === "sleeping" && workload.container?.status === "suspended" ? "interval" : "exit",
           workload,
           run: this.#runOf(workload),

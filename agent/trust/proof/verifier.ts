@@ -35,8 +35,8 @@ export interface ProofSummary {
 }
 
 /**
- * A proof that a node has announced in the published state. The log must contain this proof, unless a
- * checkpoint has already replaced it.
+ * A proof (a signed report of resource use) that a node has announced in its published state. The workload's
+ * proof log must contain it, unless a checkpoint has already replaced it.
  */
 export interface AnnouncedProof {
   hash: string;

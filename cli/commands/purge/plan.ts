@@ -16,7 +16,7 @@ export interface PurgePlan {
   /** The volumes to delete, together with their backups. */
   volumes: InventoryVolume[];
   secrets: string[];
-  /** What root deletes on this machine; absent for other users. */
+  /** The data that the purge deletes on this machine. Absent unless the user is root. */
   local?: LocalData;
   /**
    * Messages about the resources that the purge never deletes, because they do not belong to this application
@@ -28,8 +28,8 @@ export interface PurgePlan {
    */
   postponed: string[];
   /**
-   * Whether this purge cleans up the connected node completely: no directories from before a conversion to
-   * volumes, and nothing in Docker, remain for a later purge.
+   * Whether this purge leaves nothing for a later purge on the node that the command is connected to. That
+   * requires deleting the old directories from before a conversion to volumes, and all leftovers in Docker.
    */
   clearsNode: boolean;
 }

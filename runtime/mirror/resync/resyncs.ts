@@ -288,9 +288,10 @@ function branchTo(
     { driver: "file", filename: path, locking: "off", discard: "ignore" },
     ["write", "write-zeroes", "discard", "flush", "block-status"].map((iotype) => ({ iotype })),
   );
-  // Keep three kinds of requests from reaching the outdated mirror on this path. Flushes are blocked, so that
-  // no commit waits for the mirror's disk. Writes of the version stamp are blocked, so that the mirror never
-  // looks complete. Zero writes are blocked because they take another route; see `CopyJob.attach`.
+  // Block three kinds of requests that this job would send to the outdated mirror. Flushes are blocked, so
+  // that no commit waits for the mirror's disk. Writes of the version stamp are blocked, so that the mirror
+  // never looks complete. Requests to write zeros are blocked because they reach the mirror by another route;
+  // see `CopyJob.attach`.
   const stamps = hasTrailer ? [{ iotype: "write", sector: sizeBytes / STAMP_BYTES - 1 }] : [];
   const children = [local, failing(target, [{ iotype: "flush" }, { iotype: "write-zeroes" }, ...stamps])];
   return {

@@ -45,7 +45,10 @@ export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refu
  */
 export class Batch {
   readonly entries: TableEntry[] = [];
-  /** Records and tombstones that were dropped because a range tombstone includes them. */
+  /**
+   * Records and tombstones that were dropped because a range tombstone (a summary of old deletions) marks
+   * them as deleted.
+   */
   readonly evicted: SignedRecord[] = [];
   readonly #rangeTombstones: RangeTombstone[] = [];
   readonly #table: RecordTable;

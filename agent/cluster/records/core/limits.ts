@@ -11,7 +11,8 @@ export const MAX_VALUE_BYTES = 524_288;
  */
 export const MERGE_FACTOR = 2;
 /**
- * Maximum number of revisions in the history, which keeps revisions that lost a conflict or were dropped. The oldest are evicted.
+ * Maximum number of old record versions that are kept after they have lost a conflict or were dropped. Beyond
+ * this, the oldest are deleted.
  */
 export const MAX_HISTORY = 256;
 /** Maximum size of the history of lost revisions, in bytes. The oldest revisions are evicted. */

@@ -139,8 +139,8 @@ export class SyncPlan {
   }
 
   /**
-   * Returns the time at which the next transfer can start; Infinity if none is pending or the maximum number of transfers is
-   * running.
+   * Returns the time at which the next fetch of another member's records can start. Returns Infinity if none
+   * is pending, or if the maximum number of fetches is running.
    */
   nextMs(nowMs: number): number {
     let nextMs = Infinity;

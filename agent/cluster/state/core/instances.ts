@@ -312,7 +312,10 @@ export class DuplicateWatch {
     return this.#lost.get(id)?.runningMs !== undefined;
   }
 
-  /** Re-evaluates a workload after a change of its instances or their nodes. */
+  /**
+   * Checks whether the local instance of a workload is a duplicate that must yield to another node's
+   * instance. Call it after the workload's instances or their nodes have changed.
+   */
   check(id: string, nowMs: number): void {
     const live = this.#instances.live(id);
     const winner = live[0];

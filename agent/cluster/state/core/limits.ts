@@ -160,8 +160,9 @@ export const MAX_CACHED_UPDATES = 16;
  */
 export const QUIET_CHANGE_MS = 60_000;
 /**
- * Average amount by which each node beyond the third extends {@linkcode QUIET_CHANGE_MS}, in milliseconds.
- * This keeps the total rate of such changes in the cluster constant.
+ * Average time that each node beyond the third adds to {@linkcode QUIET_CHANGE_MS}, the interval at which a
+ * node publishes low-priority state changes, in milliseconds. This keeps the total rate of such changes in
+ * the cluster constant.
  */
 export const QUIET_CHANGE_PER_NODE_MS = 60_000;
 /**

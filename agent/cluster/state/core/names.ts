@@ -27,7 +27,10 @@ export class NameWatch {
     this.#instances = options.instances;
   }
 
-  /** Number of this node's workloads that must lose their name. */
+  /**
+   * Number of this node's workloads that must give up their names, because another workload has the same
+   * name.
+   */
   get size(): number {
     return this.#lost.size;
   }

@@ -96,8 +96,8 @@ export class ClusterRoutes {
     const hidden = <T extends Destination>(all: T[]) =>
       all.map((each) => ruled.has(routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
     const routes = this.#routes(planned.routes, this.#own.get(key) ?? []);
-    // A service can have several entries, and the first one has its replicas. Reverse the list so that this
-    // entry wins in the map.
+    // A service can be listed several times, and only its first entry has its replicas. Reverse the list so
+    // that this entry overwrites the others in the map.
     const versions = new Map(services.toReversed().map((each) => [each.id, protectionsVersion([each])]));
     return {
       routes: hidden(routes).map((route) => {

@@ -121,8 +121,8 @@ export class AddressCore {
   }
 
   /**
-   * Records that the address is still assigned to this machine from an earlier agent process. This node keeps
-   * the address unless another node has taken over.
+   * Records that the floating address is still assigned to this machine from an earlier agent process. This
+   * node keeps the address unless another node has taken it over.
    */
   foundAssigned(): void {
     this.#isLeftOver = true;

@@ -228,8 +228,8 @@ export class Forecast {
     if (paths.length === 0) return undefined;
     const check = nodeCheck({ ...workload, judge: undefined });
     const heirs = this.#live.filter((node) => node.id !== workload.nodeId && check(node) === undefined);
-    // For a workload without volumes, one node with the files is enough, because placement prefers such a
-    // node.
+    // Find a host path whose files the workload could lack after a failover. For a workload without volumes,
+    // it is enough if one other node has the files, because placement prefers such a node.
     const path = paths.find((path) =>
       workload.volumes.length > 0
         ? heirs.some((node) => lacks(node, path))

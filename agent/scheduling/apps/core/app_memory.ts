@@ -54,8 +54,8 @@ export class AppMemory {
   }
 
   /**
-   * Begins an evaluation of the application's state. Observations from earlier evaluations are discarded at {@linkcode end} unless
-   * this evaluation repeats them.
+   * Begins one reconciliation of the application. What earlier reconciliations have observed is discarded at
+   * {@linkcode end}, unless this one observes it again.
    */
   begin(): void {
     this.#seen.clear();

@@ -101,8 +101,8 @@ export function recentShutdowns(earlierMs: readonly number[], nowMs: number): nu
 }
 
 /**
- * Returns whether a node shuts down so often that the latest of its {@linkcode recentShutdowns} counts as a
- * failure, although it was orderly.
+ * Returns whether a node shuts down so often ({@linkcode recentShutdowns}) that its latest shutdown is
+ * treated as a failure, although it was orderly.
  */
 export function shutsDownTooOften(recentMs: readonly number[]): boolean {
   return recentMs.length > MAX_PLANNED_SHUTDOWNS;

@@ -241,8 +241,9 @@ function* reconcile(
     // Do not overwrite a mirror that lacks writes yet. It is unusable while it is being overwritten, so it
     // must first be removed from the volume's list of in-sync mirrors.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
-    // Normally the mount does not wait for a mirror that is slow to compare. Do wait after a repeated file
-    // system error. Otherwise each repetition would set aside a large mirror although it is equal.
+    // Normally the volume is mounted without a mirror whose comparison is slow. After a repeated file system
+    // error, wait for the comparison. Otherwise each such error would keep a large mirror as a separate,
+    // diverged volume, although its data equals the primary's.
     const isNeeded = hasRepeatedError(value) || equal.length + 1 < minCopiesOf(value);
     if (isEqual || (yield { kind: "equalize", mirror, isNeeded }).failedId === undefined) {
       equal.push(mirror.id);

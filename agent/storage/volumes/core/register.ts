@@ -379,8 +379,8 @@ export interface Outcome {
 export type Operation = Generator<Poll, Outcome, readonly Vote[]>;
 
 /**
- * Returns the successor of the register's current value, or undefined to leave it unchanged. It can be called
- * again with its own result if the responses to a proposal were lost.
+ * Returns the next value of a volume's replicated state, or undefined to leave the state unchanged. If the
+ * responses to a proposal were lost, the function can be called again with its own result.
  */
 export type Update = (current: Register) => Register | undefined;
 

@@ -63,7 +63,8 @@ export async function readWithUserHome(
   const first = tryReading(input);
   const isRead = !(first instanceof UsageError);
   if (isRead && first.userHome === undefined) return first;
-  // Go on even if reading failed, because the cause may be that `~` expanded to the wrong directory.
+  // Look up which home directory earlier deployments used, even if reading the Compose files has failed. The
+  // failure may be due to `~` expanding to the wrong directory.
   const past = isRead ? await homeHistoryOf(first, source) : await homeHistoryOf(keyOf(input, first), source);
   const ownHome = input.environment.HOME;
   const preferred = past.home ?? input.home ?? ownHome;

@@ -7,7 +7,7 @@ export interface Journal {
   readonly changes: Changes;
   /** Records a change, and resolves once it is on disk. */
   add<Kind extends keyof Changes>(kind: Kind, change: Changes[Kind][number]): Promise<void>;
-  /** Writes the recorded changes to disk. Throws `CommandError`. */
+  /** Writes the deployment's recorded changes to the undo journal on disk. Throws `CommandError`. */
   save(): Promise<void>;
 }
 

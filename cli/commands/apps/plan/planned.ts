@@ -42,7 +42,7 @@ export interface Migration {
   reportSuccess(): Promise<void>;
 }
 
-/** A plan that is being carried out. */
+/** A planned deployment that is being carried out. */
 export interface Attempt extends Planned {
   /**
    * The request to send to the agent. The preparation steps add their results to it, such as image digests.

@@ -217,8 +217,9 @@ async function withNewerBackups(found: Finding, { project, api }: Deployment): P
 }
 
 /**
- * Returns a finding, unless the cluster has all of the project's volumes and they were created after Docker
- * last started the project.
+ * Checks whether Docker may have data that the cluster lacks. Returns undefined if the cluster has all of the
+ * project's volumes, and they were created after Docker last started the project. Otherwise returns the
+ * notice `found`, with the details.
  */
 async function comparedWithCluster(found: Finding, deployment: Deployment): Promise<Finding | undefined> {
   const { project: { application }, api } = deployment;

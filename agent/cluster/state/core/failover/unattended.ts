@@ -100,7 +100,10 @@ export class UnattendedWorkloads {
     return this.#context.nowMs >= each.countedMs + waitMs;
   }
 
-  /** Handles the result of the effect `ask-mirrors`. */
+  /**
+   * Handles the report of the mirrors on whether the unreachable node `nodeId` is still writing to them. This
+   * is the result of the effect `ask-mirrors`.
+   */
   answered(nodeId: string, { workloads, isCutOff }: PrimaryReport): void {
     const { nowMs, instances } = this.#context;
     this.#asked.delete(nodeId);

@@ -161,8 +161,8 @@ export class TemporaryUnavailability {
     const { instances, serving } = this.#options;
     const [first] = service.ids.flatMap((id) => instances.of(id));
     const replica = first?.state.sourceRequest?.replica;
-    // Leave open whether the service has served before, because its application's rollout record may arrive
-    // later.
+    // If no known rollout wants this replica, do not decide yet whether its service has served before. The
+    // record of the application's rollout may arrive later.
     if (replica !== undefined && !serving.isWanted(replica)) return;
     this.#unknown.delete(service);
     if (first === undefined || service.served.length > 0) return;
