@@ -148,8 +148,8 @@ export class AntiEntropy {
   #due(): void {
     const { config, table, nowMs } = this.#ctx;
     const scaledMs = pushPullScale(config.pushPullIntervalMs, table.size);
-    // If no node joined or left since the last exchange, this node's view is as complete as those of its peers. The interval then
-    // returns to normal.
+    // Go back to the normal push/pull interval if no node has joined or left since the last exchange, because
+    // this node's member list is then as complete as those of its peers.
     this.#isEarly &&= this.#changes > 0;
     this.#changes = 0;
     this.#arm(nowMs + (this.#isEarly ? Math.min(scaledMs, this.#pauseMs()) : scaledMs));

@@ -458,8 +458,9 @@ export class ContainerNetworks implements Network {
         return existing;
       }
       this.#cni.find(this.#plugin.type);
-      // Remove leftovers of an earlier network of this container. If it has neither a record nor a namespace,
-      // only its IP address lease can be left, and garbage collection removes that.
+      // Remove the leftovers of an earlier network of this container. Skip this if there is neither a stored
+      // record nor a namespace. At most an IP address lease can then be left, which garbage collection
+      // removes.
       if (this.#netns.exists(id) || await this.#records.read(id)) await this.#detach(id);
       const prepared = options.isLoopbackOnly ? undefined : await this.#takePrepared(id, options);
       if (prepared !== undefined) return prepared;
@@ -789,7 +790,8 @@ export class ContainerNetworks implements Network {
     removed.addresses = link ? 1 : leases.length;
     const isUsable = this.#netns.isUsable(id);
     if (!record && removed.addresses === 0 && !this.#netns.exists(id)) {
-      // An agent that was killed while writing the first record may have left a temporary file.
+      // Call `remove` even without a network record, to delete the temporary file that an agent leaves if it
+      // is killed while first writing that record.
       await this.#records.remove(id);
       return removed;
     }

@@ -177,7 +177,8 @@ export class Members implements AsyncDisposable {
         Promise.race([options.isClone(instance), sleepUnref(START_ANSWER_MS / 2).then(() => false)]),
       onOtherKeys: (nodeId, keys) => {
         if (!isLater(keys, this.keyring!.id)) return;
-        // Fetching the keys fails if they cannot be stored, for example because the disk is full.
+        // Fetch the cluster's newer keys from that node. This can fail if they cannot be stored, for example
+        // because the disk is full.
         this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
           log.error("cannot install the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
         );

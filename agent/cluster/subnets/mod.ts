@@ -218,8 +218,8 @@ export class Subnets {
   }
 
   /**
-   * Publishes the configured pool, and checks the claims for conflicts after each change until the result is
-   * disposed. Call it once the records are up to date.
+   * Publishes the configured subnet pool. Then checks the nodes' subnets for conflicts after each change,
+   * until the result is disposed. Call it once the cluster records are up to date.
    */
   async follow(cluster: SubnetCluster): Promise<AsyncDisposable> {
     this.#cluster = cluster;

@@ -172,8 +172,8 @@ export class HistoryStore implements AsyncDisposable {
     if (this.#hasGarbage) collectGarbage();
     this.#hasGarbage = false;
     const now = new Date(this.#options.nowMs());
-    // The modification time of the coverage file records that the agent is alive. If setting it fails, write
-    // the file, which may be missing because the disk was full.
+    // Update the modification time of the file that tracks when this agent was running. If that fails,
+    // rewrite the file, which may be missing because the disk was full.
     Deno.utime(this.#coveragePath, now, now).catch(() => this.#saveCoverage());
   }
 

@@ -322,7 +322,7 @@ export class NodeLoss {
     }
   }
 
-  /** Restores the volumes of a group, and starts its workloads. */
+  /** Restores a group of volumes that were on the lost nodes, and starts the workloads that use them. */
   async #continue(
     group: GroupPlan,
     options: GroupOptions,

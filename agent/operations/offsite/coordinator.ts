@@ -207,7 +207,7 @@ export class Coordinator implements AsyncDisposable {
         // may have failed too.
         pauseMs = BACKUP_RETRY_MS;
       }
-      await sleep(pauseMs, signal).catch(() => {}); // the agent is stopping
+      await sleep(pauseMs, signal).catch(() => {}); // Ignore the error with which the sleep is aborted when the agent stops.
     }
   }
 
@@ -324,7 +324,8 @@ export function isDue(
   const pauseMs = failures === 0
     ? everyMs
     : backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs });
-  // Ignore a change time that lies in the future, which comes from a clock that was ahead.
+  // Check whether the backup settings have changed since the last attempt. Ignore a change whose time lies in
+  // the future, because it comes from a clock that was ahead.
   const isChanged = setAtMs > attemptAtMs && setAtMs < nowMs + FIRST_BACKUP_MS;
   const [sinceMs, waitMs] = isChanged ? [setAtMs, FIRST_BACKUP_MS] : [attemptAtMs, pauseMs];
   return Math.abs(nowMs - Number(sinceMs)) >= waitMs;

@@ -97,9 +97,9 @@ export class Offsite {
   }
 
   /**
-   * Sets the target or changes its settings. Returns the recovery key if it is new. Throws `invalid`, the
-   * errors of the target, or `precondition` if another cluster writes to the target. Nothing is changed if it
-   * throws.
+   * Sets the offsite backup target, or changes its settings. Returns the recovery key if a new one was
+   * generated. Throws `invalid`, the errors of the target, or `precondition` if another cluster writes to the
+   * target. Nothing is changed if it throws.
    */
   set(request: SetOffsiteRequest, signal: AbortSignal): Promise<string | undefined> {
     return this.#changes.run("", async () => {

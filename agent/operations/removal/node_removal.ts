@@ -73,9 +73,9 @@ export class NodeRemoval {
       await local.setCordoned(true);
       yield `cordoned ${nodeName}`;
       yield* this.#moveWorkloads();
-      // Announce the removal only after the workloads have moved. The announcement makes other nodes replace
-      // this node's volume copies, but a workload that turns out unhealthy on its new node must be able to
-      // move back to its copy here.
+      // Announce this node's removal only after its workloads have moved away. The announcement makes other
+      // nodes replace this node's volume copies. Until then, a workload that is unhealthy on its new node can
+      // still move back to its copy here.
       announcement.use(local.announceRemoval());
       yield* this.#moveData();
     } finally {

@@ -87,8 +87,8 @@ export class NameResolver {
     const reversed = reversedAddress(name);
     const addresses = this.#hosts.get(name);
     if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
-    // Drops custom name servers that have a workload's address. The proxy can reach every container, and a
-    // workload must not exploit that to bypass the network isolation.
+    // Ignore a container's custom name server if it has a workload's address. The proxy forwards the queries
+    // and can reach every container, so a workload could otherwise bypass the network isolation.
     if (dns.length > 0) return { type: "forward", servers: dns.filter((server) => !this.#isInside(server)) };
     return { type: "forward", servers: this.#servers, ...addresses && { addresses } };
   }

@@ -47,8 +47,8 @@ export class Clients {
     const trusted = proxies === "unknown" ? [] : proxies;
     const { own = [], nodes = [], pools = [] } = cluster ?? {};
     this.#own = new Set(own.map(canonical));
-    // Uses whole subnet pools where possible. Every request is compared with each of these networks, so the
-    // list must not grow with the cluster.
+    // Match workload addresses against whole subnet pools rather than each node's subnets, where possible.
+    // Every request is compared with each network in the list, so the list must not grow with the cluster.
     const isPooled = trustedProxies(pools);
     const unpooled = nodes.flatMap(({ subnets }) => subnets).filter((each) => !isPooled(each.split("/")[0]));
     const workloads = [...pools, ...unpooled];

@@ -313,8 +313,8 @@ export class ClusterMoves {
       signal,
       by,
     }).catch(async (error) => {
-      // Fetch the states of the involved nodes. Gossip may not have reported yet that the new instance is
-      // gone, or that the workload was stopped.
+      // The move has failed. Fetch the latest states of the nodes involved, because gossip may not have
+      // reported yet that the new instance is gone, or that the workload was stopped.
       if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
       const needsSource = involved.size > 1 && requestedVolumes(request).length > 0;
       throw needsSource && !signal.aborted ? this.#blameSource(workload, error) : error;

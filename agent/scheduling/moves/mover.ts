@@ -170,7 +170,8 @@ export class Mover {
         reason = await this.#endOld(workload, node, options);
       }
     } finally {
-      // This block also runs if the caller stops reading the steps.
+      // Decide whether the workload's new instance is kept. This is in `finally` so that it also runs if the
+      // caller stops iterating over the move's progress.
       const isKept = reason === undefined || (signal.aborted && keepsNewInstance?.());
       // Stop the new instance only if the old one still exists. Otherwise the new instance is all that is
       // left of the workload.

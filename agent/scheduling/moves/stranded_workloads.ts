@@ -214,8 +214,8 @@ export class StrandedWorkloads implements AsyncDisposable {
       generation > record.generation
     );
     const names = requestedVolumes(record.request);
-    // Count every workload that mounts the volumes on the new primary, not only the members of the group.
-    // Taking the volumes back would remove any of them.
+    // Find every workload on the volumes' new primary that mounts them, not only those that moved together
+    // with this one. Taking the volumes back would remove all of these workloads.
     const sharesVolumes = ({ id, sourceRequest }: WorkloadState) =>
       groupKey(id, sourceRequest?.replica, apps) === key ||
       requestedVolumes(sourceRequest ?? { mounts: [] }).some((name) => names.includes(name));

@@ -11,7 +11,10 @@ import { type Locks, takeWithin } from "../../cluster/state/locks.ts";
 
 const PREFIX = "folder/";
 
-/** Maximum number of directory records whose owner no longer exists. Beyond this, the oldest are deleted. */
+/**
+ * Maximum number of records that remember on which node a deleted application, workload or schedule had its
+ * host directories. Beyond this, the oldest are deleted.
+ */
 export const MAX_FORMER_USES = 1_024;
 /**
  * Maximum wait for another placement that is choosing a node for the same owner's directories, in

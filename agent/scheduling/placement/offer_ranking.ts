@@ -48,8 +48,8 @@ export interface OfferRankingOptions {
    */
   siblings?: () => ReadonlyMap<string, number>;
   /**
-   * For a replica: returns how many other replicas of its service are being placed with the same round of
-   * offers. One more node is asked for an offer for each of them.
+   * For a replica: returns how many other replicas of its service are being placed at the same time. For each
+   * of them, one more node is asked whether it can run the replica.
    */
   waiting?: () => number;
   /** A lower bound on each node's number of workloads, by node id. See `KnownCounts.least`. */
@@ -67,7 +67,7 @@ export interface OfferRankingOptions {
  * of the same service, and then the other criteria. The number of workloads breaks a tie.
  */
 export const WEIGHT = {
-  /** Weight of the policy score. */
+  /** Weight of the score that the placement policy gives a node. */
   policy: 1_000,
   /** Weight of the fraction of memory that stays free if this workload and all others use their limits. */
   freeMemory: 4,

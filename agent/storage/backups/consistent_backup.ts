@@ -50,7 +50,7 @@ export interface VolumeBackup {
 /** A volume that has data on this node, and the repository for its backup. */
 export interface BackupRequest extends Pick<VolumeSource, "repository" | "files" | "password" | "tags"> {
   volume: NodeVolume;
-  /** The volume's newest backup in that repository. */
+  /** The volume's newest earlier backup in the repository that receives this backup. */
   previous?: VolumeBackup;
 }
 

@@ -160,7 +160,10 @@ export class Conversions {
     return this.#turn.run(() => Promise.resolve(), signal);
   }
 
-  /** Runs `work`, which stops the volume's workloads, after any earlier conversion has finished. */
+  /**
+   * Runs `work` after any earlier conversion of the volume has finished. Used for conversions that must stop
+   * the volume's workloads.
+   */
   async #interrupt(work: () => Promise<void>): Promise<void> {
     this.#interrupting++;
     try {

@@ -538,7 +538,8 @@ export class Repairs {
           operation.report({ doneBytes, totalBytes });
           this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes));
           lackingBytes = leftBytes;
-          // Once all data is sent, let the next resync use the link during the final flush.
+          // Once all data is sent, let the next resync start, because the final flush of this one hardly uses
+          // the network.
           if (doneBytes === totalBytes) return this.#context.resyncs.end(copy.id);
           while (!this.#context.resyncs.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
             await sleep(POLL_MS, scope.signal);

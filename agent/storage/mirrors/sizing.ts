@@ -40,8 +40,8 @@ export class Sizing {
     const mount = this.#mount;
     const { value } = mount;
     if (!growsByItself(value) || level === undefined) return;
-    // Do not grow a disk image that has no mirrors and that no workload uses, such as one that a restore has
-    // replaced.
+    // Do not grow a disk image that has no mirrors and that no workload uses, such as the old data that a
+    // restore has set aside.
     if (isSingleImage(value) && this.#context.manager.usersOf(mount.name).length === 0) return;
     // Grow only while all copies are in sync. A missing copy's disk may be full, and growing would invalidate
     // its dirty bitmap.

@@ -176,7 +176,10 @@ export class VolumeMount {
     return this.#context.nodes.peer(mirror, this.value);
   }
 
-  /** Changes the register. Throws `unavailable` without a majority, or if this node is no longer the primary. */
+  /**
+   * Applies `update` to the volume's replicated state, and returns the result. Throws `unavailable` without a
+   * majority, or if this node is no longer the volume's primary.
+   */
   async change(update: Update): Promise<Register> {
     const value = await this.#context.registers.change(this.value, update);
     if (!isPrimary(this.primary, value)) throw this.#unavailable("it no longer belongs to this node");

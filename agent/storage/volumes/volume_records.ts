@@ -76,7 +76,10 @@ export class VolumeRecords {
     });
   }
 
-  /** Returns the names of the volumes that were declared by the images of a replica slot. */
+  /**
+   * Returns the names of the volumes that were created for a replica because its image declares them.
+   * `slotId` identifies the replica's position in its service.
+   */
   declaredBy(slotId: string): string[] {
     return [
       ...new Set(this.holders().map(({ name }) => name).filter((name) => slotOfVolume(name) === slotId)),

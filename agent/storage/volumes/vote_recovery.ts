@@ -16,7 +16,10 @@ export interface VoteRecoveryOptions {
   votes: VoteStore;
   /** Reports whether gossip lists a voter as alive. */
   isAlive: (voter: Voter) => boolean;
-  /** Returns another voter's vote, without waiting for that voter's own recovery; undefined if it does not answer. */
+  /**
+   * Fetches another voter's stored Paxos vote on a volume. The voter answers at once, even if it is still
+   * recovering its own votes. Returns undefined if it does not answer.
+   */
   ask: (voter: Voter, base: Register) => Promise<Vote | undefined>;
 }
 

@@ -174,8 +174,8 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
   const { id, record } = workload;
   if (record.takenFrom === undefined) return;
   await volumes.requireCurrent(workload.spec.mounts, context.closing.signal);
-  // An instance that `decideLater` has stopped must start again regardless of its restart policy, even if
-  // this agent exits first.
+  // If `decideLater` stopped the workload while the outcome of its move was unknown, store that it must start
+  // again regardless of its restart policy. This survives a restart of the agent.
   const isHeld = workload.phase === "backing-off";
   const own = { ...record, takenFrom: undefined, groupVolumes: undefined, isComplete: true, isHeld };
   await engine.setLabels(id, encodeState(own));

@@ -83,8 +83,8 @@ export async function waitUntilSafeToReboot(
 function rebootBlockers(view: RebootView): string[] {
   const { liveMemberCount, memberCount, volumes, failbacks } = view;
   const ofNodes = nodeBlockers(view).map(({ text }) => `node ${text}`);
-  // Report only the node problems, because an unavailable node also explains why its volume copies are out of
-  // sync.
+  // If any node has a problem, report only that. Volume copies that are out of sync are then probably just a
+  // consequence.
   if (ofNodes.length > 0) return ofNodes;
   if (liveMemberCount < memberCount) return [`only ${liveMemberCount} of ${memberCount} nodes are reachable`];
   const unsynced = volumes.filter((volume) => volume.node !== "" && isMirrored(volume) && !isInSync(volume));

@@ -15,7 +15,7 @@ export const EXTENSION_KEYS: KeyReaders = {
     draft.template.domains = itemsOf(value).map((item) => parsedBy(item, parseDomainName));
     servePortAtDomains(value, draft);
   },
-  routes() {}, // `readExtension` reads this key last.
+  routes() {}, // Nothing to do here, because `readExtension` reads `routes` after all other keys.
   backup(value, { template }) {
     // Convert a mapping to the syntax of the `--backup` flag, which has the same keys.
     const text = value.kind === "scalar"

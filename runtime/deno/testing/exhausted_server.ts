@@ -14,7 +14,7 @@ const TURNS = 100;
 Deno.addSignalListener("SIGTERM", () => Deno.exit(1));
 
 const server = net.createServer((socket) => {
-  socket.on("error", () => {}); // the first client has already disconnected
+  socket.on("error", () => {}); // Ignore errors, which occur because the first client has already disconnected.
   socket.end("accepted");
 });
 server.listen(0, "127.0.0.1");

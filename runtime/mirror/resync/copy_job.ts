@@ -160,7 +160,9 @@ export class CopyJob {
     return busyMs;
   }
 
-  /** Removes this job and its block nodes from the daemon, as far as they exist. */
+  /**
+   * Removes this copy job and its QEMU block nodes from the storage daemon. Skips those that do not exist.
+   */
   async remove(): Promise<void> {
     await this.#finish(0);
     await this.#session(async (monitor) => {

@@ -234,8 +234,8 @@ function chainsOf(plan: TunnelPlan): Chain[] {
   const outward = `iifname "${INTERFACE_PREFIX}*" oifname != "${INTERFACE_PREFIX}*" ct direction original`;
   return [
     {
-      // Use the hook forward. In postrouting, the kernel WireGuard's own packets have the tunnel as their
-      // incoming interface, and would match too.
+      // Filter in the hook `forward`, not `postrouting`. In `postrouting`, WireGuard's own UDP packets also
+      // have the tunnel as their incoming interface, and would be dropped too.
       name: "forward",
       hook: "type filter hook forward priority filter",
       rules: [`udp dport ${setOf(ports)} ${outward} drop`],

@@ -344,8 +344,9 @@ export class DuplicateWatch {
     this.#deadline.changed();
     for (const [id, lost] of this.#lost) {
       if (this.#dueMs(lost) > nowMs) continue;
-      // Confirm the other node's state first. That node may have stopped its instance in favor of the local
-      // one, and then lost the connection.
+      // Before stopping the local duplicate of a workload, confirm that the other node's instance still runs.
+      // That node may have stopped its own instance in favor of this one, without this node having heard of
+      // it.
       if (!this.#instances.isCurrent(lost.winner, lost.runningMs! + DUPLICATE_HOLD_MS)) {
         lost.confirmMs = nowMs + CONFIRM_MS;
         this.#instances.refresh(lost.winner);

@@ -66,7 +66,10 @@ export interface LanView {
  * has been elected as the owner, or is next in line after the current owner.
  */
 interface Watch {
-  /** Node id and term of the address owner that is being probed. Empty if no node owns the address. */
+  /**
+   * Identifies whom the probes are for: the node id and election term of the floating address's owner. Empty
+   * if no node owns the address.
+   */
   subject: string;
   sinceMs: number;
   askedMs: number;

@@ -136,8 +136,9 @@ function isBetter(
   { mine, theirs, nowMs }: Comparison,
 ): boolean {
   if (their.visibility !== own.visibility) return their.visibility > own.visibility;
-  // Neither node saw the incident begin, so both start times are only bounds. Prefer the record with the
-  // tighter bound: the later start for a node's outage, and the earlier start for other incidents.
+  // Neither node saw the incident begin, so both start times are estimates. For a node's outage, they are the
+  // earliest possible start, so prefer the later one. For other incidents, they are the latest possible
+  // start, so prefer the earlier one.
   if (own.visibility === Visibility.NONE && Math.abs(their.startedAtMs - own.startedAtMs) > SAME_CLOCK_MS) {
     return their.startedAtMs > own.startedAtMs === isAboutNode(own);
   }

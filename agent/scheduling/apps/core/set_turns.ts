@@ -66,7 +66,10 @@ export class SetTurns {
     this.#awaited = new Set(this.#sets.flat().filter((member) => this.#isAwaited(member)));
   }
 
-  /** Whether a member is still waiting for the restart of a replica that an abandoned rollout stopped. */
+  /**
+   * Whether a stateful set is still waiting for one of its replicas to restart, after an abandoned rollout
+   * had stopped that replica.
+   */
   get isReturning(): boolean {
     const { instances, rollout: { halted } } = this.#situation;
     return this.#sets.flat().some((member) =>

@@ -61,8 +61,8 @@ export function checkReleases(
   },
 ): void {
   if (isRoot(client)) return;
-  // Compare with the desired revision only. During root's rollout, the serving revision still has the mounts
-  // that root is removing.
+  // Compare the token's change with the desired revision only. While a deployment by root is rolling out, the
+  // serving revision still has mounts that root is removing, and the token must not bring them back.
   const earlier = store.desiredReleases(name);
   const affected = releases.filter((release) =>
     definesServices || changesTemplate(release, earlier) || startsReplicas(release, earlier)

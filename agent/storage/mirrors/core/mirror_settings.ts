@@ -32,8 +32,8 @@ export interface GroupVolume {
   /** Whether no workload has mounted the volume yet. */
   isNew: boolean;
   /**
-   * Whether the volume belongs to another application, and is in the group only because some workload mounts
-   * volumes of both.
+   * Whether the volume belongs to another application. It then fails over with this application's volumes
+   * only because some workload mounts volumes of both.
    */
   isForeign?: boolean;
   /** The size that the workload requests for the volume, in bytes. Zero if it requests none. */

@@ -151,8 +151,8 @@ export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Pro
 }
 
 /**
- * Shrinks the in-sync set to the mirrors in `ids` that respond, and resumes writes. Returns the reason if too
- * few copies would be left.
+ * Reduces a volume's set of in-sync mirrors to those in `ids` that respond, and resumes writes. If too few
+ * copies would be left, returns the reason why writes must wait.
  */
 export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedure<string | undefined> {
   for (;;) {

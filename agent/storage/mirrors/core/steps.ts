@@ -51,8 +51,8 @@ export function setCopies(
   return (current) => {
     const present = hasImage(current) ? current.mirroring!.sizeBytes : 0;
     const limitBytes = given || NO_LIMIT;
-    // The default size that is assumed here is a placeholder. The real size is set when the volume is
-    // converted to a disk image.
+    // If no size is known, use a placeholder. The real size is set when the volume is converted to a disk
+    // image.
     const sizes = !wantsImage({ wanted, snapshots })
       ? { sizeBytes: 0, limitBytes: 0 }
       : { sizeBytes: Math.max(present, given) || ASSUMED_BYTES, limitBytes };

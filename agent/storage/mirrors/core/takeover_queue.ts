@@ -26,7 +26,10 @@ export const LINGER_MS = 2_000;
  */
 export const MAX_PAUSE_MS = 120_000;
 
-/** One attempt at a takeover. Attempts are distinguished by object identity. */
+/**
+ * One attempt to take over a workload's volumes from another node. Attempts are distinguished by object
+ * identity.
+ */
 export interface Takeover {
   /** A key that is the same for all workloads that share volumes. */
   group: string;

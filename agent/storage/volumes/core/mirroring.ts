@@ -14,7 +14,7 @@ export const KEPT_FILE = "ext4.img";
 /** The value of `limitBytes` for a volume without a configured size. */
 export const NO_LIMIT = Number.MAX_SAFE_INTEGER;
 
-/** The mirror state of a plain directory. */
+/** The mirror settings and state of a volume that is a plain directory without mirrors. */
 export const PLAIN: Mirroring = {
   wanted: 1,
   requested: 0,

@@ -309,7 +309,7 @@ export function recoveredVote(own: Vote, others: readonly Vote[]): Vote {
   return requests.reduce(nextVote, own);
 }
 
-/** Orders chosen values of one register, the oldest first. */
+/** Compares two versions of a volume's replicated state, for sorting the oldest first. */
 export function compareValues(a: Register, b: Register): number {
   return a.generation - b.generation || compareTexts(a.founder, b.founder) || a.version - b.version;
 }

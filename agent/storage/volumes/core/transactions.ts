@@ -121,8 +121,8 @@ export function decidedValue({ joint }: Register, known: readonly Register[]): R
 }
 
 /**
- * Returns a register's value after the transaction `stepId`, or undefined unless `value` proves that the
- * transaction has committed.
+ * Returns a volume's replicated state as it is after the transaction `stepId`, if `value` shows that this
+ * transaction has committed. Otherwise returns undefined.
  */
 function decisionIn(value: Register, stepId: string): Register | undefined {
   if (value.joint?.id === stepId) return value.joint.isDecided ? value.joint.next : undefined;

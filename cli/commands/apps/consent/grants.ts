@@ -14,7 +14,10 @@ import type { Mounting } from "../deployment/deployment.ts";
 import type { Paragraph } from "../deployment/question.ts";
 import { rootAccess } from "../deployment/root.ts";
 
-/** A grant that the application does not have yet. */
+/**
+ * A permission that root must give to the application before it can be deployed, such as access to the host
+ * network.
+ */
 export interface Grant {
   /** The allowlist entry without `app:NAME:`, such as `host-network` or `docker-socket`. */
   readonly name: string;

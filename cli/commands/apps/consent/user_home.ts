@@ -75,8 +75,8 @@ export async function readWithUserHome(
   const keptPaths = (reading: Reading) => bindSources(reading).filter(wasMounted);
   // The sort is stable, so the preferred directory wins a tie.
   const [chosen = first] = readings.toSorted((a, b) => keptPaths(b).length - keptPaths(a).length);
-  // Do not move mounts to another home directory only because a file is missing from the previous one. Report
-  // the missing file instead.
+  // If the project cannot be read with the home directory that `~` meant in earlier deployments, report that
+  // error. Falling back to another home directory would silently change the sources of mounts.
   const isDropped = (path: string) =>
     past.home !== undefined && isWithin(path, realPath(past.home)) && !keptPaths(chosen).includes(path);
   if (readings[0] instanceof UsageError && (past.isRemembered || past.paths.some(isDropped))) {

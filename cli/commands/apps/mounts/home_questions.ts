@@ -44,7 +44,10 @@ export async function confirmOlderJob(service: string, job: Mounting): Promise<v
   );
 }
 
-/** Returns the services whose Compose file still names the image that `update` has replaced. */
+/**
+ * Returns the services whose image was changed by `hypercore update`, while their Compose file still names
+ * the previous image.
+ */
 function staleImages({ project: { application }, known }: Pick<Mounting, "project" | "known">) {
   return (known.folders?.updatedImages ?? []).filter(({ service, deployed, present }) =>
     deployed !== present &&

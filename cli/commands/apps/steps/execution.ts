@@ -105,8 +105,8 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
   }
 
   /**
-   * Restarts what was stopped, and then deletes the copied data. The journal's cleanup process retries what
-   * cannot be done yet.
+   * Rolls back a failed deployment: restarts the services that it stopped, and deletes the data that it
+   * copied. A background cleanup process retries whatever cannot be undone yet.
    */
   async #rollBack(): Promise<void> {
     const journal = this.#journal;

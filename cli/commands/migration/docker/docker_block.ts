@@ -57,7 +57,8 @@ export async function dockerBlockOf(
     each,
   ) => isBlocked(each) ? nameOf(each).replace(new RegExp(`${SUFFIX}$`), "") : nameOf(each));
   const options = { ...deployment.options, userHome: deployment.project.userHome };
-  // Fall back to default names, because a machine may have only the older docker-compose.
+  // If `docker compose config` fails, assume Compose's default names. The machine may have only the older
+  // `docker-compose`.
   const config = await composeConfig({ ...deployment, options }).catch(() => defaultConfig(deployment, own));
   // Also occupy the names of the project's containers that do not exist yet. Otherwise Compose could still
   // start a service that has no container so far and uses only external networks.

@@ -121,7 +121,8 @@ function beyondLastId(kind: keyof IdMaps, idMaps: IdMaps | undefined): string {
 }
 
 /**
- * Returns the on-disk ids that fall outside a workload's user namespace, as ranges that exclude both ends.
+ * Returns the ranges of file owner ids, as stored on disk, that a workload's user namespace cannot map. Both
+ * ends of each range are exclusive.
  */
 function unusableIds(kind: keyof IdMaps, idMaps: IdMaps | undefined): [number, number][] {
   if (idMaps === undefined) return [[LAST_ID, 2 ** 32 - 1]];

@@ -204,7 +204,8 @@ async function selectInDocker(
       options: normalizedName(basename(folder)) === name ? options : { ...options, projectName: name },
     };
   }
-  // Ignore COMPOSE_PROJECT_NAME, because the printed start command must also work in a shell without it.
+  // Ignore COMPOSE_PROJECT_NAME, because the `docker compose` command that is printed for the user must also
+  // work in a shell without that variable.
   const { COMPOSE_PROJECT_NAME: _, ...environment } = io.environment();
   const unnamed = {
     options: { ...options, projectName: undefined },
