@@ -44,7 +44,7 @@ export const PATIENCE_MS = 2_000;
  */
 const MAX_OVERESTIMATE = 4;
 
-/** The free amount at one point in time. */
+/** The free space or inodes of a file system at one point in time. */
 interface Reading {
   free: number;
   atMs: number;

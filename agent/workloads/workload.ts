@@ -87,8 +87,8 @@ export interface Hold extends Successor {
   /** Names of all volumes that move. */
   volumes: readonly string[];
   /**
-   * Incarnation number of the agent on the move's destination node when the workload was stopped. It changes
-   * if that agent restarts. Absent if that agent was not considered alive.
+   * Identifies the run of the agent on the move's destination node at the time when the workload was stopped.
+   * The number changes if that agent restarts. Absent if that agent was not considered alive.
    */
   incarnation?: bigint;
   /** Cancels the timer of the lease. */

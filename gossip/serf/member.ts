@@ -25,7 +25,7 @@ export class Member extends Node {
     return this.aliveRecord.tags;
   }
 
-  /** Returns a copy of this record for the application. */
+  /** Returns a copy of this member's data, for users of the gossip library. */
   snapshot(): MemberInfo {
     const { aliveRecord } = this;
     return {

@@ -160,8 +160,8 @@ export class Image {
   }
 
   /**
-   * Returns the stamp that records the version of the image's data. Returns undefined if the image has no
-   * trailer after its file system to hold a stamp.
+   * Returns the version stamp, which says how recent the disk image's data is. Returns undefined if the image
+   * has no space for a stamp after its file system.
    */
   async stamp(): Promise<Stamp | undefined> {
     return (await this.#readEnd()).stamp;

@@ -598,7 +598,8 @@ export async function loadTable(
   for (const entry of entries) {
     try {
       const decoded = decodeEntry(entry);
-      // If the file is damaged, bytes within a value can be mistaken for an entry. Verifying the signatures rejects such entries.
+      // In a damaged file, bytes within a value can be mistaken for a record. Verify the signatures then,
+      // which rejects such false records.
       if (damaged > 0 && decoded?.kind === "record") checkSignature(decoded.record, verify);
       if (decoded !== undefined) table.apply(decoded);
       if (decoded?.kind !== "record") continue;

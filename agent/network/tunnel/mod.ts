@@ -99,7 +99,7 @@ export class NodeTunnel implements Feature {
   #havePathsChanged = false;
   /** Start of the last update, on the monotonic clock. */
   #updatedMs = 0;
-  /** Earliest time for writing this node's record, on the monotonic clock. */
+  /** Earliest time at which this node may publish its tunnel endpoint, on the monotonic clock. */
   #announceMs = Infinity;
 
   constructor(options: NodeTunnelOptions) {

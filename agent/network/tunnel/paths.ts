@@ -121,8 +121,8 @@ export class Paths {
   }
 
   /**
-   * Schedules an immediate probe of every path. The probes also inform the WireGuard peers of this node's new
-   * address or sessions.
+   * Schedules an immediate probe of the tunnel to every other node. The probes also inform the WireGuard
+   * peers of this node's new address or sessions.
    */
   probeAll(): void {
     for (const path of this.#paths.values()) path.dueMs = 0;

@@ -21,7 +21,8 @@ const JOINING_MS = 60_000;
  */
 const CONFIRM_MS = 30_000;
 /**
- * Age above which a newly received rollout is treated as old news, in milliseconds. It allows for clock skew.
+ * A rollout that is older than this when this node first hears of it is not treated as having just begun, in
+ * milliseconds. The value allows for clock skew.
  */
 const OLD_ROLLOUT_MS = 60_000;
 

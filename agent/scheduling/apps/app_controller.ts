@@ -359,8 +359,8 @@ export class LiveAppsView implements AppsView {
       const live = this.#options.core.nodes().filter(({ life, kind }) =>
         life === "live" && kind === "hypercore"
       );
-      // A controller must be able to store rollout progress and call other nodes, so prefer nodes that can.
-      // If there are none, rank all live nodes.
+      // The node that controls an application must store the rollout's progress and call other nodes, so
+      // leave out nodes whose faults prevent that. If no node is left, use all live nodes.
       const able = live.filter((node) => !missesRecords(conditionsOf(node)));
       const ids = (able.length > 0 ? able : live).map(({ id }) => id);
       this.#ranking = { nodes: new Rendezvous(ids), atMs: nowMs };

@@ -375,9 +375,9 @@ function limitRollback(
   { present, scope }: { present: readonly Service[]; scope: Scope },
 ): void {
   for (const { name, template } of restored) {
-    // Clear two fields before the check, because the client did not choose them. The image digest is set by a
-    // node or a build, and `homeTie`, which binds the service to its home node, is recomputed for each
-    // revision.
+    // Clear two fields before checking the request against the token's limits, because the client did not
+    // choose them. The image digest is set by a node or a build, and `homeTie`, which keeps the service on
+    // one node, is recomputed for each revision.
     const request: VmSpawnRequest = { ...template!, imageDigest: "", homeTie: undefined };
     const kept = present.find((each) => each.name === name)?.template;
     limitRequest(request, {

@@ -651,8 +651,9 @@ export class AppStore
     const unused = this.#records.list(HOSTNAMES).filter(({ key }) =>
       !this.#names.has(key.slice(HOSTNAMES.length))
     );
-    // If too many removed applications have stored host names, delete the newest records. That way a client
-    // cannot push out the host names of other applications by creating and removing its own.
+    // If host names are stored for too many removed applications, delete the newest of those records.
+    // Deleting the oldest would let a client push out other applications' host names by creating and removing
+    // applications of its own.
     for (const { key } of unused.sort((a, b) => a.atMs - b.atMs).slice(MAX_APPLICATIONS)) {
       await this.#records.remove(key);
     }

@@ -99,7 +99,8 @@ interface RolloutChanges {
   replaced: ListedInstance[];
   ending: ListedInstance[];
   /**
-   * The old replicas that stop before their successors start, but only once a rolling update reaches them.
+   * The old replicas that must stop before their replacements start, each when its turn comes in a rolling
+   * update.
    */
   yielding: ListedInstance[];
   /** The replaced instances of services that the revision no longer has. */

@@ -6,7 +6,10 @@ import type { Offer } from "../../../proto/gen/cluster/services/api/cluster_pb.t
  * node would make an offer for each. The chosen node still checks the replica when it starts.
  */
 export class SharedOffers {
-  /** Offers by node id. Refusals are not shared, because they may concern a single replica. */
+  /**
+   * The nodes' offers to run the replicas, by node id. A node's refusal is not stored here, because it may
+   * apply to only one of the replicas.
+   */
   readonly offers = new Map<string, Offer | undefined>();
   readonly #retries = new Map<string, number>();
 

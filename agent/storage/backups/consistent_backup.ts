@@ -113,7 +113,7 @@ export async function backUpConsistently(
     kind.push({ ...repository, volume: name, dir: dirname(path!), parent, operations });
   }
   const { written, ...made } = await new Capture({ images, folders }, options).run();
-  // Wait for the other nodes, which can take hours longer or fail.
+  // Wait for the other nodes in this backup, which can take hours longer or fail.
   await untilAborted(options.barrier(), signal);
   for (const [i, { volume }] of requests.entries()) {
     // Verify that this node still has the volume's current data. A backup of outdated data would otherwise

@@ -17,7 +17,7 @@ import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 import { mountedImages } from "../../spec/mounted_images.ts";
 
-/** Number of nodes that keep an image in advance, so that a workload can fail over without pulling it. */
+/** Number of nodes that keep a spare copy of an image, so that it stays available if a node fails. */
 export const IMAGE_HOLDERS = 3;
 /** How often a node looks for spare images that it must keep, in milliseconds. */
 export const SPARE_INTERVAL_MS = 3_000;

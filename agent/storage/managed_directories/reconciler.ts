@@ -149,8 +149,8 @@ export class Reconciler {
   }
 
   /**
-   * Returns the volume of a managed directory if this node is the home node and has the volume's current
-   * copy.
+   * Returns the volume behind a managed directory, if the application's directories belong on this node and
+   * this node has the volume's current copy.
    */
   async #heldVolume({ application, volume: name }: ManagedDirectory): Promise<StoredVolume | undefined> {
     const { nodeId, homes, volumes: { store, copies } } = this.#options;

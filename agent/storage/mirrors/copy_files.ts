@@ -197,8 +197,8 @@ export class CopyFiles {
   }
 
   /**
-   * Turns the draft disk image in a volume's directory (an image that was filled before the register listed
-   * it) into the file of a volume copy. Does nothing if there is no draft.
+   * Makes the newly filled disk image in a volume's directory the file of a volume copy, by renaming it. Does
+   * nothing if the directory has no such image.
    */
   adopt(file: VolumeCopy, dir: string): Promise<void> {
     return this.lock.run(file.id, async () => {

@@ -130,8 +130,8 @@ export class HeldVolume {
    */
   #healthyUntilMs = 0;
   /**
-   * Since when the volume has lacked `min_copies` copies although enough nodes are reachable, in monotonic
-   * milliseconds. See {@linkcode MAX_SHORT_MS}.
+   * Since when the volume has had fewer than `min_copies` copies, although enough nodes are reachable, in
+   * monotonic milliseconds. See {@linkcode MAX_SHORT_MS}.
    */
   #shortSinceMs: number | undefined;
   /**

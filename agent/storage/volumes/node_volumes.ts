@@ -101,7 +101,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     this.restores = new Restores({ store, copies, requireFree, requireUnused, nowMs });
   }
 
-  /** Starts following the registers of the cluster's volumes. No volume can be mounted before this. */
+  /** Starts following the replicated state of the cluster's volumes. No volume can be mounted before this. */
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nowMs, log } = this.#options;
     await this.taken.clean(nowMs());
@@ -613,8 +613,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Returns this node's other volumes that fail over together with the volumes in these mounts. They must be
-   * checked before a start too: they need leases, and a failed move may have left them marked as handed over.
+   * Returns this node's other volumes that fail over together with the volumes in these mounts. A workload's
+   * start must check those volumes too: they need leases, and a failed move may have left them marked as
+   * handed over to another node.
    */
   async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
     const { store, users, nodeId } = this.#options;

@@ -259,8 +259,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Registers a new volume. `write` must create the volume's directory with the given copy identity,
-   * containing files or a disk image. The caller must hold the lock for the volume's name.
+   * Registers a new volume with the cluster. `write` must create the volume's directory, with files or a disk
+   * image, and label it with the ids that it is passed. The caller must hold the lock for the volume's name.
    */
   async register(
     { name, createdAtMs, mirroring }: Pick<Register, "name" | "createdAtMs" | "mirroring">,

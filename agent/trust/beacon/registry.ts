@@ -159,7 +159,10 @@ export class RegistryLink {
     return this.#state.kind === "disconnected" ? this.#dueMs : Math.min(this.#dueMs, this.#registerMs);
   }
 
-  /** Schedules a registration after a change of the beacon. */
+  /**
+   * Schedules a new registration with the external registry, after this node's beacon (its published
+   * metadata) has changed.
+   */
   changed(): void {
     this.#isChanged = true;
   }

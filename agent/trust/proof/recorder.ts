@@ -55,7 +55,7 @@ export type ProofObservation =
   | { kind: "failed" }
   | { kind: "verified"; result: ProofVerdict["result"] };
 
-/** State that is kept per workload between two proofs. */
+/** What is remembered about a workload from one signed report of its resource use (a proof) to the next. */
 interface Tracked {
   log?: ProofLog;
   run?: RunInfo;

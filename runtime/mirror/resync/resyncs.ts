@@ -50,7 +50,9 @@ interface Parts {
   whileSteady<T>(work: () => Promise<T>): Promise<T>;
 }
 
-/** A peer that receives the volume's writes during a resync, but does not count as in sync. */
+/**
+ * A mirror that is being resynced. It receives the volume's new writes, but does not count as in sync yet.
+ */
 interface Learner {
   relay: Relay;
   hasResynced: boolean;

@@ -147,7 +147,10 @@ export class InstanceIndex {
     return this.#instances.get(id)?.find((instance) => instance.nodeId === nodeId);
   }
 
-  /** Returns the visible instances of a workload on all nodes, unordered. */
+  /**
+   * Returns the instances of a workload on all nodes, unordered. For a removed workload, returns only the
+   * instances that a live node is still stopping.
+   */
   of(id: string): readonly Instance[] {
     const instances = this.#instances.get(id) ?? NONE;
     if (instances.length === 0 || !this.#lookups.isStopped(id)) return instances;

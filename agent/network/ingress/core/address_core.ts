@@ -251,7 +251,10 @@ export class AddressCore {
     this.#stranger = { mac, untilMs: nowMs + 2 * ANNOUNCE_MS };
   }
 
-  /** Reports whether this node may take the address now. If not, adds the next probes to `effects`. */
+  /**
+   * Reports whether this node may take the floating address now. If not, adds to `effects` the next probes of
+   * whether another machine still uses the address.
+   */
   #mayTake(nowMs: number, { role, ballot, answers, effects }: {
     role: Role & { kind: "elected" | "successor" };
     ballot: ElectionInputs;

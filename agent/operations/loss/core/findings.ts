@@ -195,8 +195,8 @@ function downOf(
  */
 export function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadInfo): string[] {
   return volumes.flatMap(({ register }) => {
-    // A running workload with a mirrored volume needs no majority. The volume's lease is renewed by the
-    // heartbeat writes that its mirrors acknowledge.
+    // A running workload with a mirrored volume can continue without a majority of the nodes. Its lease on
+    // the volume is renewed as long as the mirrors acknowledge its heartbeat writes.
     if (isMirrored(register) && state.status === "running") return [];
     const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
     const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);

@@ -6,9 +6,9 @@ import type { Finding } from "./finding.ts";
 import { someOf } from "./snapshot.ts";
 
 /**
- * Returns a finding for each of an application's managed directories, which are mounted on its home node. If
- * that node was declared lost, the unavailable directories get no warning, because nobody is there to read
- * them.
+ * Returns a check result for each of an application's managed directories, saying whether its files are
+ * available on the node that has the project directory. If that node was declared lost, an unavailable
+ * directory is no cause for a warning, because nobody is there to read it.
  */
 export function homeNodeFindings(application: string, home: AppHome | undefined): Finding[] {
   if (home === undefined) return [];

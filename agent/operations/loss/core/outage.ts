@@ -28,8 +28,8 @@ export interface Outage {
   lacksMajority: boolean;
   workloads: OutageEffect[];
   /**
-   * The volume copies on the unreachable nodes. `isHeld` marks a primary copy. `owner` is absent if nothing
-   * uses the volume.
+   * The volume copies on the unreachable nodes. `isHeld` marks a primary copy. `owner` is the application or
+   * workload that uses the volume, and is absent if there is none.
    */
   volumes: { volume: string; owner?: Owner; nodeId: string; isHeld: boolean }[];
 }

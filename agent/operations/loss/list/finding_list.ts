@@ -91,7 +91,7 @@ export class FindingList implements AsyncDisposable {
     };
   }
 
-  /** Returns the forecasts that are not `ok`. */
+  /** Returns the warnings about what would happen if a node failed. */
   async forecasts(signal: AbortSignal): Promise<Finding[]> {
     const { check, probed } = this.#options;
     const { findings, snapshot } = await check.risks(signal);
@@ -158,7 +158,10 @@ function isUpdating({ status }: AppState): boolean {
   return status === "rolling out";
 }
 
-/** Returns whether a finding's subject is an unreachable member, or a workload that no live node reports. */
+/**
+ * Returns whether the subject of a check result is an unreachable member, or a workload that no live node
+ * reports.
+ */
 function isAway(subject: string, { nodes, workloads }: Snapshot): boolean {
   return nodes.values().some(({ name, life }) => name === subject && life !== "live" && life !== "revoked") ||
     workloads.some(({ name, nodeId = "" }) => name === subject && nodes.get(nodeId)?.life !== "live");

@@ -36,7 +36,7 @@ export function causesOf(findings: readonly Finding[]): Cause[] {
   }).sort((a, b) => STATUSES.indexOf(a.status) - STATUSES.indexOf(b.status));
 }
 
-/** Returns the worst status of some findings. */
+/** Returns the worst status among the results of some health checks. */
 export function worstStatus(findings: readonly Finding[]): Status {
   return STATUSES.find((each) => findings.some(({ status }) => status === each)) ?? "ok";
 }

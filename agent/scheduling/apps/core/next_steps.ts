@@ -325,9 +325,9 @@ function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: 
 }
 
 /**
- * Returns the ids of replicas that have been running on a different node than a replica that should join
- * their network namespace, for example after a failover. They must be replaced, so that their successors
- * start on the joining replica's node, where its data is.
+ * Finds replicas whose network namespace another replica should join, but that run on a different node than
+ * that replica, for example after a failover. Returns their ids. They must be replaced, so that their
+ * replacements start on the joining replica's node, which has its data.
  */
 function separatedNetworkOwners(
   { instances, memory, nowMs }: Situation,

@@ -234,8 +234,8 @@ export class StartPlan {
   }
 
   /**
-   * Returns an error text if the old replicas must not stop, because their node is cordoned and would not
-   * accept the new replica.
+   * Returns an error text if the old replicas must keep running, because their node has the data but is
+   * cordoned, and so would not accept the new replica.
    */
   #cordonProblem(replica: DesiredReplica, others: readonly ListedInstance[]): string | undefined {
     const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
@@ -526,9 +526,9 @@ export function blockingReplicas(
     const isReplaced =
       ((service!.stopFirst && !isRolled) || (sharesPorts && theirs?.networkMode === networkMode)) &&
       sourceRequest?.replica?.service === service!.name;
-    // The replica's predecessor in the same slot may share data with it even if their mounts differ. They
-    // share the anonymous volumes that their image declares, and a changed host path can still resolve to the
-    // same directory.
+    // The old replica that this one replaces may share data with it even if their mounts differ. Both use the
+    // anonymous volumes that their image declares, and a changed host path can still resolve to the same
+    // directory.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       ([sourceRequest, theirs!].map(asBindMounts).some(hasData) || exclusiveShares(theirs!).length > 0);
     const hasSameMounts = sharesMounts([service!.name, sourceRequest?.replica?.service], sharedData);

@@ -37,7 +37,10 @@ export interface StrandedState {
    * is not shutting down.
    */
   canTakeBack: boolean;
-  /** How long the workload has been stranded with no start in progress, in milliseconds. */
+  /**
+   * How long the workload has been left stopped by the interrupted move, with no start in progress, in
+   * milliseconds.
+   */
   strandedMs: number;
 }
 

@@ -29,10 +29,12 @@ const [GOOD_LOSS, BAD_LOSS] = [0.03, 0.15];
 export const VERDICTS = ["mirror", "neither", "holder", "unsure"] as const;
 
 /**
- * The witness's verdict on who is at fault:
+ * A third node's (the witness's) verdict on why the writes from a volume's primary to its mirrors have
+ * stalled:
  *
  * - `mirror`: the witness reaches the primary, but has no good connection to any mirror
- * - `neither`: both connections are good, so the cause is a disk, load, or the link between the two
+ * - `neither`: both connections are good, so the cause is a disk, load, or the link between primary and
+ *   mirror
  * - `holder`: the connection to a mirror is good and the one to the primary is bad; that mirror takes over
  * - `unsure`: neither connection is good, which may be the witness's own fault, or the primary's agent is
  *   starved
@@ -105,8 +107,9 @@ export class StallVerdicts {
   #clearedMs: number | undefined;
 
   /**
-   * Records a witness's verdict, and returns whether the primary may drop its stalled mirrors. `needsGrace`
-   * means that they are the last mirrors and may still respond. `nowMs` is monotonic time.
+   * Records a third node's verdict on why a volume's writes have stalled, and returns whether the primary may
+   * continue without the stalled mirrors. `needsGrace` means that they are the last mirrors and may still
+   * respond, so the primary waits longer. `nowMs` is monotonic time.
    */
   allowsDrop(verdict: Verdict, { nowMs, needsGrace }: { nowMs: number; needsGrace: boolean }): boolean {
     this.#firstMs ??= nowMs;

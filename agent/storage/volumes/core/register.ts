@@ -154,8 +154,8 @@ export interface Mirroring {
    */
   isClean: boolean;
   /**
-   * The epoch of the latest forced takeover or restore. Copies that were made before this epoch may have
-   * acknowledged writes that the volume lacks.
+   * The volume's epoch at its latest forced takeover or restore. A copy from an earlier epoch may contain
+   * acknowledged writes that the current data lacks.
    */
   sinceEpoch: number;
   /**

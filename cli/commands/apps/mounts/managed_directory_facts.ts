@@ -76,8 +76,8 @@ export async function managedDirectoryFacts(
     const blocker = await machineBlocker(directory, request);
     if (blocker !== undefined) obstacles.set(directory, blocker);
   }
-  // Do not convert the project directory if a service mounts a path of another application. That service
-  // cannot leave this node, so every service that shared the project's volume with it would be stuck here
+  // Do not convert the project directory to a volume if a service mounts a path of another application. That
+  // service cannot leave this node, so every service that shared the new volume with it would be stuck here
   // too.
   const shared = [
     ...paths.filter((path) =>

@@ -57,8 +57,8 @@ async function discard(
     takeOver.isDiscarded = true;
     await journal.save().catch(() => {}); // Ignore a failure to save. At worst, a later rollback does not set the application's volumes aside.
   };
-  // Record in the journal that the application existed, before removing it. If the removal is interrupted,
-  // the next attempt may find no application, but must still set the volumes aside.
+  // Before removing the application, record in the undo journal that it existed. If the removal is
+  // interrupted, the next attempt may find no application, but must still set its volumes aside.
   if (await findApplication(api, application) !== undefined) await noteDiscarded();
   try {
     for await (
@@ -124,8 +124,9 @@ async function cleanUp({ covers, takeOvers, images }: Changes, undoing: Undoing)
 }
 
 /**
- * Sets all of an application's volumes aside under other names. They may hold new data even though the ports
- * stayed closed, because a service can fetch and acknowledge work on its own.
+ * Sets all of an application's volumes aside under other names when its migration is rolled back. They may
+ * hold new data even though no client could reach the application, because a service can fetch and
+ * acknowledge work on its own, for example from a queue.
  */
 async function keepVolumes({ application, volumes }: StartedMigration, { api, io }: Undoing): Promise<void> {
   const fail = api.failure(`Cannot set aside the volumes of "${application}"`);

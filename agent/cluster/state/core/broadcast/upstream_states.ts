@@ -287,7 +287,7 @@ interface Assembly {
 export class FragmentAssembler {
   readonly #assemblies = new Map<string, Map<string, Assembly>>();
 
-  /** Number of nodes whose fragments are stored. */
+  /** Number of nodes whose state has partly arrived and is being reassembled from fragments. */
   get size(): number {
     return this.#assemblies.size;
   }

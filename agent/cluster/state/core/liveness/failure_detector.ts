@@ -272,8 +272,8 @@ export class FailureDetector {
   }
 
   /**
-   * Starts watching a node. The node may have failed a while ago, so it is asked for a heartbeat immediately,
-   * unless it was heard from recently.
+   * Starts monitoring a node's heartbeats. The node may have failed a while ago, so it is asked for a
+   * heartbeat immediately, unless it was heard from recently.
    */
   #add(view: NodeView, role: Watch["role"]): Watch {
     const { nowMs } = this.#context;

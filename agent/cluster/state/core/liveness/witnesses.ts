@@ -48,9 +48,9 @@ export class Witnesses {
   }
 
   /**
-   * Reports whether a node's failure is confirmed: the node itself does not respond, and enough witnesses cannot reach it either.
-   * The required number of witnesses depends on the number of members, `known`. If the failure is not confirmed, {@linkcode due}
-   * returns further questions.
+   * Reports whether a node's failure is confirmed: the node itself does not respond, and enough other nodes
+   * (witnesses) cannot reach it either. How many are needed depends on the number of members, `known`. If the
+   * failure is not confirmed, {@linkcode due} returns further questions to send to witnesses.
    */
   agree(nodeId: string, options: { deadMs: number; known: number; nowMs: number }): boolean {
     const { deadMs, known, nowMs } = options;
