@@ -45,7 +45,7 @@ interface OpenPort {
   accepting: Accepting[];
   /** Replaced listeners, which get no new connections and are still open for TCP handshakes in progress. */
   replaced: Accepting[];
-  /** Version of the certificates; undefined without TLS. */
+  /** Version of the set of TLS certificates with which these listeners were opened. Undefined without TLS. */
   version: number | undefined;
 }
 

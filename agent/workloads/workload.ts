@@ -243,7 +243,10 @@ export class Workload {
     return this.record.request.replica?.healthIsOptional === true;
   }
 
-  /** Ends {@linkcode healthIsOptional}. The caller publishes the change. */
+  /**
+   * From now on, the workload receives requests only while it is healthy; see {@linkcode healthIsOptional}.
+   * The caller must publish this change.
+   */
   requireHealth(): void {
     if (!this.healthIsOptional) return;
     const { request } = this.record;

@@ -40,8 +40,8 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
     profiles: profile,
     envFiles: envFile,
     environment: io.environment(),
-    // Use the sudo user's home only when running as root. With `sudo -u`, the user has asked to act as
-    // someone else.
+    // Use the home directory of the user who ran sudo only if this command runs as root. With `sudo -u`, that
+    // user has asked to act as someone else.
     home: userHome ?? ((io.env("USER") ?? "root") === "root" ? homeOfSudoUser(io) : undefined),
     cwd: io.cwd(),
   };

@@ -119,7 +119,10 @@ export class AliveCache {
     return out;
   }
 
-  /** Returns the cached record whose push/pull entry has exactly these bytes, if any. */
+  /**
+   * Looks up a node's entry from a push/pull message by its encoded bytes. Returns the cached, already
+   * decoded entry, if there is one.
+   */
   fromState(bytes: Uint8Array, start: number, end: number): AliveRecord | undefined {
     const known = this.#states[hashBytes(bytes, start, end) & this.#mask];
     return known !== undefined && sameBytes(known.stateEntry, bytes, start, end) ? known : undefined;

@@ -342,7 +342,10 @@ export class AwakeClock implements Clock {
   #stalledMs = 0;
   /** Time at which the timer is due, by the underlying clock. */
   #dueMs = Infinity;
-  /** Time of the last call of `now`, by the underlying clock. A stall can only have begun after it. */
+  /**
+   * Time of the last call of `now`, by the underlying clock. The process was still running then, so a stall
+   * is counted from this time at the earliest.
+   */
   #seenMs = -Infinity;
 
   constructor(clock: Clock) {

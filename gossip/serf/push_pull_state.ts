@@ -50,8 +50,8 @@ export class PushPullState {
     const { members, userEvents, queryLog } = this.#options;
     const statusLTimes: [string, number][] = [];
     for (const member of members.values()) {
-      // Omit a member whose Lamport time is 0, because that has no effect when the peer merges this state.
-      // Members that have left are always included.
+      // Omit a member whose status has the Lamport time 0, because the peer would ignore that entry when it
+      // merges this state. Members that have left are always included.
       const { name, statusLTime, status } = member;
       if (statusLTime > 0 || status === MemberStatus.left) statusLTimes.push([name, statusLTime]);
     }

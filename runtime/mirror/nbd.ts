@@ -66,7 +66,10 @@ export class NbdClient implements Disposable {
     await this.#request(COMMAND.read, { bytes: SECTOR_BYTES });
   }
 
-  /** Writes zeros to the first sector, which ext4 leaves empty for a boot loader. */
+  /**
+   * Tests that the volume accepts writes, by writing zeros to its first sector. This is harmless, because
+   * ext4 leaves that sector empty for a boot loader.
+   */
   async probeWrite(): Promise<void> {
     await this.write(0, Buffer.alloc(SECTOR_BYTES));
   }

@@ -165,7 +165,10 @@ export class ContainerNetworks implements Network {
   readonly #resets = new Mutex();
   readonly #sockets = new SocketListing();
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
-  /** Lock of the isolation table. Changes for individual containers take it in shared mode. */
+  /**
+   * Lock of the nft table that isolates the containers. Changes for individual containers take it in shared
+   * mode.
+   */
   readonly #tableLock = new SharedLock();
   #prepared: PreparedNetworks | undefined;
   /** Id of the temporary network from which connectivity probes are being sent, if one exists. */
@@ -267,8 +270,9 @@ export class ContainerNetworks implements Network {
   }
 
   /**
-   * Restores the rules outside the isolation table, and returns whether any were missing. If some rules fail,
-   * for example those of one IP version, restores the others and then throws the first error.
+   * Restores all firewall rules except those in the nft table that isolates containers, and returns whether
+   * any were missing. If some rules fail, for example those of one IP version, restores the others and then
+   * throws the first error.
    */
   async #restoreOtherRules(signal?: AbortSignal): Promise<boolean> {
     const errors: unknown[] = [];

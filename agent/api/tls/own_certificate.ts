@@ -134,7 +134,7 @@ export class ApiKey {
     }
   }
 
-  /** Rotates the key, for example because it may have leaked. */
+  /** Replaces the API's TLS key with a new one, for example because it may have leaked. */
   async replace(): Promise<void> {
     await this.#put({});
   }

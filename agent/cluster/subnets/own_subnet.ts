@@ -118,7 +118,7 @@ export class OwnSubnet {
     return this.#store({ ...this.#stored, sinceMs, further });
   }
 
-  /** Records that the previous subnet has been completely removed from the machine. */
+  /** Records that this node's previous container subnet has been completely removed from the machine. */
   forgetFormer(): Promise<void> {
     return this.#store({ ...this.#stored, former: undefined });
   }

@@ -54,7 +54,8 @@ export class RenewalTimes {
   async update(certificate: StoredCertificate): Promise<void> {
     const { client, nowMs, log } = this.#options;
     const known = this.#windows.get(certificate);
-    // Records the next polling time before sending the request, to prevent concurrent requests.
+    // Schedule the next query of the renewal window before sending this one, so that no second query starts
+    // meanwhile.
     this.#windows.set(certificate, { ...known, askMs: nowMs() + ASK_MS });
     try {
       const id = await renewalIdOf(certificate);

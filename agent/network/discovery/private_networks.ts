@@ -88,8 +88,9 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#cluster = cluster;
     this.#closing.signal.addEventListener("abort", cluster.subnets.listen(() => this.changed()));
     cluster.joined(this.#closing.signal).then(() => this.#hasJoined = true, () => {}); // rejects only on disposal
-    // A member that was restored from the previous agent must be dropped once its node's state has arrived.
-    // This needs polling, because no event fires if that state no longer contains the member.
+    // The members of private networks that the previous agent knew are kept only until the current state of
+    // each one's node has arrived. Poll for that, because no event fires if the state no longer contains the
+    // member.
     this.#rememberedPoll = setInterval(() => {
       if (this.#forgetKnown(cluster)) this.changed();
     }, REMEMBERED_POLL_MS);

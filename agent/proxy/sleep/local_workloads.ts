@@ -157,8 +157,8 @@ export class LocalWorkloads {
   }
 
   /**
-   * Sets whether a request or connection in progress is long-lived, such as a WebSocket. Drains do not wait
-   * for long-lived connections.
+   * Sets whether a request or connection in progress is long-lived, such as a WebSocket. Before the workload
+   * stops, the proxy waits for its requests to finish, but not for long-lived ones.
    */
   setLasting(workload: LocalWorkload, isLasting: boolean): void {
     workload.lasting += isLasting ? 1 : -1;

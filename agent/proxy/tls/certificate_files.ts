@@ -34,8 +34,8 @@ export interface CertificateOptions {
   /** Called with each valid new key pair. */
   onChange(pair: KeyPair): void;
   /**
-   * Called if the changed files are unusable. Consecutive identical errors are reported only once. The last valid pair stays in
-   * use.
+   * Called if the changed certificate and key files are unusable. Consecutive identical errors are reported
+   * only once. The last valid certificate and key stay in use.
    */
   onRefused(reason: Error): void;
 }

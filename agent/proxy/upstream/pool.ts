@@ -323,8 +323,9 @@ export class UpstreamPool {
     const key = keyOf(upstream);
     const workload = upstream.kind === "tcp" ? this.options.workloads.of(upstream.hostname) : undefined;
     let target = this.#targets.get(key);
-    // The workload that had this address has woken up with a different address. The pooled connections still
-    // lead to that workload, so they must not be reused.
+    // A sleeping workload can wake up with another address, and its old address can then belong to a
+    // different workload. The pooled connections still lead to the first workload, so they must not be
+    // reused.
     if (target !== undefined && workload !== undefined && target.workload !== workload) {
       this.#retire(key, target);
       target = undefined;

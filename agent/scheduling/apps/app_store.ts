@@ -639,8 +639,8 @@ export class AppStore
   }
 
   /**
-   * Stores an application's inherited host names if they have changed. Names are kept for at most {@linkcode
-   * MAX_APPLICATIONS} removed applications.
+   * Stores the host names that an application's replicas have inherited, for example from Docker, if they
+   * have changed. Names are kept for at most {@linkcode MAX_APPLICATIONS} removed applications.
    */
   async putHostnames(name: string, names: InheritedNames): Promise<void> {
     if (isDeepStrictEqual(names, this.hostnames(name))) return;

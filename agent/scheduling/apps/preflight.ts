@@ -103,7 +103,7 @@ interface RolloutChanges {
    * update.
    */
   yielding: ListedInstance[];
-  /** The replaced instances of services that the revision no longer has. */
+  /** The running replicas of services that the new revision no longer has. */
   removed: ListedInstance[];
 }
 

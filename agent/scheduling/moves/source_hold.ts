@@ -14,8 +14,9 @@ import type { Companion, ReceiveOptions, SourceLease } from "../placement/local_
  */
 const LEASE_MS = 30_000;
 /**
- * `RENEW_MS` is the interval between lease renewals. After `SILENCE_MS` without a successful renewal, this
- * node stops its own instance. Both are in milliseconds.
+ * During a move to this node, a lease keeps the workload stopped on the source node. `RENEW_MS` is the
+ * interval between its renewals. After `SILENCE_MS` without a successful renewal, this node stops its own
+ * instance of the workload. Both are in milliseconds.
  */
 const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
 /**

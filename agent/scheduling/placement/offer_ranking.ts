@@ -338,7 +338,7 @@ export class OfferRanking {
     for (const offered of this.#offers.values()) offered.turn = this.#options.random.float();
   }
 
-  /** Returns the nodes with a valid offer, best first. */
+  /** Returns the nodes that have validly offered to run the workload, best first. */
   order(): string[] {
     const candidates = Array.from(this.#offers.values(), ({ candidate }) => candidate);
     const turnOf = ({ id }: RankingValues) => this.#offers.get(id)!.turn;

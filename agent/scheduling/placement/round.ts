@@ -340,7 +340,7 @@ export class Round {
     // starting on other nodes.
     using patience = new AbortScope([], { timeoutMs: members.length > 0 ? CALL_WAIT_MS : Infinity });
     await Promise.all([
-      untilAborted(own, patience.signal).catch(() => {}), // Ignore the timeout. This node's own offer (`own`) never rejects.
+      untilAborted(own, patience.signal).catch(() => {}), // A timeout only ends the wait for this node's own offer to run the workload. That promise (`own`) never rejects, so no other error is hidden here.
       askForOffers(membership, this.#question, {
         members,
         timeoutMs,

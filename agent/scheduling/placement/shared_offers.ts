@@ -22,8 +22,9 @@ export class SharedOffers {
   }
 
   /**
-   * Records that a node has not answered a replica's repeated request for an offer, whose number is `retry`.
-   * The retries of several replicas may overlap in time, so they are not added up.
+   * Records that a node has not answered when a replica asked it again for an offer to run the replica.
+   * `retry` is the number of that attempt. Only the highest number is kept, because several replicas may be
+   * retrying at the same time.
    */
   ignored(nodeId: string, retry: number): void {
     this.#retries.set(nodeId, Math.max(this.retriesOf(nodeId), retry));

@@ -50,7 +50,8 @@ export class Sizing {
     const isComplete = mirrors.length + 1 >= Math.max(copiesOf(value).length, value.mirroring!.wanted);
     if (!isComplete || state === undefined || state.isDamaged) return;
     if (state.filledBytes < value.mirroring!.sizeBytes) return;
-    // If growing would restart the workloads or abort a backup, wait until the volume is nearly full.
+    // If growing the volume would restart its workloads or abort a backup, wait until the volume is nearly
+    // full.
     const isHarmless = state.growsMounted && !mount.copy.primary.isSnapshotInUse;
     if (!isHarmless && !isNearlyFull(level)) return;
     const neededBytes = neededSpace({ sizeBytes, level });

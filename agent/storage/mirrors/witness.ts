@@ -22,8 +22,8 @@ import {
 const VERDICT_MS = 8_000;
 
 /**
- * Asks all witnesses of a volume whose primary is this node. Returns the first verdict other than `unsure`,
- * or undefined if no witness responds.
+ * Asks the witness nodes whether this node, a volume's primary, or its mirrors are at fault. Returns the
+ * first answer other than `unsure`, or undefined if no witness responds.
  */
 export async function askWitnesses(
   { nodes, signal, log }: MirrorContext,

@@ -202,7 +202,8 @@ export class Leases implements AsyncDisposable {
         const isUsed = usedBy(users());
         for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
         await this.#trackNewlyMirrored();
-        // Give the watchdog its deadlines before the first lease renewal, which may have to wait for voters.
+        // Tell the watchdog when to kill the workloads of expired leases before renewing the leases for the
+        // first time, because the renewal may have to wait for other nodes.
         if (this.#deadlines === undefined) await this.#setFence();
         const all = [...this.#leases.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));

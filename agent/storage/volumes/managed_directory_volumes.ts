@@ -38,7 +38,8 @@ export interface ManagedDirectoryVolumes {
    */
   sealPlain(names: readonly string[]): Promise<Disposable>;
   /**
-   * Returns whether a managed directory that this node has published is currently not backed by its volume.
+   * Returns whether one of this node's managed directories, which the other nodes know about, currently lacks
+   * its volume.
    */
   isCutOff(path: string): boolean;
   /**

@@ -44,7 +44,10 @@ export class VoteRecovery {
     this.#options = options;
   }
 
-  /** Notes that this node has joined its cluster. Until then, a voter that gossip does not list may still be reachable. */
+  /**
+   * Records that this node has joined its cluster. Before that, gossip is incomplete, so a voter that it does
+   * not list cannot be assumed to be down.
+   */
   join(): void {
     this.#hasJoined = true;
     this.#joined.resolve();

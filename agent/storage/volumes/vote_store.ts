@@ -26,7 +26,7 @@ export interface VoteStoreOptions {
 export class VoteStore implements AsyncDisposable {
   /** Id of this voter. */
   readonly id: string;
-  /** Called when a later value of a register becomes known. */
+  /** Called when this node learns a newer value of a volume's replicated state. */
   onChosen: (value: Register) => void = () => {};
   readonly #options: VoteStoreOptions;
   readonly #votes: Map<string, StoredVote>;

@@ -150,8 +150,8 @@ export class Reputation {
   }
 
   /**
-   * Replaces the observations that other nodes have shared. Ignores observations that a node shares about itself, and duplicate
-   * observations of a node by the same observer.
+   * Replaces the reputation ratings that other nodes have published. Ignores a node's rating of itself, and
+   * repeated ratings of one node by the same rater.
    */
   hear(reports: Iterable<PeerReport>, nowMs: number): void {
     const said = new Map<string, { score: number; weight: number }[]>();

@@ -231,7 +231,7 @@ export interface RunInfo {
   pid: number;
 }
 
-/** Event and measured values that a proof records. */
+/** The event and the measured values to record in a proof, a workload's signed report of resource use. */
 export interface Moment {
   kind: ProofKind;
   /** Wall-clock time, milliseconds since the epoch; may jump backwards. */

@@ -80,7 +80,7 @@ export function verifyMessage(
   const verdict = verifyClaim(claim);
   if ("reason" in verdict) return { reason: `the node's identity is invalid: ${verdict.reason}` };
   const signature = proof.proofSignature;
-  // Tries the newest key first, because most proofs are signed with that key.
+  // Try the node's newest key first, because most proofs are signed with that key.
   const isGenuine = signature.length === SIGNATURE_BYTES &&
     verdict.keys.toReversed().some((key) => isSigned(proof.proofHash, { key, signature }));
   if (!isGenuine) return { reason: "it is not signed by the node" };

@@ -181,7 +181,10 @@ function findWorkload(view: ClusterView, id: string): ListedInstance | undefined
 
 const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
 
-/** Metrics about proofs. They have the same names as in the upstream Go implementation. */
+/**
+ * Metrics about proofs, the workloads' signed reports of resource use. The metrics have the same names as in
+ * the upstream Go implementation.
+ */
 class ProofMetrics {
   readonly #generation: Histogram;
   readonly #aggregation: Histogram;

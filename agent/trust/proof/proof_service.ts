@@ -89,8 +89,8 @@ export function verdictMessage(
 }
 
 /**
- * Returns the id of the workload with this id or name. If the workload no longer runs on this node and only
- * the proofs remain, only the id is accepted. Throws `not-found`.
+ * Returns the id of the workload with this id or name. If the workload no longer runs on this node, its
+ * proofs of resource use can be found only by its id. Throws `not-found`.
  */
 async function find({ get, recorder }: ProofServiceOptions, idOrName: string): Promise<string> {
   const key = parseIdOrName(idOrName);

@@ -160,7 +160,10 @@ export class SnapshotDisk {
     for (const fd of [OLD_FD, REPLAYED_FD]) await syncFile(`/proc/${pid}/fd/${fd}`);
   }
 
-  /** Returns whether the cleanup process has killed the daemon because the disk was nearly full. */
+  /**
+   * Returns whether the snapshot's QEMU daemon was killed by its cleanup process because the disk was nearly
+   * full.
+   */
   async hasFilledDisk(): Promise<boolean> {
     return (await readIfThere(`${this.#cleanupProcess.dir}/ready`)).startsWith("full");
   }

@@ -36,8 +36,9 @@ export const MAX_PEER_RULES = 8;
  */
 const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
 /**
- * Maximum number of uplinks, that is, of different ways in which the machine's rules route source addresses.
- * For further uplinks, the replies of published ports use the main table.
+ * Maximum number of uplinks for which replies of published ports are routed separately. An uplink is a route
+ * that the machine's policy rules select by source address. Replies for further uplinks use the main routing
+ * table.
  */
 export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
 /**
@@ -181,7 +182,8 @@ export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
     hook: "type filter hook prerouting priority dstnat + 20",
     rules: [`${isPublished} goto choose`],
   }, {
-    // Also mark the ICMP errors and resets that the node itself sends.
+    // Also set the packet mark that selects the uplink on packets that the node itself sends for a published
+    // port, such as ICMP errors and TCP resets.
     name: "answering",
     hook: "type route hook output priority mangle",
     rules: [`${isPublished} ct direction reply goto choose`],

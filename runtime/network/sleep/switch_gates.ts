@@ -113,7 +113,7 @@ export class SwitchGates implements Disposable {
     for (const [key, entry] of this.#entries) {
       if (entry.source !== source || kept.has(key)) continue;
       // If packets were held for a starting container that has now exited, drop them instead of releasing
-      // them. The clients' retransmissions are then translated to a current container.
+      // them. The clients then retransmit them, and the firewall directs them to a container that is running.
       if (entry.wait.kind === "start") entry.gate[Symbol.dispose]();
       else {
         entry.releasing ??= setTimeout(() => {

@@ -136,9 +136,10 @@ export class RangeTombstone {
 }
 
 /**
- * Selects the tombstones of one quota to replace with a range tombstone. Returns none if there are at most
- * `limit`. Otherwise, finds the kind of record with the most tombstones, and returns the older half of them.
- * This way, a large number of deleted image names never displaces the tombstones of a few tokens.
+ * Selects the tombstones within one quota that should be compacted into a single range tombstone. Returns
+ * none if there are at most `limit`. Otherwise, finds the kind of record with the most tombstones, and
+ * returns the older half of them. This way, deleting many image names never causes the few tombstones of API
+ * tokens to be compacted.
  */
 export function tombstonesToCompact(records: readonly SignedRecord[], limit: number): SignedRecord[] {
   const all = records.filter(({ key, value }) => value === undefined && isCompactable(key));

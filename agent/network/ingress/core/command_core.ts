@@ -24,9 +24,9 @@ export class CommandCore {
   #isPending = false;
   #dueMs = -Infinity;
   /**
-   * When to repeat the `update` call of the `--entry-command` program after a takeover. The repeat overwrites
-   * the effect of any late call by the previous ingress owner, which must have ended by then. Infinity if no
-   * repeat is due.
+   * When to repeat the `update` call of the `--entry-command` program after this node has become the ingress
+   * node. The previous ingress node may still have had a call running, and the repeat overwrites its effect
+   * once it has certainly ended. Infinity if no repeat is due.
    */
   #repeatMs = Infinity;
   /**

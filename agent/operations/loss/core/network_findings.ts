@@ -173,7 +173,7 @@ function isRefuted(
   node: NodeInfo,
   nodes: readonly NodeInfo[],
 ): boolean {
-  // Probes cannot disprove that IPv6 is blocked, because the probes of a node's own network use IPv4.
+  // The network probes use IPv4. So even if they pass, the firewall may still block IPv6.
   if (family === "ip6") return false;
   const senders = isServer ? nodes.filter((each) => each !== node) : [node];
   return senders.some(({ packets }) =>

@@ -28,7 +28,7 @@ export class ReceiveWindow {
     this.#updatedMs = nowMs;
   }
 
-  /** Whether the window is larger than its initial size. */
+  /** Whether the stream's flow-control window is larger than its initial size. */
   get hasGrown(): boolean {
     return this.#bytes > INITIAL_WINDOW_BYTES;
   }

@@ -326,8 +326,8 @@ export class StartPlan {
   }
 
   /**
-   * Stops replicas to free their data or capacity. Replicas that receive requests are first recorded as
-   * halted, so that a failed rollout can restart them.
+   * Stops replicas to free their data or capacity for new ones. A replica that receives requests is first
+   * added to the rollout's `halted` list, so that it can be restarted if the rollout fails.
    */
   #clear(instances: readonly ListedInstance[]): void {
     const { rollout, memory } = this.#situation;

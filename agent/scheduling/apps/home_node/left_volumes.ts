@@ -53,7 +53,7 @@ export interface LeftGroup {
 interface Slot {
   id: string;
   service: Service;
-  /** Whether the revision has a replica for the slot that no node has yet. */
+  /** Whether the revision wants a replica in this position that does not exist on any node yet. */
   isStarting: boolean;
 }
 

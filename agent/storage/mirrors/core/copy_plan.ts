@@ -44,7 +44,10 @@ export interface PlacementView {
   gone: readonly string[];
   /** Ids of the copies that have failed to resync for a long time. */
   overdue: readonly string[];
-  /** Ids of the copies whose node is being removed. Such a node is not a candidate. */
+  /**
+   * Ids of the volume's copies that are on a node which is being removed. Such a node does not get new
+   * copies.
+   */
   leaving?: readonly string[];
   /** Id of a node that needs a copy because the volume is moving there. */
   movePeer?: string;

@@ -94,7 +94,7 @@ export function isReplaced(
   return isIn({ afterMs: replacedAfterMs, untilMs: replacedUntilMs }) && !keptSpans.some(isIn);
 }
 
-/** Returns all times in a restore history. */
+/** Returns all timestamps in a volume's record of its restores from backups. */
 export function historyTimes(
   { restoredAtMs, replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
 ): number[] {

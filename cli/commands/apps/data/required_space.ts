@@ -5,7 +5,10 @@ import type { Api } from "../../../client/mod.ts";
 export interface NewVolume {
   sizeBytes: number;
   copies?: number;
-  /** Whether the node copies the data from one of its own directories; see `PlannedVolume.is_direct`. */
+  /**
+   * Whether the volume's node copies the data straight from one of its own directories, so that the client
+   * need not upload it; see `PlannedVolume.is_direct`.
+   */
   isDirect?: boolean;
 }
 

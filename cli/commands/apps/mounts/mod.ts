@@ -142,8 +142,8 @@ async function gather(mounting: Mounting): Promise<{ mounts: PathMount[]; facts:
 }
 
 /**
- * Applies the decided rows to the project, except for creating managed directories. Throws if a row cannot
- * work.
+ * Applies the decision for each mounted path (such as a bind mount, a copy or a volume) to the project. Does
+ * not create managed directories. Throws if a decision cannot be carried out.
  */
 async function useRows(
   decided: readonly PathRow[],

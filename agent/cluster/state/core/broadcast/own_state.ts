@@ -154,7 +154,7 @@ export class OwnState {
     this.#root = this.#currentRoot();
   }
 
-  /** Current version of the state. */
+  /** Current version of this node's published state. */
   get at(): StateVersion {
     return { incarnation: this.#incarnation, version: this.#version };
   }

@@ -246,9 +246,9 @@ export class FailureDetector {
   }
 
   /**
-   * Chooses the nodes whose heartbeats the local node monitors: those before it on the ring. A node that is
-   * suspected of having failed does not count towards their number. The local node thus also monitors the
-   * nodes that the suspected node was responsible for.
+   * Chooses the nodes whose heartbeats this node monitors: a fixed number of its predecessors on the ring of
+   * all nodes. Predecessors that are suspected of having failed do not count towards that number. So this
+   * node also takes over the monitoring that they were doing.
    */
   #choose(): void {
     const { ring } = this.#context;
