@@ -172,7 +172,7 @@ export class PrivateContainerd {
 
   async #note(pid: number): Promise<void> {
     await overwriteFile(this.#pidFile, String(pid)).catch((error) => {
-      if (!isDiskFull(error)) throw error; // without a pid file, `running()` finds the process by scanning /proc
+      if (!isDiskFull(error)) throw error; // Ignore a full disk. Without a pid file, `running()` finds the process by scanning /proc.
     });
   }
 

@@ -316,8 +316,8 @@ export class FileSystem {
   }
 
   /**
-   * Commits the journal, which holds all changes of names and attributes, by making and syncing one more
-   * change.
+   * Forces a commit of the ext4 journal, which makes all changes of file names and attributes durable. Does
+   * so by making one more change and syncing it.
    */
   commit(signal: AbortSignal): Promise<void> {
     return run(touchAndSync(this.#root), { signal });

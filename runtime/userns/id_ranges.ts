@@ -85,7 +85,7 @@ export class IdRanges {
     this.#add(containerId, { index: (firstHostId - FIRST_HOST_ID) / IDS_PER_CONTAINER, group });
   }
 
-  /** Transfers a container's range to another container. */
+  /** Transfers a container's range of host user ids to another container. */
   rename(from: string, to: string): void {
     const index = this.#indexes.get(from);
     if (index === undefined) return;

@@ -236,9 +236,9 @@ export class DirectoryMounts {
     using root = openRoot(target);
     for (const [index, managed] of outer ? [] : managedDirectories.entries()) {
       const subpath = posix.relative(path, managed.path);
-      // Remove the copies of the managed directory's mounts from the new bind mount. One is the FUSE
-      // placeholder that fails every access, which cannot be ID-mapped. The volume's mount may be on top of
-      // it.
+      // The recursive bind mount has copied the mounts of any managed directory inside it. Remove these
+      // copies: the placeholder mount, which cannot be ID-mapped, and the volume's mount on top of it, if
+      // there is one.
       for (const _ of tree.filter((each) => each.path === `${tree[0].path}/${subpath}`)) {
         using top = root.open(subpath);
         calls.unmount(top.path);

@@ -58,7 +58,10 @@ export function slotId({ slot, ...service }: OfService & { slot: number | string
   return `${serviceStem(service)}/${typeof slot === "string" ? shortNodeId(slot) : slot}`;
 }
 
-/** Returns the name of a slot's volume for an absolute path that the image declares as a volume. */
+/**
+ * Returns the name of the volume that a replica gets for a path that its image declares as a volume. `slotId`
+ * identifies the replica's position in its service.
+ */
 export function slotVolumeName(slotId: string, target: string): string {
   const [stem, slot] = slotId.split("/");
   return fitted(`${stem}..${pathParts(target)}`, `--${slot}`);

@@ -109,8 +109,8 @@ export class CallBackPorts implements Disposable {
       try {
         this.#listen(purpose, port);
       } catch {
-        // The port is in use, so it is left out of the test. The real service later picks another port or
-        // reports the conflict.
+        // The port is in use, so leave it out of the connectivity test. The service that needs it later picks
+        // another port or reports the conflict.
       }
     }
   }

@@ -211,8 +211,8 @@ export class RecordStore implements Records, AsyncDisposable {
   }
 
   /**
-   * If a quota has too many tombstones, replaces the old ones with a range tombstone. Other members drop the
-   * same tombstones when they receive the range tombstone.
+   * If the records under a quota include too many tombstones, replaces the old ones with a single range
+   * tombstone. Other members drop the same tombstones when they receive it.
    */
   async #compactTombstones(quota: Quota): Promise<void> {
     const { used, limit } = this.level(quota);
@@ -297,7 +297,7 @@ export class RecordStore implements Records, AsyncDisposable {
           throw new Error("the node that wrote it is not a member");
         }
         checkSignature(record, this.#options.verify);
-        RangeTombstone.in(record); // Throws if the record is an invalid range tombstone, so that it never enters a batch.
+        RangeTombstone.in(record); // Parse the record now if it is a range tombstone. This throws for an invalid one, which is then refused before anything is merged.
         // Reject a value that cannot be decrypted with the key that it names. No member could read such a
         // value, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);

@@ -206,8 +206,8 @@ export interface LockAnswer {
 
 interface Entry {
   /**
-   * Random id of the lock; empty after the lock is released. A released entry is kept for a while, because
-   * the next lock holder needs the entry's `nodeId`.
+   * Random id of the lock; empty after the lock is released. A released entry is kept for a while, so that
+   * the next holder learns from `nodeId` which node's state to fetch first.
    */
   token: string;
   holder: string;

@@ -45,7 +45,7 @@ type MemberWait = Exclude<Wait, { kind: "port" }> & { clients: readonly string[]
 
 /**
  * Returns the rules that hold back connections from this node's containers to the virtual addresses of
- * unavailable services. `away` contains the owner keys of these services.
+ * unavailable services. `away` contains the keys of these services.
  */
 function atVirtualAddresses(state: DirectoryState, away: ReadonlySet<string>): MemberWait[] {
   if (away.size === 0) return [];

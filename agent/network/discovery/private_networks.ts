@@ -110,7 +110,10 @@ export class PrivateNetworks implements AsyncDisposable {
     return this.#directory;
   }
 
-  /** Updates rules and names after a change of the members. Calls during an update are coalesced. */
+  /**
+   * Updates the firewall rules and DNS names after the members of private networks have changed. Calls during
+   * an update are coalesced.
+   */
   changed(): void {
     if (this.#cluster === undefined || this.#isStale) return;
     this.#isStale = true;
@@ -200,8 +203,8 @@ export class PrivateNetworks implements AsyncDisposable {
     );
     const { virtualNetwork } = networks;
     const before = this.#directory.state;
-    // If the virtual network has changed, the old virtual addresses are dropped. The containers that knew
-    // them have been restarted.
+    // If the network of the virtual addresses has changed, forget the old addresses. That is safe, because
+    // the containers that knew them have been restarted.
     const isSame = (before.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK) === virtualNetwork;
     const directory = new Directory({
       selfId,

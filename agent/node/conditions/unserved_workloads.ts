@@ -43,7 +43,10 @@ export class UnservedWorkloads {
     this.#options = options;
   }
 
-  /** Updates {@linkcode Workload.givenUp} of all workloads. Call it about once a second. */
+  /**
+   * Decides which workloads this node must evict because of its faults, and updates their {@linkcode
+   * Workload.givenUp}. Call it about once a second.
+   */
   async review(faults: Faults): Promise<void> {
     const { manager, apps } = this.#options;
     // Ignore the network condition: other nodes already treat a node with a bad link as failed.

@@ -202,7 +202,7 @@ export class NodeLoss {
       }
       const order = new StartOrder(plan.groups.flatMap(startingIn), this.#options);
       const [restores, starts] = [new Semaphore(MAX_GROUPS), new Semaphore(MAX_GROUPS)];
-      // Start with the groups without volumes, because they are quick.
+      // Recover the groups of workloads with the fewest volumes first, because they are the quickest.
       await Promise.all(
         plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
           this.#continue(group, { report, signal, by: options.by, note, order, restores, starts })

@@ -97,9 +97,9 @@ export class LocalMetrics implements Disposable {
     const minute = this.#minute = Math.floor(Date.now() / MINUTE_MS);
     const before = this.#minuteStart;
     const now = this.#minuteStart = await this.#measure();
-    // Discard the latest measurement for dashboards if it is older than a minute, which means that no
-    // dashboard is open. When one is opened, its first values are then averaged since the latest per-minute
-    // measurement, and not over a long time.
+    // Drop the last measurement that was made for a dashboard if it is over a minute old, which means that no
+    // dashboard is open. Otherwise the first values in a newly opened dashboard would be averaged over the
+    // whole time since then.
     if (this.#live !== undefined && now.atMs - this.#live.measurement.atMs > MINUTE_MS) {
       this.#live = undefined;
     }

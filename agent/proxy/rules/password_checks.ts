@@ -41,7 +41,7 @@ export class PasswordChecks {
    */
   readonly #pending = new Map<string, Promise<boolean>>();
   readonly #slots = new FairPool(MAX_WAITING_CHECKS);
-  /** The waiting checks by client, in round-robin order. */
+  /** The queued password checks by client. Clients are served in round-robin order. */
   readonly #turns = new Map<string, Set<() => Promise<void>>>();
   #isRunning = false;
 

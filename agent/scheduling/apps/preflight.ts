@@ -420,8 +420,8 @@ export class Preflight {
       for (const [at, replicas] of services.entries()) {
         const { refusal, portRefusal, servicesOnSameData } = answer.verdicts[at];
         const { name: service, template } = replicas[0].service;
-        // Find the old services that use the same files as the new one. If the node has not compared their
-        // mounts, assume that every removed service with data on that node does.
+        // Find the removed services whose files the new service would also use. An older node cannot compare
+        // the mounts. In that case, assume this of every removed service with data on that node.
         const earlier = answer.hasComparedMounts || !hasData(template!)
           ? servicesOnSameData
           : servicesWithData(options.removed, nodeId);

@@ -29,9 +29,9 @@ const RETRY_MS = 5_000;
  */
 const MAX_SLEEP_MS = 10_000;
 /**
- * How long to wait before revoking a record that says that scheduled runs in the future were already started
- * or skipped, in milliseconds. Such a record was written while a clock was ahead, for example after a boot.
- * Revoking it sooner could repeat runs, because this node's own clock might be the wrong one.
+ * If a clock was ahead, for example after a boot, a record may claim that future runs of a schedule were
+ * already handled. This is how long to wait before discarding such a record, in milliseconds. Discarding it
+ * at once could repeat runs, because this node's own clock might be the wrong one.
  */
 export const CLOCK_WAIT_MS = 300_000;
 /**

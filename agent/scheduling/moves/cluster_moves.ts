@@ -372,7 +372,8 @@ export class ClusterMoves {
     { id, request, generation, createdAtMs, restarts }: Moved,
     { nodeId: to, signal, by }: MoveOptions & { nodeId: string },
   ): Promise<void> {
-    // After a long wait, the application's controller may already have started the workload.
+    // Do nothing if the workload was stopped, or already exists on the target node. After a long wait, the
+    // application's controller may have started it there.
     if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
     const found = this.#options.core.find(id);
     const known = found.kind === "found"

@@ -25,8 +25,8 @@ export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesO
       : `it stays away from its home node ${home.node} until it is moved back` +
         (group.volumes.length === 0 ? " or replaced" : "");
     let isAway = homes.isMovedAway(found);
-    // Record the operator's move before it starts. Otherwise the home node would see the workload leave, and
-    // count that as its own failure.
+    // Before starting the move, record that an operator is moving the workload away from its home node.
+    // Otherwise the home node would take the workload's departure for a failover.
     if (![home.node, home.nodeId].includes(options.to)) await homes.setMovedAway(found, true);
     try {
       for await (const step of mover.move(idOrName, options)) {

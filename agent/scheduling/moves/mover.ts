@@ -421,8 +421,8 @@ class GroupMove {
   }
 
   /**
-   * Starts the other group members, each after its dependencies are healthy. Returns the reason if one cannot
-   * start.
+   * Starts the other workloads that move together with the first one, each after its dependencies are
+   * healthy. Returns the reason if one cannot start.
    */
   async #follow(groupMembers: readonly Moved[], nodeId: string): Promise<string | undefined> {
     const { members, by } = this.#options;

@@ -108,8 +108,9 @@ export function chooseByDirectories<N extends NodeAttributes>(
 }
 
 /**
- * Returns the identity under which it is recorded on which node a request's bind-mounted host directories
- * are. A named workload keeps the same identity when `update` converts it to an application.
+ * Returns the owner, service and replica slot under which the cluster records which node has a request's
+ * bind-mounted host directories. These stay the same when `update` converts a named workload to an
+ * application.
  */
 export function directoryUser({ replica, job, name, onePerNode }: VmSpawnRequest): DirectoryUser {
   if (replica !== undefined) {

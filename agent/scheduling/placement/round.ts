@@ -336,8 +336,8 @@ export class Round {
     const members = [...membership.members().values()].filter(({ id, status }) => {
       return id !== selfId && status === "alive" && asked.has(id);
     });
-    // Limit the wait for this node's own offer. Its runtime may hang, which must not keep the workload from
-    // starting on other nodes.
+    // Limit the wait for this node's own answer on whether it can run the workload. Its container runtime may
+    // hang, which must not keep the workload from starting on another node.
     using patience = new AbortScope([], { timeoutMs: members.length > 0 ? CALL_WAIT_MS : Infinity });
     await Promise.all([
       untilAborted(own, patience.signal).catch(() => {}), // A timeout only ends the wait for this node's own offer to run the workload. That promise (`own`) never rejects, so no other error is hidden here.

@@ -43,8 +43,8 @@ export function asRunOn(request: VmSpawnRequest, nodeName: string): VmSpawnReque
 }
 
 /**
- * Returns a request that never bind-mounts the project's small read-only paths, not even on the home node. It
- * uses the copies of their files that the request carries instead.
+ * Returns the request without the bind mounts of the project's small read-only paths. The workload then uses
+ * the copies of these files that the request carries, on whichever node it runs.
  */
 export function awayFromHome(request: VmSpawnRequest): VmSpawnRequest {
   return { ...request, mounts: request.mounts.filter((mount) => !hasCopy(mount)) };

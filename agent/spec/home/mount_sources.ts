@@ -138,7 +138,10 @@ export function guardsOf(directories: AppFolders, localMounts: readonly LocalMou
   return [...directories.mounts, ...implied];
 }
 
-/** Returns the first recorded source (guard) of a mount, or undefined if there is none. */
+/**
+ * Returns the first entry in `guards` for a service's mount, or undefined if there is none. An entry records
+ * where the mount's data came from.
+ */
 export function guardFor(
   { service, target }: MountKey,
   guards: readonly GuardedMount[],

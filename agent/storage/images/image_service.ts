@@ -37,7 +37,7 @@ export function imageService(
   ) => {
     const client = values.get(CLIENT);
     const who = client?.principal.name ?? NOBODY;
-    // The digest comes first, because the audit log truncates long texts.
+    // Put the digest before the image name, so that it survives if the audit log truncates the text.
     audit.record({
       who,
       from: client?.host ?? "",

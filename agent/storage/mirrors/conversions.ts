@@ -303,8 +303,8 @@ export class Conversions {
         pass.signal.throwIfAborted();
         isProposed = true;
         await this.#remount(async () => {
-          // If the volume was remounted during the conversion, that has deleted the directory with the files
-          // copied out of the disk image.
+          // Fail if the directory with the files copied out of the disk image is gone. A remount of the
+          // volume during the conversion deletes that directory.
           if (!await exists(directory.plain)) {
             throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
           }

@@ -120,8 +120,8 @@ export class CopyNodes {
       const { name, header, member } = live.get(id)!;
       const tags = { ...member?.tags, ...header?.tags };
       const kind = exclusion({ id, name, tags, cordoned: header?.cordoned ?? false })?.kind;
-      // Only a violated constraint makes a node lose its copy. A cordon is temporary maintenance, which is
-      // not worth copying all data.
+      // Mark a node as ineligible, which gets its mirror replaced, only if it violates a placement
+      // constraint. A cordon is temporary, and not worth copying all data to another node.
       const eligible = { isEligible: kind === undefined, isIneligible: kind === "constraint" };
       return { id, name, zone: tags.zone, ...eligible, hasGroup: groupNodes.includes(id) };
     });

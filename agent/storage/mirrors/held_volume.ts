@@ -431,8 +431,8 @@ export class HeldVolume {
   }
 
   /**
-   * Returns whether too few in-sync mirrors are on working nodes to satisfy `min_copies`. The missing copy
-   * can then be made only while the volume is unmounted.
+   * Returns whether too few in-sync mirrors are on working nodes to satisfy `min_copies`. In that case, a
+   * replacement mirror can be made only while the volume is unmounted.
    */
   #hasLostNeededMirror(): boolean {
     const { value } = this.mount;

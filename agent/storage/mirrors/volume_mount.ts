@@ -478,7 +478,10 @@ export class VolumeMount {
     return suspicion.allowsDrop(verdict, { nowMs: performance.now(), needsGrace });
   }
 
-  /** Throws `unavailable` if an update would drop the last mirrors, and the witnesses do not allow that. */
+  /**
+   * Throws `unavailable` if `update` would drop the volume's last in-sync mirrors, unless other nodes have
+   * confirmed that the mirrors are at fault rather than this node.
+   */
   async #requireCleared(update: Update): Promise<void> {
     if (!this.#needsVerdict || mirrorsInSync(update(this.value) ?? this.value).length > 0) return;
     if (await this.#mayDropMirrors({ needsGrace: false })) return;

@@ -57,7 +57,10 @@ interface Lease {
    * that kills workloads whose lease has expired). Absent until this agent has renewed the lease.
    */
   endMs?: number;
-  /** Whether workloads started by the previous agent may be running under this lease. */
+  /**
+   * Whether this volume lease was inherited from the previous agent process, whose workloads may still be
+   * using the volume.
+   */
   isAdopted?: boolean;
 }
 

@@ -78,7 +78,10 @@ export interface SharedObservation {
   weight: number;
 }
 
-/** The observations that another node has published in a verified state. */
+/**
+ * The ratings of other nodes that one node has published, taken from its state after the signature was
+ * verified.
+ */
 export interface PeerReport {
   /** Id of the node that has made these observations of other nodes. */
   by: string;

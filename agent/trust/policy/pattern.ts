@@ -14,7 +14,8 @@ export function glob(pattern: string): Match {
   }
   return (text) => {
     if (text.length < least || !text.startsWith(first) || !text.endsWith(last)) return false;
-    // Matching each piece at the leftmost position leaves the most text for the remaining pieces.
+    // Find the literal pieces between the wildcards in order. Taking the leftmost match of each is always
+    // safe, because it leaves the most text for the remaining pieces.
     let at = first.length;
     for (const piece of rest) {
       const found = text.indexOf(piece, at);

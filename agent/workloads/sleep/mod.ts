@@ -281,7 +281,7 @@ export class Sleeper implements WorkloadSleeper {
       // Store the labels before stopping, so that the next agent keeps the workload asleep if this agent is
       // killed.
       await engine.setLabels(id, encodeState(next));
-      if (this.#watches.get(id) !== watch) return 0; // the workload is being stopped
+      if (this.#watches.get(id) !== watch) return 0; // The workload is no longer watched for idleness, which means that it is being stopped.
       workload.record = next;
     } finally {
       if (workload.record !== next) this.#release(workload);

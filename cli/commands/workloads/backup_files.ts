@@ -146,7 +146,9 @@ export async function copyFromBackup(
 interface Destination {
   /** Name that the file or directory must have in the archive. */
   name: string;
-  /** Whether the target is a new path that ends with a slash. */
+  /**
+   * Whether the user gave a new path that ends with a slash, so that only a directory may be restored there.
+   */
   needsDirectory: boolean;
   write(archive: AsyncIterable<{ data: Uint8Array }>, content: { isFolder: boolean }): Promise<void>;
   /** Returns the lines that tell the user what `write` has done. */

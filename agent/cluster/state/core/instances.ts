@@ -338,8 +338,8 @@ export class DuplicateWatch {
   }
 
   /**
-   * Returns the local instances that must be stopped now. An instance that still exists after {@linkcode
-   * END_AGAIN_MS} is returned again.
+   * Returns the workloads that must be stopped on this node now, because a duplicate on another node takes
+   * precedence. A workload that is still here after {@linkcode END_AGAIN_MS} is returned again.
    */
   due(nowMs: number): LostInstance[] {
     const due: LostInstance[] = [];

@@ -178,9 +178,10 @@ export class OwnRank {
   }
 
   /**
-   * Resets the ranks that decide between duplicate instances, once they are no longer needed. An instance's
-   * rank is reset once no other live node has an instance of the workload. The node's own rank is reset once
-   * this applies to all its workloads. Returns whether the published state has changed.
+   * If a workload runs on several nodes, ranks decide which instance survives. This method resets ranks that
+   * are no longer needed. An instance's rank is reset once no other live node has the workload. The node's
+   * own rank is reset once that is true of all its workloads. Returns whether the published state has
+   * changed.
    */
   settle(nowMs: number): boolean {
     if (nowMs < this.nextMs()) return false;

@@ -21,8 +21,8 @@ export interface ClashOptions {
 }
 
 /**
- * Finds address conflicts. Checks the local node's ranges and the other nodes' subnets against the local host
- * routes, and against the ranges of the oldest node.
+ * Finds conflicts between IP address ranges. Checks this node's ranges and the other nodes' subnets against
+ * this machine's routes, and against the ranges that the oldest node uses.
  */
 export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOptions): Clash[] {
   const clashes: Clash[] = [];

@@ -430,9 +430,9 @@ export class Forecast {
   }
 
   /**
-   * Finds the other nodes whose death would stop a workload although it does not run there, and returns a
-   * predicted outcome for each. Such a death leaves one of the workload's volumes with fewer than
-   * `min_copies`, or without a majority to renew its lease.
+   * Predicts the effect on a workload if a node other than its own dies. Returns an outcome for each node
+   * whose death would stop the workload, by leaving one of its volumes with fewer than `min_copies` or
+   * without a majority to renew its lease.
    */
   #dependentOutcomes(workload: WorkloadInfo): PredictedOutcome[] {
     const predictions = new Map<string, PredictedOutcome>();

@@ -190,8 +190,8 @@ export class AppRestores {
   }
 
   /**
-   * Returns the existing volumes that have the same name as a backed-up volume. Throws `precondition` if that
-   * name now belongs to another owner.
+   * Returns the existing volumes that have the same name as a backed-up volume. Throws `precondition` if one
+   * of them does not belong to the application being restored.
    */
   #primariesFor({ id: sourceId, name }: { id: string; name: string }, { application, action }: Run) {
     const { registers, inventory } = this.#options;

@@ -21,7 +21,7 @@ const NETWORK = "network/";
 type Revision = Pick<AppRevision, "services">;
 
 /**
- * Returns the groups of services that must stay on one node, across the `current` revisions of an
+ * Returns the groups of services that must run together on one node, across the `current` revisions of an
  * application. `all` lists every revision, and is used to find the services' replica slots.
  */
 export function serviceGroups(

@@ -270,8 +270,8 @@ export class StartPlan {
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
     if (requestedVolumes(template).length > 0) {
       const earlier = this.#templates.get(before)!;
-      // If a volume replaces the old replica's bind-mounted host directory, do not assume the old replica's
-      // node. The volume may have been filled on another node.
+      // If the new replica uses a volume where the old one used a host directory, do not tie it to the old
+      // replica's node. The volume may have been filled on another node.
       if (pinnedDirectories(earlier).length > 0 && !shareData(template, earlier)) return undefined;
       // If the old replica's node is unreachable, let the `Placer` choose the node. It knows whether the
       // volumes are still there, or were restored or discarded.

@@ -18,8 +18,8 @@ export function dataModeFor(name: string, writerCount: number): DataMode {
 }
 
 /**
- * Returns whether a mount's data mode gives the guarantees of the `wanted` mode. `present` is undefined for a
- * mount made by version 0.4.0.
+ * Returns whether a mount's ext4 data mode gives at least the crash guarantees of the `wanted` mode.
+ * `present` is undefined for a mount made by version 0.4.0.
  */
 export function suffices(present: DataMode | undefined, wanted: DataMode): boolean {
   return present === "journaled" || present === wanted;

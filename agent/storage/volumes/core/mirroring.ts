@@ -62,8 +62,8 @@ export function isSingleImage(register: Register | undefined): boolean {
 }
 
 /**
- * Returns whether a volume is a disk image without mirrors that has no second copy at all. Like a plain
- * directory, it can then be used without a majority.
+ * Returns whether a volume is a disk image that is configured without mirrors, and has no leftover mirror
+ * either. Like a plain directory, it can then be used without a majority.
  */
 export function isSoleCopy(register: Register): boolean {
   return isSingleImage(register) && copiesOf(register).length === 1;

@@ -78,7 +78,7 @@ export interface MigrationToDocker {
   /** Whether any service was running. `idleServices` names the services that the user had stopped. */
   wasRunning: boolean;
   idleServices: string[];
-  /** Set once the files are in place at all destinations, before Docker can write to them. */
+  /** Set once the data has been copied to all its destinations in Docker, before Docker can write to it. */
   isInstalled?: boolean;
 }
 

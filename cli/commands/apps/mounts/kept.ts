@@ -82,7 +82,8 @@ export function planKeptMounts(
     })
   );
   const chosen = candidates.filter(({ choice }) => choice === "keep");
-  // The choice for a directory also applies to other mounts inside that directory.
+  // If the user chose to keep a directory's existing data, apply that choice to the mounts inside that
+  // directory too.
   const kept = candidates.filter(({ choice, path, guard }) =>
     choice === "keep" ||
     chosen.some((outer) =>

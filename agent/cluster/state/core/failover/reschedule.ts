@@ -153,7 +153,10 @@ export class Rescheduler {
     return this.#underWay;
   }
 
-  /** Re-evaluates a workload after a change of its instances or the members. */
+  /**
+   * Re-evaluates whether a workload must be rescheduled, after a change of its instances or of the cluster's
+   * members.
+   */
   check(id: string, nowMs: number): void {
     const lost = this.#options.view.lost(id);
     const position = lost === undefined ? -1 : this.#position(lost);
