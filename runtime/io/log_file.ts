@@ -404,7 +404,8 @@ export class LogTimes {
     const view = new DataView(bytes.buffer, bytes.byteOffset);
     for (let at = 0; at + MARK_BYTES <= bytes.length; at += MARK_BYTES) {
       const mark = { offset: view.getFloat64(at), atMs: view.getFloat64(at + 8) };
-      // Skip invalid marks. A power failure may leave zeros or a partial mark in the file.
+      // Skip invalid entries (pairs of log offset and time). A power failure may leave zeros or a partial
+      // entry in the file.
       if (mark.offset > (marks.at(-1)?.offset ?? 0) && mark.atMs > 0) marks.push(mark);
     }
     return { marks, isIntact: marks.length * MARK_BYTES === bytes.length };

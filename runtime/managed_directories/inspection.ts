@@ -43,9 +43,9 @@ export async function inspectOldDirectory(id: string, inspecting: Inspecting): P
   if (!managed.isSearched) {
     using before = open();
     await listEdits(before, { ...search, list: earlier });
-    // Record that the search for changed files is done, so that it is never repeated. The next step, which
-    // cuts off shells, changes the files' ctimes, so a later search could not tell the user's changes from
-    // ours.
+    // Record that the search for changed files is done, so that it is never repeated. The next step moves the
+    // files to new directories, which changes their ctimes, so a later search could not tell the user's
+    // changes from ours.
     await store.update(managed, { isSearched: true });
   }
   if (original !== undefined) {

@@ -29,7 +29,7 @@ const MISSES_WITHOUT_AGENT = 3;
  */
 const MIN_MTU = 576, MTU_STEP = 32;
 
-/** Returns the interval between the probes of a working path, milliseconds. */
+/** Returns the interval between the probes of a working tunnel to another node, in milliseconds. */
 export function probeIntervalMs(peers: number): number {
   return Math.max(INTERVAL_MS, peers * INTERVAL_PER_PEER_MS);
 }

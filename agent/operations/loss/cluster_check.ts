@@ -152,9 +152,7 @@ export interface Report extends AllAnswers {
   findings: Finding[];
 }
 
-/**
- * Collects the data for `hypercore check` from the nodes. The code in `core/` turns that data into findings.
- */
+/** Collects the data for `hypercore check` from the nodes. The code in `core/` evaluates that data. */
 export class ClusterCheck {
   readonly #options: ClusterCheckOptions;
 
@@ -492,8 +490,8 @@ export class ClusterCheck {
           const { nowMs, ...probe } = node.id === nodeId
             ? await this.#probeSelf(request, signal)
             : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
-          // The node read its clock at some point during the call, so only an offset beyond the call's
-          // duration counts.
+          // The other node read its clock at some point during the call. So its clock is off only by as much
+          // as that reading lies before the call's start or after its end.
           const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
             Math.max(0, Number(nowMs) - Date.now());
           node.probe = { ...probe, clockOffsetMs };

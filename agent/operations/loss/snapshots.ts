@@ -78,8 +78,8 @@ export class Snapshots {
       places: (places.get(register.id) ?? []).map(({ nodeId, damage }) => ({ nodeId, damage })),
     }));
     const listed = core.list().map((instance) => {
-      // Prefer an instance that is not stopping, so that the instance left behind by a move does not hide the
-      // instance on an unreachable node.
+      // Prefer an instance that is not stopping. After a move, the old instance would otherwise hide the new
+      // one if the new node is unreachable.
       const found = instance.workload.status === "stopping" ? core.find(instance.workload.id) : undefined;
       const others = found?.kind === "found" ? found.instances : [];
       return others.find(({ workload }) => workload.status !== "stopping") ?? instance;

@@ -40,8 +40,9 @@ export function explicitMove(mover: Pick<Mover, "move">, context: ExplicitMovesO
 }
 
 /**
- * Returns the group of replicas and volumes with which a workload fails back to its home node. Computes the
- * group instead of reading the home node's record, which lags behind a deployment.
+ * Returns the replicas and volumes that move back together with a workload to its application's usual node
+ * (the home node). Computes this group instead of reading that node's record of it, which can be outdated
+ * after a deployment.
  */
 function groupOf(idOrName: string, { view, apps, volumeRecords }: ExplicitMovesOptions) {
   const { homes } = volumeRecords;

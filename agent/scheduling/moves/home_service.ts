@@ -87,8 +87,8 @@ export async function changeOf(
 }
 
 /**
- * If this node is busy with these volumes or their workloads, returns a text that says what a failback must
- * wait for. Otherwise returns undefined.
+ * If this node is busy with these volumes or their workloads, returns a text that says what must finish
+ * before they can move back to their usual node. Otherwise returns undefined.
  */
 function workOn(names: readonly string[], options: HomeServiceOptions): string | undefined {
   const { volumes: { operations, copies }, apps } = options;

@@ -468,7 +468,7 @@ class GroupMove {
     if (failure !== undefined) throw new Error(failure);
   }
 
-  /** Removes a group member's instance from a node, and waits until that is done. */
+  /** Removes the instance of one of the moving workloads from a node, and waits until that is done. */
   async #evict({ id }: Member, nodeId: string): Promise<void> {
     const { signal } = new AbortController();
     await this.#cluster.evict({ id, nodeId }, {

@@ -32,8 +32,8 @@ export class PlannedShutdowns {
   }
 
   /**
-   * Returns the group keys that the previous agent saved, and erases them, so that a later crash does not
-   * count as a planned shutdown. Never throws.
+   * Returns the keys of the workload groups that the previous agent recorded at a planned shutdown. Erases
+   * them, so that a later crash does not count as a planned shutdown too. Never throws.
    */
   async take(): Promise<string[]> {
     try {

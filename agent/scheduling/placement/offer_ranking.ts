@@ -87,8 +87,8 @@ export const WEIGHT = {
    */
   imagePresent: 1,
   /**
-   * Penalty for workloads with the same image on the node. Among the nodes with an offer, the one with the most such workloads gets
-   * the full penalty, and the others a proportional part.
+   * Penalty for workloads with the same image on the node. Among the nodes that have offered to run the
+   * workload, the one with the most such workloads gets the full penalty, and the others a proportional part.
    */
   sameImage: -1,
   /**
@@ -144,8 +144,8 @@ interface RankingValues {
 }
 
 /**
- * A node's load according to its offer, adjusted for the workloads placed on it since. Those are assumed to
- * be like the requested workload.
+ * A node's load as the node reported it when it offered to run the workload, plus the workloads placed on it
+ * since. Each of those is assumed to need as much as the workload being placed.
  */
 interface Load {
   workloads: number;

@@ -63,9 +63,9 @@ export interface AskForOffers {
 }
 
 /**
- * Requests offers from members with a Serf query, which the upstream Go implementation supports as well. If
- * the request does not fit into a query, calls each Hypercore agent instead. Resolves once all members have
- * responded, `onAnswer` has ended the wait, or `timeoutMs` has passed.
+ * Asks members whether they can run a workload, with a Serf query that the upstream Go implementation
+ * supports as well. If the request does not fit into a query, calls each Hypercore agent instead. Resolves
+ * once all members have responded, `onAnswer` has ended the wait, or `timeoutMs` has passed.
  */
 export async function askForOffers(
   membership: Pick<SerfMember, "ask">,

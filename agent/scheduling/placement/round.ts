@@ -23,9 +23,9 @@ import type { KnownCounts } from "./workload_counts.ts";
 /** Timeout for the nodes' offers, in milliseconds. The wait ends earlier once enough nodes have responded. */
 export const OFFER_WAIT_MS = 400;
 /**
- * Timeouts of the retries for nodes that sent no offer in time, in milliseconds. Retries happen only if no
- * other node accepts the workload, or if all accepting nodes have more replicas of the service or more
- * workloads.
+ * Timeouts of the retries for nodes that did not say in time whether they can run a workload, in
+ * milliseconds. Retries happen only if no other node accepts the workload, or if all accepting nodes have
+ * more replicas of the service or more workloads.
  */
 export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 /**
@@ -178,8 +178,8 @@ export class Round {
   }
 
   /**
-   * After a failed start, asks many more nodes for offers. The registry may be down, and only an offer
-   * reveals that a node already has the image.
+   * After a failed start, asks many more nodes whether they can run the workload. The registry may be down,
+   * and only a node's answer reveals that it already has the image.
    */
   async askMany(): Promise<void> {
     const further: string[] = [];

@@ -137,7 +137,8 @@ export class Uniqueness {
         rival.waitedMs += POLL_MS; // Count the polls instead of measuring real time, so that a stall of this process does not use up the wait.
         continue;
       }
-      // Checks again, because the lock may have fetched newer state from a node that uses the name.
+      // Check again whether the name is in use. Acquiring the lock may have fetched newer state from a node
+      // that uses it.
       if (await this.#holder(address, id) === undefined) return lock;
       await lock.release();
     }

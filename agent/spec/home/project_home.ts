@@ -169,8 +169,8 @@ export function controlsProject(
 
 /**
  * Returns the names of the mounts for which the user must choose with `--mount-data` whether to keep the old
- * data, before the application's project directory can change. These are the writable mounts of project
- * paths. If a deployed application has none, they are all its mounts of project paths.
+ * data, before the application can switch to another project directory. These are the writable mounts of
+ * paths in the project. If a deployed application has no writable ones, returns the read-only ones.
  */
 function changedMounts(
   directories: AppFolders,

@@ -158,8 +158,8 @@ export class RepositoryStore {
   }
 
   /**
-   * Repairs the files that have spare copies, and verifies the other files that are due. Returns the catalog,
-   * which contains the result.
+   * Repairs the files of a backup repository that have spare copies, and reads back the other files that are
+   * due to check them for damage. Returns the repository's catalog, which contains the result.
    */
   async readBack(
     repository: string,

@@ -140,8 +140,9 @@ export class SpareImages {
       if (!requestedVolumes(request).some((name) => mirrored.has(name))) continue;
       if (!mayStartElsewhere(workload, true)) continue;
       const { imageRef, imageDigest: digest } = request;
-      // This node may have to start the image, so it needs the signatures too. Use a different key than for a
-      // mere spare copy of the same image, which is downloaded without them.
+      // This node may have to start the image after a failover, so it needs the image's signatures too. Use a
+      // separate map key, because the same image may also be listed as a mere spare copy, which is downloaded
+      // without signatures.
       needed.set(`mirror ${versionName(imageRef, digest)}`, { imageRef, digest, nodeId, startsHere: true });
       addMounted(needed, { request, nodeId });
     }

@@ -51,7 +51,7 @@ interface Answer {
   /** The node's latest answer. Absent if it did not respond. */
   eligible?: EligibilityAnswer;
   askedMs: number;
-  /** Time of the first in the node's current series of rejections. */
+  /** When the node began to answer that it cannot run the workloads. Absent if its answer is that it can. */
   ineligibleMs?: number;
   /** The node's free capacity when it was last eligible. */
   formerCapacity?: Capacity;

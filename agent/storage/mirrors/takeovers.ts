@@ -44,8 +44,8 @@ export class Takeovers {
    */
   readonly #blamedUntilMs = new Map<string, number>();
   /**
-   * The volumes whose takeover this node has deferred to another mirror, by volume id, with the epoch and the
-   * monotonic time at which the deferral ends.
+   * The volumes that this node is not taking over yet, because it lets another mirror try first, by volume
+   * id. Each entry has the volume's epoch, and the monotonic time until which this node waits.
    */
   readonly #deferred = new Map<string, { epoch: number; untilMs: number }>();
 

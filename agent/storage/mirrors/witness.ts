@@ -61,8 +61,8 @@ interface Successor {
 }
 
 /**
- * Judges for other nodes whether they or their mirrors are at fault when writes stall. It takes the
- * measurements, and applies the rules in `core/verdict.ts`.
+ * When the writes from another node to its mirrors stall, judges whether that node or the mirrors are at
+ * fault. Measures the connections to both, and applies the rules in `core/verdict.ts`.
  */
 export class Witness {
   readonly #context: MirrorContext;

@@ -157,8 +157,9 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the group of replicas and volumes that fail back to a home node together, and that contains one
-   * of these volumes. Returns undefined if there is none, or if its home node is lost.
+   * Returns the group of replicas and volumes that contains one of these volumes, among the groups that move
+   * back together to their usual node (the home node). Returns undefined if there is no such group, or if
+   * that node is lost.
    */
   groupWith(names: readonly string[]): GroupOfHome | undefined {
     const hasOne = ({ volumes }: HomeGroup) => volumes.some((name) => names.includes(name));

@@ -365,8 +365,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Starts, shortens or ends a volume's lease in its register, as the workloads require. Never throws,
-   * because a failure is retried in the next round.
+   * Starts, shortens or ends a volume's lease in the volume's replicated state, depending on whether its
+   * workloads may fail over. Never throws, because a failure is retried periodically.
    */
   #adjust(lease: Lease): Promise<void> {
     const { store, log } = this.#options;

@@ -262,8 +262,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /**
-   * Asks the voters whether this node is still a volume's primary, and throws `unavailable` if not. A leased
-   * volume needs a majority to confirm this.
+   * Asks the nodes that vote on a volume's state whether this node is still its primary, and throws
+   * `unavailable` if not. If the volume has a lease, a majority must confirm this.
    */
   async confirm(name: string, signal: AbortSignal): Promise<void> {
     if (isAnonymous(name)) return;

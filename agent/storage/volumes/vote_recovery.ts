@@ -14,7 +14,7 @@ const JOIN_MS = 10_000;
 
 export interface VoteRecoveryOptions {
   votes: VoteStore;
-  /** Reports whether gossip lists a voter as alive. */
+  /** Reports whether gossip lists as alive a node that votes on the state of volumes. */
   isAlive: (voter: Voter) => boolean;
   /**
    * Fetches another voter's stored Paxos vote on a volume. The voter answers at once, even if it is still
@@ -63,7 +63,8 @@ export class VoteRecovery {
     const { id } = known;
     if (this.#unheard(votes.peek(known).chosen).length === 0) return;
     await this.#lock.run(id, async () => {
-      // Repeat, because a response can bring a later register value that has different voters.
+      // Repeat until no voter is left to ask, because a response can bring a newer state of the volume that
+      // lists different voters.
       for (;;) {
         const base = votes.peek(known).chosen;
         if (!this.#unheard(base).every(isAlive)) await this.#untilJoined();

@@ -14,8 +14,8 @@ export type Treatment = "suspended" | "listed" | "kept";
  * reasons. Kinds that are not listed are quarantined, including API tokens, image names and schedules.
  */
 const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
-  // These kinds stay in force, because running workloads need them to restart or fail over, and clients need
-  // them to reach workloads and the API.
+  // Records of these kinds stay in force if their writer is revoked. Running workloads need them to restart
+  // or fail over, and clients need them to reach workloads and the API.
   ...[
     "app",
     "app-revision",

@@ -423,7 +423,10 @@ function nextState(
   return { state, ids, root };
 }
 
-/** Returns the previous header, updated with the version, time, capacity and cordon state of `given`. */
+/**
+ * Returns the header of a node's previous published state, updated with the version, time, capacity and
+ * cordon state of `given`.
+ */
 function mergedHeader(old: NodeStateResponse, given: NodeStateResponse): NodeStateResponse {
   const { incarnation, version, statedAtMs, capacity, cordoned } = given;
   return create(NodeStateResponseSchema, { ...old, incarnation, version, statedAtMs, capacity, cordoned });

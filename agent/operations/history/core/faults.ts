@@ -22,7 +22,7 @@ export interface Fault {
   isProxied?: boolean;
 }
 
-/** What is remembered about a replica from one observation to the next. */
+/** What the incident history remembers about a replica from one observation to the next. */
 export interface Memory {
   node: string;
   generation: bigint;

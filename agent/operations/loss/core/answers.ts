@@ -77,7 +77,7 @@ function narrower({ snapshot, outage, findings = [] }: AnswerInput) {
   const byOrigin = Map.groupBy(snapshot.volumes, ({ register: { name } }) => setAsideFrom(name) ?? name);
   return (applications: readonly AppState[], workloads: Snapshot["workloads"]): AnswerInput => {
     const used = workloads.flatMap(({ volumes }) => volumes);
-    // Also take volume names from the services, because a stopped service has no workload in the snapshot
+    // Also take volume names from the services' definitions, because a stopped service has no known workload
     // while its node is down.
     const names = [
       ...used.map(({ register }) => register.name),

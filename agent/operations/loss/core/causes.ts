@@ -11,7 +11,10 @@ import { missingVoters, ownerOf } from "./findings.ts";
 import { homeOf } from "./outage.ts";
 import type { Snapshot, WorkloadInfo } from "./snapshot.ts";
 
-/** Topics of the findings that report a node's failure, the more specific topic first. */
+/**
+ * Topics of the check results that report a node's failure: a faulty component of the node, or the whole node
+ * being unreachable. The more specific topic comes first.
+ */
 export const FAILURES = ["condition", "unreachable"];
 
 /**

@@ -25,7 +25,7 @@ export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "tex
   outcome?: PredictedOutcome["outcome"] | "down" | "unhealthy";
   maxLossMs?: number;
   /**
-   * Ids of nodes whose failure would explain this finding; any one of them is enough. `withCauses` derives
+   * Ids of nodes whose failure would explain this problem; any one of them is enough. `withCauses` derives
    * `cause` from this list.
    */
   blamed?: readonly string[];

@@ -200,7 +200,10 @@ function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Fi
   };
 }
 
-/** Describes what has failed, with the remedy for the case that no node's firewall explains it. */
+/**
+ * Describes a group of failed network probes. The remedy is the one to suggest if no node's firewall explains
+ * the failure.
+ */
 function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | "remedy"> {
   const [{ need, protocol, port, hosts = [] }] = group;
   const [senders, receivers] = (["from", "to"] as const).map((end) =>

@@ -80,8 +80,8 @@ function adviceOf(
 }
 
 /**
- * Adds what happens next to the finding about an application or workload. Keeps the finding's original text
- * unless the outage fully explains it.
+ * Extends a reported problem of an application or workload with what will happen next, such as a failover.
+ * Replaces the original text if an unreachable node fully explains the problem.
  */
 function ofOwner(finding: Finding, outlooks: readonly OutageEffect[]): Finding {
   const alike = Map.groupBy(servicesOf(outlooks), ({ text }) => withoutVolumes(text));

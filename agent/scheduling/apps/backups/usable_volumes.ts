@@ -87,8 +87,8 @@ export function requireNoSharers(
 }
 
 /**
- * Reads the volumes' registers from their voters, so that this node does not show stale values while it waits
- * for the replicated records.
+ * Asks the voting nodes for the current replicated state of volumes. This node's own copy of that state may
+ * be stale, because it is replicated with a delay.
  */
 export function readRegisters(
   volumes: readonly { id: string }[],

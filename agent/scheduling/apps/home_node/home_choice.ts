@@ -11,7 +11,10 @@ import { type HomeNode, HomeNodeSchema } from "../../../../proto/gen/hypercore/v
 import { replicaCount } from "../core/releases.ts";
 import { stayingServices } from "./staying_services.ts";
 
-/** A change of an application that is made on the node with the id `nodeId` and the name `node`. */
+/**
+ * A change of an application, as input for choosing the node on which it normally runs (its home node).
+ * `nodeId` and `node` are the id and name of the node on which the change is made.
+ */
 export interface HomeNodeChange extends Pick<HomeNode, "node" | "nodeId"> {
   /** The application as the client sent it. Set only if the change is a deployment. */
   deployed?: Pick<Application, "home">;

@@ -163,7 +163,10 @@ export class LeftVolumes {
     });
   }
 
-  /** Returns the moves that bring the volumes (`held`) of a group of slots to one reachable node. */
+  /**
+   * Returns the moves that bring the volumes `held`, which a group of replicas uses together, onto one
+   * reachable node.
+   */
   #movesOf(
     slots: readonly Slot[],
     { application, action, held }: { application: string; action: string; held: Register[] },

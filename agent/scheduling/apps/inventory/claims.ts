@@ -67,12 +67,11 @@ export function claimsOf(application: string, { store, volumeRecords, next }: Cl
 }
 
 /**
- * Returns the claims (the volumes and secrets without the application's name prefix) to store: the result of
- * {@linkcode claimsOf}, without the volumes that have neither data nor backups.
+ * Returns the application's claims as they should be stored. Claims are the volumes and secrets that it uses
+ * but that lack its name as a prefix. Leaves out the volumes that have neither data nor backups.
  *
- * Returns undefined if no claim remains and the application leaves no other records. If it does leave
- * records, even empty claims are stored, because missing claims would mean that version 0.4.0 removed the
- * application.
+ * Returns undefined if no claim remains and the application has no other records. If it has records, even an
+ * empty list is stored, because a missing list would mean that version 0.4.0 removed the application.
  */
 export function claimsToStore(application: string, sources: ClaimSources): AppClaims | undefined {
   const claims = claimsOf(application, sources);

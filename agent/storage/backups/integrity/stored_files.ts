@@ -15,7 +15,7 @@ import { dueParts, partOf } from "./schedule.ts";
 const BLOCK_BYTES = 4_096;
 
 export interface ReadBackOptions {
-  /** The result of the previous verification pass. */
+  /** The result of the previous check of the repository's files for damage. */
   last: Reading;
   /** Whether to read all files, even if none is due. */
   isFull: boolean;

@@ -8,7 +8,7 @@ import type { MirrorCopy, Register } from "../../volumes/core/register.ts";
 import { removeCopy } from "./steps.ts";
 
 /**
- * Maximum number of copies that a register lists, including those that are being replaced. At the limit, a
+ * Maximum number of copies that a volume can have, including those that are being replaced. At the limit, a
  * copy that has long been unreachable is discarded first.
  */
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;

@@ -50,9 +50,9 @@ export function leaseEndMs(
 }
 
 /**
- * Returns whether heartbeat writes renew the lease of a node's copy, according to the latest known register
- * value. They do not during a conversion from or to a plain directory, because no mirror acknowledges them
- * then.
+ * Returns whether a node can renew its lease on a volume by writing heartbeats to the mirrors, according to
+ * the volume's latest known state. It cannot while the volume is converted from or to a plain directory,
+ * because no mirror acknowledges writes then.
  */
 export function isRenewedByWrites(value: Register, own: Pick<Register, "holder" | "copyId">): boolean {
   return isMirrored(value) && value.holder === own.holder && value.copyId === own.copyId;
@@ -85,8 +85,9 @@ export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): nu
 }
 
 /**
- * Returns a voter's response when the node `primary` renews its leases. For each leased volume of that node,
- * it has a string that identifies the register's current value. Registers with a pending change are left out.
+ * Returns this node's response, as a voter, when the node `primary` renews its leases on volumes. For each
+ * leased volume of that node, the response has a string that identifies the current version of the volume's
+ * replicated state. Volumes with a pending change are left out.
  */
 export function confirmedStamps(votes: readonly Vote[], primary: string): string[] {
   return votes.filter(({ chosen, accepted }) =>

@@ -248,7 +248,7 @@ export interface Transaction {
    * `volumes`.
    */
   isDecided: boolean;
-  /** The value that this register gets if the transaction commits. */
+  /** The state that this volume gets if the transaction commits. */
   next?: Register;
 }
 
@@ -259,7 +259,10 @@ export interface Ballot {
   proposer: string;
 }
 
-/** What a voter stores about a register. It is also the voter's response to every request. */
+/**
+ * What a voting node stores about a volume's replicated state, as a Paxos acceptor. It is also that node's
+ * response to every request.
+ */
 export interface Vote {
   /**
    * The latest state of the volume that this voter knows a majority to have chosen. The other fields are

@@ -41,8 +41,8 @@ export function readJournal(path: string): StoredJournal | undefined {
 }
 
 /**
- * Opens a journal's log for appending, and waits for an exclusive lock on it. The lock is released when the
- * file is closed or the process exits.
+ * Opens the log file of a deployment's undo journal for appending, and waits for an exclusive lock on it. The
+ * lock is released when the file is closed or the process exits.
  */
 export async function lockLog(path: string): Promise<Deno.FsFile> {
   const log = await Deno.open(`${path}.log`, { create: true, append: true, mode: 0o600 });

@@ -82,7 +82,7 @@ export function quietPaceOf(nodeId: string, nodes: number): QuietPace {
   };
 }
 
-/** One of the changes that make up a new version of the state. */
+/** One of the changes that make up a new version of this node's published state. */
 type Step =
   | { kind: "put"; id: string; own: Own }
   | { kind: "remove"; id: string }
