@@ -319,8 +319,9 @@ async function endMirrorDaemons({ stateDir }: AgentConfig, log: Log): Promise<vo
  */
 async function checkNewIngress({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
   if (entry === undefined) return;
-  // In a cluster, another member may legitimately hold the floating address already. Only the members' states
-  // can tell, so the check for a conflict is then left to the start of the ingress.
+  // In a cluster, another member may legitimately have the floating address already. That is known only once
+  // the members' states have arrived, so the check for an address conflict is postponed until the ingress
+  // starts.
   const hasCluster = cluster.joins.length > 0 || await exists(`${dataDir}/${SECRETS_FILE}`);
   await checkIngress(await newIngress(entry, dataDir), { mayBeHeld: () => hasCluster });
 }

@@ -73,8 +73,8 @@ interface DiskUsageRecord {
    */
   origin?: { free: number; used: number };
   /**
-   * The workload's share of the drop in free space. Set only if the last measurement found that it is using
-   * up the reserve.
+   * The fraction of the disk's drop in free space that this workload has caused. Set only if the last
+   * measurement found that it is using up the space that must stay free.
    */
   blame?: number;
 }

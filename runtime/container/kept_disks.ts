@@ -9,7 +9,10 @@ import { ENGINE_PREFIX } from "./record.ts";
 /** Maximum number of kept disks (writable layers of removed containers) per node; the oldest are removed first. */
 export const MAX_KEPT_DISKS = 32;
 
-/** Label with the time at which a kept disk expires, in milliseconds since the epoch. */
+/**
+ * Label with the time at which the saved writable layer of a stopped container expires, in milliseconds since
+ * the epoch.
+ */
 const EXPIRY_LABEL = `${ENGINE_PREFIX}kept-until-ms`;
 
 /**

@@ -125,8 +125,8 @@ export class NodeMemory implements MemoryGauge {
   async adjustLimit(): Promise<void> {
     const { usedBytes, dirtyBytes, freeBytes } = this.measure();
     const limitBytes = this.#containers.limitBytes();
-    // The lowest limit that may be set: the current usage plus a margin, but no more than the current limit.
-    // If the margin could raise the limit, a slow memory leak would push the limit up step by step.
+    // The lowest memory limit that may be set: the current usage plus a margin, but no more than the current
+    // limit. Without that cap, a slow memory leak would push the limit up step by step.
     const leastBytes = Math.min(limitBytes, usedBytes + dirtyBytes + MARGIN_BYTES);
     const othersBytes = freeBytes < PLENTY_BYTES ? otherProgramsBytes(this.#procDir, this.namespace) : 0;
     const largeProgramsBytes = othersBytes >= LARGE_SHARE * usedBytes ? othersBytes : 0;

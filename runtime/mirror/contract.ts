@@ -550,8 +550,8 @@ export interface TrackRequest extends Pick<RecentWrites, "backEnd"> {
   /** Unique name of the dirty bitmap, `[\w-]{1,64}`. */
   bitmap: string;
   /**
-   * If false, the mirror starts the new bitmap. If true, all copies have received the writes from before the
-   * new bitmap's start, so the mirror drops the previous bitmap.
+   * Which of two steps the mirror takes. If false, it starts the new dirty bitmap. If true, it drops the
+   * previous bitmap, because all copies have received the writes from before the new one was started.
    */
   isSettled: boolean;
 }

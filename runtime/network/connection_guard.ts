@@ -112,8 +112,8 @@ export class ConnectionGuard implements AsyncDisposable {
   }
 
   /**
-   * Blocks new connections of exactly the containers that exceed their share. Returns the reason for each, by
-   * address.
+   * Blocks new connections of the containers that use more than their share of the conntrack table, and
+   * unblocks all others. Returns the reason for each blocked container, by its address.
    */
   async #enforceShares({ count, max }: TableLevel): Promise<Map<string, string>> {
     const { share, subnet, isolation, table, run } = this.#options;

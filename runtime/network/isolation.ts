@@ -262,7 +262,7 @@ export class GroupCommit {
     try {
       await this.#commit(group.map(({ script }) => script).join(""));
     } catch {
-      return false; // the caller finds the failing change by committing them one by one
+      return false; // The caller then commits the changes one by one, to find the one that fails.
     }
     for (const { resolve } of group) resolve();
     return true;

@@ -114,9 +114,9 @@ export async function sendFiles(
   peer: PassStream,
   { sinceMs, isFinal, isCompressed, signal }: PassRequest & { signal: AbortSignal },
 ): Promise<void> {
-  // Flush first: only the first write to a memory-mapped page updates the file's times, and after a flush the
-  // next write updates them again. The final pass needs no flush, because no writes follow, and the flush
-  // would only prolong the workload's downtime.
+  // Flush first, so that later writes to memory-mapped files can be detected. Such a write updates the file's
+  // timestamps only if the page is not dirty yet. The final copy needs no flush, because no writes follow,
+  // and the flush would only prolong the workload's downtime.
   if (!isFinal) await syncFileSystem(path, signal);
   const args = [...SENDER, ...isCompressed ? COMPRESSED : [], ".", `${path}/`];
   await using process = new FileHelper("rsync", args, { readable: [path], signal });

@@ -383,7 +383,8 @@ export class Members implements AsyncDisposable {
       log,
       keysId: this.keyring!.id,
       recordsDigest: memberDigest(records),
-      // If this node has lost its records, it still knows the addresses of the members, and fetches the records from them.
+      // Also count a node as a member if only its address is known. If this node has lost its records, it can
+      // then still fetch them from those nodes.
       isMember: (nodeId) =>
         this.enrolled.isMember(nodeId) ||
         (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),

@@ -146,7 +146,7 @@ export class SubnetRecords {
   }
 }
 
-/** Converts a claim to the protobuf message that is stored and sent. */
+/** Converts a node's claim to its subnets to the protobuf message that is stored and sent. */
 export function claimMessage({ cidr, sinceMs, virtualNetwork, further }: Claim): SubnetRecord {
   return create(SubnetRecordSchema, {
     cidr,

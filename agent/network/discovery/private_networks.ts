@@ -48,7 +48,7 @@ export class PrivateNetworks implements AsyncDisposable {
   readonly #waits = new NameWaits();
   #deadNodes: ReadonlySet<string> = new Set();
   #cluster?: NetworkCluster;
-  /** The snapshot of the networks whose rules are currently in the kernel. */
+  /** The state of the private networks that the firewall rules in the kernel currently implement. */
   #directory: Directory;
   /** The list of local containers that was last sent to the name server. */
   #clients?: readonly NameClient[];

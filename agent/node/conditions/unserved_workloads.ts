@@ -49,7 +49,8 @@ export class UnservedWorkloads {
    */
   async review(faults: Faults): Promise<void> {
     const { manager, apps } = this.#options;
-    // Ignore the network condition: other nodes already treat a node with a bad link as failed.
+    // Do not evict workloads because of a network fault. Other nodes already treat a node with a bad link as
+    // failed.
     const conditions = faults.conditions.filter((each) => each !== "network");
     const count = conditions.length + faults.failedVolumes.length + faults.outdatedVolumes.length;
     if (count === 0 && !this.#hasEvicted) return;

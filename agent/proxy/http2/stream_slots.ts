@@ -23,8 +23,8 @@ export class StreamSlots implements Occupant {
   }
 
   /**
-   * Acquires or releases pool slots until the connection has `count` slots. New slots are charged to the
-   * client and workload of the latest request.
+   * Makes this HTTP/2 connection occupy exactly `count` slots of the worker's shared limit on streams. New
+   * slots count against the client and workload of the latest request.
    */
   resize(count: number): void {
     const { context: { streams }, client } = this.options;

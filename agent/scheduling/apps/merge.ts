@@ -107,9 +107,9 @@ export function runningServices(releases: readonly ServiceRelease[], observed: O
 }
 
 /**
- * Returns the `chosen` services that look like one-shot jobs on which nothing depends. They have no restart
- * policy, port, health check or dependent service, and do not replace a `running` version. If only one
- * service is chosen, returns none, because the command should then fail if that service fails.
+ * Returns those of the `chosen` services that look like one-shot jobs. Such a service has no restart policy,
+ * port, health check or dependent service, and does not replace a `running` version. Returns none if only one
+ * service is chosen, because the command should fail if that service fails.
  */
 export function sideJobs(
   services: readonly Service[],

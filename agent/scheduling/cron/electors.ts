@@ -151,8 +151,8 @@ export class RunVotes {
   readonly #path: string;
   readonly #votes: Map<string, Vote>;
   /**
-   * If the vote file was damaged, the latest due time on which this node may have voted. The node abstains
-   * from runs up to this time.
+   * Set if the file with this node's votes on scheduled runs was damaged. It is the latest due time of a run
+   * on which the node may already have voted. The node abstains from voting on runs up to this time.
    */
   readonly #lostUntilMs: number;
   readonly #writes = new SharedRuns(() => writeAtomically(this.#path, JSON.stringify([...this.#votes])));

@@ -54,8 +54,8 @@ export async function handOver(options: HandOverOptions): Promise<void> {
   const endMs = performance.now() + maxMs;
   const isLate = () => performance.now() >= endMs;
   const cancel = new AbortController();
-  // At the time limit, keep a new instance even if it is not healthy yet, because the old one is about to
-  // stop with this machine.
+  // When the time for the shutdown runs out, keep a workload's new instance even if it is not healthy yet,
+  // because the old instance is about to stop with this machine.
   const moved = moveAll(options, { signal: cancel.signal, keepsNewInstance: isLate });
   while (!await endsWithin(moved, POLL_MS)) {
     if (!isLate() && openNodes(options).length > 0) continue;

@@ -119,8 +119,8 @@ export const POLICY_STEP = 0.02;
  */
 const MEMORY_STEP = 0.05;
 /**
- * Fraction of the queried nodes that are chosen at random. The rest are chosen by gossip data, which may be
- * outdated.
+ * Fraction of the nodes asked for an offer to run a workload that are chosen at random. The rest are chosen
+ * by their gossiped state, which may be outdated.
  */
 const ASKED_BY_CHANCE = 0.25;
 const MEBIBYTE = 1_048_576;
@@ -320,7 +320,10 @@ export class OfferRanking {
     return answered * 2 >= this.#asked.size && this.silentWithFewerWorkloads().length === 0;
   }
 
-  /** Returns the best untried node with an offer, and records it as tried. Returns undefined if there is none. */
+  /**
+   * Returns the best node that has offered to run the workload and has not been tried yet, and records it as
+   * tried. Returns undefined if there is none.
+   */
   next(): string | undefined {
     const id = this.order().find((each) => !this.#tried.has(each));
     if (id !== undefined) this.#tried.add(id);

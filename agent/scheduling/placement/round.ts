@@ -62,7 +62,10 @@ export interface RoundOptions {
   id?: string;
 }
 
-/** Placement of one workload: collects offers and returns the nodes to try, in order of preference. */
+/**
+ * Placement of one workload. Collects the nodes' offers to run it, and returns the nodes to try, in order of
+ * preference.
+ */
 export class Round {
   readonly offers = new Map<string, Offer | undefined>();
   readonly isAlone: boolean;

@@ -94,8 +94,8 @@ export class Uniqueness {
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
     for (const [address, ...others] of Map.groupBy(exclusive, lockKey).values()) {
       yield await this.lock(address, id, signal);
-      // All paths of a domain share one lock key but can have different owners, so check each path. All ports
-      // were checked above.
+      // Several paths of one domain share a lock, but can belong to different workloads. So check each
+      // further path separately. Ports need no such check, because all were checked above.
       await this.#check(others.filter(isOfDomain), id);
     }
   }

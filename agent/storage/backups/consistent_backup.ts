@@ -43,7 +43,10 @@ export interface BackupNode {
 export interface VolumeBackup {
   /** Id of restic's snapshot. */
   snapshot: string;
-  /** Identifies the mount of the file system from which the files were read. Empty if unknown. */
+  /**
+   * Identifies the particular mount of the volume's file system from which the backup read the files. Empty
+   * if unknown.
+   */
   mount: string;
 }
 

@@ -39,8 +39,8 @@ export class Conversions {
    */
   #interrupting = 0;
   /**
-   * Workloads whose start may already be past the call of {@linkcode remountUnused}. They count as using the
-   * volume, because their processes can run before they report a container.
+   * Starting workloads that may already have passed {@linkcode remountUnused}. They count as users of the
+   * volume even without a container, because their processes can run before the container is reported.
    */
   readonly #admitted = new WeakSet<Workload>();
   #failedGrowth: Error | undefined;

@@ -173,8 +173,8 @@ export class CopyNodes {
     { id, nodeId, isInSync }: MirrorCopy,
     { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
   ): Promise<void> {
-    // For a copy that is in sync, request no space. The node would otherwise delete unused container images
-    // first, which is slow, and the volume's mount is waiting for this response.
+    // If the node's copy is already in sync, request no additional disk space. The node would otherwise first
+    // delete unused container images, which is slow, and mounting the volume waits for this response.
     const neededBytes = isInSync ? 0 : dataBytes;
     const { roomBytes = Infinity, reserveBytes } = await this.#probe({ id, nodeId }, { neededBytes, signal });
     if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : RESYNC_SHARE) * reserveBytes) return;

@@ -101,8 +101,8 @@ export class Repairs {
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
   /**
-   * Ids of the mirrors that differed in the latest comparison while the other copies agreed with each other.
-   * They stay marked as possibly damaged (disputed), but cast no doubt on the primary's copy.
+   * Ids of the mirrors that differed in the latest comparison while all other copies agreed with each other.
+   * These mirrors stay marked as possibly damaged, but the primary's copy is trusted.
    */
   #outvoted: string[] = [];
   /**

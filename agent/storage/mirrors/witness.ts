@@ -73,8 +73,8 @@ export class Witness {
    */
   readonly #judgements = new SingleFlight<Verdict, never>();
   /**
-   * Recent verdicts that blame a primary, by the ids of the nodes involved. Each has the mirrors that were
-   * healthy, and a monotonic expiry time.
+   * Recent decisions of this witness that a volume's primary is at fault, by the ids of the nodes involved.
+   * Each has the mirror nodes that were healthy, and a monotonic time at which it expires.
    */
   readonly #kept = new Map<string, { successors: string[]; untilMs: number }>();
 

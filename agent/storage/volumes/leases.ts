@@ -329,8 +329,8 @@ export class Leases implements AsyncDisposable {
         if (!isConfirmed(value, answers)) return true;
         this.#renewed(lease, value, { askedMs, leaseMs });
       });
-      // Pass the renewed leases to the watchdog now, because the next round of renewals may wait for slow
-      // voters of other volumes.
+      // Tell the watchdog about the leases that have been renewed so far. Renewing the remaining ones may
+      // have to wait for slow voters.
       if (open.length > 0) await this.#setFence();
     }
     // Find the volume leases that were not renewed although a majority of voters responded. Those voters

@@ -443,9 +443,9 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Checks a copy that is not known to be current. Returns why it is outdated, or undefined if it is current
-   * or missing. Throws `unavailable` if that cannot be decided yet. The caller must hold the lock for the
-   * volume's name.
+   * Checks whether this node's copy of a volume is outdated. Returns the reason if it is, or undefined if the
+   * copy is current or missing. Throws `unavailable` if that cannot be decided yet. The caller must hold the
+   * lock for the volume's name.
    */
   async #checkOutdated(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { cluster, cluster: { registers } } = this;

@@ -303,8 +303,9 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
       const directory = options.coveredFolders().find(({ volume }) => volume === request.name);
-      // Refuse to remove the volume of a managed directory that is not set up on any node, for example after
-      // a disaster recovery. If it is set up on a node, the volume's primary does this check.
+      // Refuse to remove the volume of a managed directory that is not set up on any node, as after a
+      // disaster recovery. If the directory is set up on a node, the volume's primary decides instead whether
+      // the volume may be removed.
       if (
         directory !== undefined && !request.lost &&
         volumeRecords.homes.ofVolumes([request.name]) === undefined

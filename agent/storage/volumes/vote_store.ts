@@ -94,8 +94,8 @@ export class VoteStore implements AsyncDisposable {
   }
 
   /**
-   * Merges other voters' votes on a register into this node's vote, and returns it once it is on disk. Throws
-   * `failed` if it cannot be stored.
+   * Merges other nodes' Paxos votes on a volume's state into this node's vote, and returns the result once it
+   * is on disk. Throws `failed` if it cannot be stored.
    */
   recover(base: Register, others: readonly Vote[]): Promise<Vote> {
     return this.#put(recoveredVote(this.peek(base), others));

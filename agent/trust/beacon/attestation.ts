@@ -49,7 +49,9 @@ export interface Attested {
   publicKey: Uint8Array<ArrayBuffer>;
 }
 
-/** Names of the fields that all statements have. Attested attributes must not use these names. */
+/**
+ * Names of the fields that every signed attestation has. The attested attributes must not use these names.
+ */
 const FIXED = ["at_ms", "node", "nonce", "type"] as const;
 
 /**

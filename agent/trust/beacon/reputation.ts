@@ -239,7 +239,10 @@ export function haveMoved(known: readonly SharedObservation[], next: readonly Sh
   });
 }
 
-/** Minimum change of a score after which the observations are shared again, in thousandths. */
+/**
+ * Minimum change of another node's reputation score after which this node publishes its ratings again, in
+ * thousandths.
+ */
 const SCORE_STEP = 25;
 
 /**

@@ -187,7 +187,8 @@ class LogVerifier {
   }
 
   /**
-   * Validates a checkpoint. Returns the reason if it is invalid. A log has at most one checkpoint, directly after the first proof.
+   * Validates a checkpoint, the entry that replaces a range of old proofs in a proof log. Returns the reason
+   * if it is invalid. A log has at most one checkpoint, directly after the first proof.
    */
   #bridge(checkpoint: CheckpointBody): string | undefined {
     const last = this.#last;

@@ -1,6 +1,6 @@
 /**
- * Passes over all data of a volume copy: making an unmounted copy and a peer's copy identical, and comparing
- * a mounted copy with a peer's.
+ * Operations that read all data of a volume's copy: making an unmounted copy identical to another node's
+ * copy, and comparing a mounted copy with another node's copy.
  *
  * @module
  */

@@ -108,7 +108,7 @@ export class SyncPlan {
     for (const [nodeId, member] of this.#differing) {
       if (!this.#hasCapacity(nowMs)) break;
       if (!member.isPending || member.dueMs > nowMs || this.#running.has(nodeId)) continue;
-      // The missing records have already arrived from another member.
+      // Do not fetch from a member whose records this node has meanwhile received from another member.
       if (member.digest === own || this.#former.has(member.digest)) this.#differing.delete(nodeId);
       else {
         member.isPending = false;

@@ -53,8 +53,8 @@ export interface Absence {
   /** When the node was last known to be healthy, in milliseconds since the Unix epoch. */
   sinceMs: number;
   /**
-   * Set if the local node did not see the absence begin, so that `sinceMs` is only the earliest possible
-   * time.
+   * Set if this node did not see the other node become unavailable. `sinceMs` is then only the earliest time
+   * at which that can have happened.
    */
   isUnseen?: boolean;
   /** Set if the node's proxy keeps serving the replica while the agent is down. */

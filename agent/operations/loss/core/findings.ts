@@ -403,7 +403,8 @@ function ownProblems({ id, name: subject, tags, conditions, probe, probeFailure 
   if (probe === undefined) return found;
   if (probe.refusal !== "") {
     const remedy = `see "hypercore node info" on ${subject}`;
-    // A bad link does not keep a node from starting containers, but other conditions and a full disk do.
+    // Name this node as the cause of the problem, unless its only fault is a bad network link. Unlike other
+    // faults and a full disk, that does not keep a node from starting containers.
     const blamed = conditions?.join() === "network" ? [] : [id];
     const text = `it accepts no new workloads: ${probe.refusal.replace(/^Cannot [^:]+: /, "")}`;
     found.push({ status: "critical", topic: "runtime", subject, text, remedy, blamed });
@@ -473,7 +474,7 @@ function versions(live: readonly NodeInfo[]): Finding[] {
   }];
 }
 
-/** Returns findings for the workloads on live nodes whose backups are late or failing. */
+/** Returns the health check's results for the workloads on live nodes whose backups are late or failing. */
 export function lateBackups({ nowMs, nodes, workloads, headcount, offsite }: Snapshot): Finding[] {
   // A single-node cluster has only offsite backups, which are checked separately.
   if (offsite !== undefined && headcount.known === 1) return [];

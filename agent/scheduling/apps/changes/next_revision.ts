@@ -91,9 +91,10 @@ export function nextRevision(
   for (const release of releases) {
     const template = release.service!.template!;
     const isStarted = startsReplicas(release, earlier);
-    // Reject a change that would start a stopped service that is an orphan or in an inactive Compose profile.
-    // A client that converts host directories to managed directories stops their services itself, which makes
-    // them look like that, so only its dry run is checked.
+    // Reject a change that would start a stopped service which the Compose files do not define, or define
+    // only in an inactive profile. If the application has managed directories, check only the dry run. A
+    // client that converts host directories stops their services after the dry run, and these must not be
+    // mistaken for such services.
     if (
       isStarted && next.dormant?.includes(release.service!.name) && changesTemplate(release, earlier) &&
       (isDryRun || !next.folders?.volumes.length)

@@ -79,7 +79,9 @@ export interface ChangeOptions extends OnBehalf {
   convertsFirst?: boolean;
 }
 
-/** The options of a change, with what the command that makes it adds. */
+/**
+ * The options of a change to an application, plus details that depend on the command that makes the change.
+ */
 export interface ApplyOptions extends ChangeOptions {
   /** What the change does, for error messages, such as `scale "shop"`. */
   action: string;

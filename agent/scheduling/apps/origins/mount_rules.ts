@@ -35,7 +35,7 @@ import { hostPathOf } from "../../../spec/home/project_home.ts";
  */
 export interface Proposal {
   application: string;
-  /** The services that the proposal changes. */
+  /** The services that the proposed deployment, rollback or job changes. */
   services: readonly Service[];
   sources: MountSources;
   folders: AppFolders;

@@ -17,7 +17,10 @@ export async function writeSpare(spare: string, content: Uint8Array): Promise<vo
   await write(spare, Buffer.concat([hashOf(content), content]));
 }
 
-/** Returns the content of a spare copy, or undefined if it is missing or damaged. */
+/**
+ * Reads the spare copy of a file of a backup repository. Returns its content, or undefined if it is missing
+ * or damaged.
+ */
 export async function readSpare(spare: string): Promise<Buffer | undefined> {
   const bytes = await read(spare);
   const content = bytes?.subarray(HASH_BYTES);

@@ -245,9 +245,10 @@ export function markInSync(primary: Primary, id: string): Update {
 }
 
 /**
- * Promotes the mirror on the node `to` to primary in place of the node `from`, if that mirror is in sync.
- * There is no need to wait for a lease: once the mirror's export is closed, the old primary can acknowledge
- * no write. The old primary's copy stays in sync only if it was unmounted cleanly.
+ * Makes the mirror on the node `to` the volume's primary in place of the node `from`, if that mirror is in
+ * sync. There is no need to wait for the old primary's lease to expire. Once the mirror stops accepting its
+ * writes, the old primary cannot complete any write. The old primary's copy stays in sync only if it was
+ * unmounted cleanly.
  */
 export function promote({ from, to }: { from: string; to: string }): Update {
   return (current) => {

@@ -28,7 +28,10 @@ import type { ProjectInDocker, SelectedProject } from "./returning_project.ts";
 
 type Command = Pick<Deployment, "options" | "action" | "api" | "io">;
 
-/** Option values that clear the flags with which the command selected its own project. */
+/**
+ * Values that reset the Compose options, such as `-f` and `-p`, so that the flags for the command's own
+ * project do not apply to other projects.
+ */
 const NO_SELECTION = {
   file: [],
   envFile: [],

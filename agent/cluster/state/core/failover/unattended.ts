@@ -139,8 +139,8 @@ export class UnattendedWorkloads {
   }
 
   /**
-   * Emits the effects that are due: queries to mirrors, and evacuations from nodes whose agent is
-   * crash-looping.
+   * Emits the actions that are due. It asks mirrors whether unreachable nodes still write to them, and
+   * evacuates workloads from nodes whose agent is crash-looping.
    */
   tick(): void {
     const { nowMs, instances, rank } = this.#context;
