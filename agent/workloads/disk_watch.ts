@@ -48,8 +48,8 @@ const LONG_MS = 1_000;
 const RETRY_MS = 5_000;
 const CONCURRENT_MEASUREMENTS = 8;
 /**
- * Time after which a running measurement stops counting toward `CONCURRENT_MEASUREMENTS`, so that it does not
- * block the others, in milliseconds.
+ * Time after which a running measurement of disk usage stops counting toward `CONCURRENT_MEASUREMENTS`, so
+ * that it does not block the others, in milliseconds.
  */
 const TURN_MS = 5 * 60_000;
 /** Fraction of its disk limit at which a workload gets a warning. */

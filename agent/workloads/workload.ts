@@ -389,7 +389,9 @@ export class Workload {
     };
   }
 
-  /** Returns the agent's view of this workload, for a reconciliation. */
+  /**
+   * Returns the state that the agent believes this workload to be in, for comparison with containerd's state.
+   */
   belief(isBusy: boolean): KnownState {
     const { id, phase, container } = this;
     return { id, phase, pid: container?.pid ?? 0, address: container?.address, isBusy };

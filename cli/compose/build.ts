@@ -198,7 +198,8 @@ function addIgnoreFiles(dockerfile: string, { value, project }: { value: Value; 
  */
 function findImplied(path: string, { value, project }: { value: Value; project: Project }): ResolvedPath[] {
   const { reaches } = project;
-  // If the parent directory is a build context, reuse the earlier resolution of its path.
+  // If the parent directory's symbolic links were already resolved, as for a build context, reuse that
+  // result.
   const parent = reaches.sourcePaths.get(dirname(path))?.realPath ?? realPath(dirname(path));
   const unlinked = { path, realPath: resolve(parent, basename(path)), links: [] };
   const resolved = isLink(unlinked.realPath) ? reaches.source(reaches.file(path, value.path)) : unlinked;

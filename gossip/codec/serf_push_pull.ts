@@ -22,7 +22,10 @@ export interface KnownSlots {
    * Otherwise returns false and leaves the reader unchanged.
    */
   skip(reader: MsgpackReader): boolean;
-  /** Moves the cursor past the slot of this Lamport time. Called after an unknown slot was decoded. */
+  /**
+   * Advances the cursor over this node's own event slots past the Lamport time `ltime`. Called after decoding
+   * a peer's slot that this node did not have.
+   */
   passed(ltime: number): void;
 }
 

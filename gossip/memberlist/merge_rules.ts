@@ -39,7 +39,10 @@ export class MergeRules {
   readonly #ctx: Context;
   readonly #gossiper: Gossiper;
   readonly #changed: () => void;
-  /** Number of alive messages that may still be forwarded by gossip during the current push/pull merge. */
+  /**
+   * While a peer's full state is being merged, the number of its alive messages that this node may still
+   * gossip to others.
+   */
   #passOn = Infinity;
   #prober: Prober | undefined;
   /**

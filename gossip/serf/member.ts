@@ -40,7 +40,7 @@ export class Member extends Node {
   }
 }
 
-/** Copy of a member's record for the application. */
+/** A read-only copy of a member's data, as Serf hands it to the code that uses it. */
 export interface MemberInfo {
   readonly name: string;
   /** IP address as text. */

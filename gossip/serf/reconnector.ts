@@ -60,7 +60,7 @@ export class Reconnector {
     });
   }
 
-  /** Number of stored addresses. */
+  /** Number of addresses of absent nodes that are remembered for reconnecting. */
   get remembered(): number {
     return this.#forgotten.size + this.#seeds.size + this.#rejoiner.size;
   }

@@ -8,7 +8,10 @@ const COMPACT_MEMBER_BYTES = 256;
 /** Maximum size of a snapshot file, in bytes. Larger files are rejected. */
 export const MAX_SNAPSHOT_BYTES = 64 * 1024 * 1024;
 
-/** Latest known Lamport times of member intents, user events and queries. */
+/**
+ * The latest known values of Serf's three Lamport clocks: for join and leave messages, for user events, and
+ * for queries.
+ */
 export interface SnapshotClocks {
   member: number;
   event: number;

@@ -26,9 +26,9 @@ export interface Deadline {
   /** Expiry time in milliseconds, on the clock of {@linkcode Fence.nowMs}. */
   atMs: number;
   /**
-   * Set for a mirrored volume, whose lease is also renewed by heartbeats of the local volume copy `copyId`.
-   * When a heartbeat is answered, the deadline moves to `leaseMs` after the time at which the heartbeat was
-   * sent.
+   * Set for a mirrored volume, whose lease is also renewed by periodic heartbeat writes to the local copy
+   * `copyId`. When such a write is acknowledged, the deadline moves to `leaseMs` after the time at which it
+   * was sent.
    */
   heartbeat?: { copyId: string; leaseMs: number };
 }

@@ -98,7 +98,8 @@ export class ConnectionCapacity {
   async #next(session: Http2Session): Promise<void> {
     const { socket } = session;
     await new Promise<void>((resolve) => {
-      // Listens on the session, because the socket of a closed session is not accessible.
+      // Listen for `close` on the session, because the socket is no longer accessible once the session has
+      // closed.
       session.once("close", resolve);
       socket.once("drain", () => {
         session.off("close", resolve);

@@ -42,9 +42,9 @@ export interface PrivateChainsOptions {
    */
   interfaces: ReadonlyMap<string, string>;
   /**
-   * Whether these chains cover only some of the node's private networks, while another set of chains covers
-   * the rest. If so, these chains must not conclude that an address which they do not know belongs to a real
-   * machine.
+   * Whether these nft chains cover only some of the node's private networks, while other chains cover the
+   * rest. If so, an address that these chains do not know may still be a virtual address, and must not be
+   * treated as that of a real machine.
    */
   isPartial?: boolean;
 }

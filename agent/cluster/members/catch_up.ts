@@ -102,8 +102,8 @@ export interface ReportedDenial {
   /** The node that signed the revocation. */
   writer: string;
   /**
-   * The node whose response contained the denial. A revoked node can sign with a newly created identity, but
-   * can only respond under its real one.
+   * The node whose response reported the revocation. This is recorded because a revoked node can forge a
+   * signer by creating a new identity, but can only respond under its real one.
    */
   reporter: string;
 }

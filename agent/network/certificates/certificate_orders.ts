@@ -310,7 +310,8 @@ export class CertificateOrders implements Disposable {
     if (previous && this.#renewals.isOutdated(previous)) await this.#renewals.update(previous);
     const order = certificateRecords.order(domain);
     const isNeeded = order !== undefined && isRequested(order, previous);
-    // The order may no longer be due: another node has renewed the certificate, or the authority now suggests a later time.
+    // Stop if the certificate no longer needs renewing, because another node has renewed it or the authority
+    // now suggests a later time.
     if (!isNeeded && this.renewsAtMs(domain) > nowMs()) return;
     const isSibling = !this.#domains.has(domain);
     if (domain.startsWith("*.") && acme.dnsCommand === undefined) {

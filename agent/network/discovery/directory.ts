@@ -62,7 +62,10 @@ export class Directory {
     return this.#clients.get(container)?.member.id;
   }
 
-  /** Returns the zone of the local workloads that have exactly these networks; undefined if there are none. */
+  /**
+   * Returns the DNS zone of the local workloads that belong to exactly these private networks; undefined if
+   * there are no such workloads.
+   */
   zoneOf(networks: readonly string[]): Zone | undefined {
     return this.#zones.get(zoneKey({ networks }));
   }

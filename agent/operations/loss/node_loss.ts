@@ -508,8 +508,9 @@ export class NodeLoss {
     };
     const runningOn = () => {
       const found = core.find(id);
-      // Returns whether an instance of the workload shows that it has been restarted. Two instances do not
-      // count: one from a move that was rolled back, and one that a move has left behind on its source node.
+      // Returns whether an instance of the workload is the restarted one. Ignores the leftovers of an
+      // interrupted move: the new instance if the move was rolled back, and the old instance if it was
+      // completed.
       const isNew = ({ isLive, workload: instance }: ListedInstance) =>
         isLive && instance.status !== "stopping" && (move === undefined || instance.generation > generation);
       return found.kind === "found" ? found.instances.find(isNew)?.nodeName : undefined;

@@ -7,8 +7,8 @@ import { hostPrivileges } from "../../spec/host/host_privileges.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 
 /**
- * Limits for asking nodes whether they would admit workloads: concurrent calls, workloads per call, and
- * unmirrored workloads per node.
+ * Limits for asking nodes whether they would admit workloads: the number of concurrent calls, of workloads
+ * per call, and of workloads without mirrors that each node is asked about.
  */
 const [MAX_CALLS, PER_CALL, MAX_UNMIRRORED] = [32, 32, 256];
 

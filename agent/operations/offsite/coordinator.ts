@@ -498,8 +498,8 @@ async function repair(
 ): Promise<void> {
   try {
     await repository.repairIndex();
-    // Replace all marker snapshots that record which cluster owns the repository. These never expire, so a
-    // damaged one would fail all later integrity checks.
+    // Write a new marker snapshot that names the repository's owner, and delete the old markers. Markers
+    // never expire, so a damaged one would fail all later integrity checks.
     await repository.mark(mark);
     await repository.forget(snapshots.filter(({ tags }) => tags.includes("mark")).map(({ id }) => id));
   } catch (cause) {

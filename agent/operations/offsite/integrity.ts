@@ -26,8 +26,8 @@ export type Damage =
    */
   | { kind: "snapshots" }
   /**
-   * Files are missing or unreadable, and any snapshot may need them. `reason` is restic's first error
-   * message.
+   * Files of the backup repository are missing or unreadable, so any snapshot may be affected. `reason` is
+   * restic's first error message.
    */
   | { kind: "files"; reason: string };
 

@@ -65,7 +65,8 @@ export class LateWork {
       return this.isFull ? await done : false;
     };
     try {
-      // After an abort, wait for the work to finish before the caller continues.
+      // Wait until the work finishes or the deadline passes. If the signal aborts, ignore the deadline and
+      // wait for the work to finish.
       if (await (deadlineMs === Infinity ? done : Promise.race([done, expire().catch(() => done)]))) {
         return true;
       }

@@ -92,7 +92,10 @@ export class Staging {
     await writeAtomically(`${this.path}/${NEWEST_FILE}`, JSON.stringify(rows));
   }
 
-  /** Deletes all but the newest snapshots of these volumes, with their data. */
+  /**
+   * Deletes all snapshots in the staging repository and their data, except the newest snapshot of each of
+   * these volumes.
+   */
   async prune(volumeIds: ReadonlySet<string>, signal: AbortSignal): Promise<void> {
     const { files } = this.access;
     this.#newest = new Map([...this.#newest].filter(([id]) => volumeIds.has(id)));

@@ -202,7 +202,7 @@ export class PublishedUdp {
       for (const hostname of added) this.#bind(hostname);
       shareUdpPort(this.address.port, false);
     } catch (error) {
-      this.#families = []; // Stop opening a socket per address, because further attempts would fail as well.
+      this.#families = []; // Stop opening a separate UDP socket for each of the node's addresses, because further attempts would fail too.
       console.error(`proxy: UDP responses may come from another address of this node: ${reasonOf(error)}`);
     }
   }

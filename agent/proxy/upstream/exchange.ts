@@ -230,8 +230,9 @@ export class Exchange {
   /** Sends a request that is completely in memory, or just the head of a request whose body follows later. */
   async #write({ conn }: UpstreamConnection, request: Uint8Array): Promise<void> {
     const attempt = this.#attempts;
-    // If a write to a workload's socket fails, nothing was sent. A stream to another node is buffered and
-    // gives no such proof, so there the request counts as partly sent from the start.
+    // Track whether the request may have been sent, which decides whether it can be retried. If a write to a
+    // local workload's socket fails, nothing was sent. A stream to another node is buffered, so there the
+    // request counts as partly sent from the start.
     this.#delivery = this.upstream.kind === "tcp" ? "unsent" : "writing";
     try {
       const written = await conn.write(request);

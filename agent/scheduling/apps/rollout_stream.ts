@@ -104,8 +104,9 @@ export async function* followRollout(
 }
 
 /**
- * Returns a function to call repeatedly, which throws once the revision's replicas have had
- * `Merge.wait_seconds` to become ready. It adds up the time between calls.
+ * Returns a function that enforces the timeout `Merge.wait_seconds` for a revision's replicas to become
+ * ready. Call the function repeatedly: it adds up the time between calls, and throws once the timeout is
+ * reached.
  */
 function readyTimeoutCheck(
   name: string,

@@ -136,7 +136,8 @@ export class Containers {
     const releases = [...apps.desiredReleases(application), ...serving ?? []];
     const byService = new Map(releases.map((release) => [release.service!.name, release]));
     const described = [...byService.values()].flatMap((release) => describeService(application, release));
-    // An encrypted revision may become readable without a change of its record, so do not cache its absence.
+    // Do not cache an empty result. It can mean that the revision cannot be decrypted yet, and nothing would
+    // invalidate the cache once it can.
     if (releases.length > 0) this.#described.set(application, described);
     return described;
   }

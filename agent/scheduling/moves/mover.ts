@@ -86,7 +86,8 @@ export class Mover {
       const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
       const members = this.#cluster.members(workload, request);
       const isSetMember = turn !== undefined && requestedVolumes(request).length > 0;
-      // A workload whose only volumes are declared by its image has no group, so treat it as a group of one.
+      // `members` is empty if the workload's only volumes are those that its image declares. Move such a
+      // workload as a group of one.
       if (isSetMember && members.length === 0) {
         members.push({ ...workload, name: replicaName(workload.replica!), awaitedIds: [] });
       }
@@ -203,7 +204,8 @@ export class Mover {
    * that.
    */
   async #endOld(workload: Movable, node: Target, { signal, by }: MoveOptions): Promise<string | undefined> {
-    // Read the generation again, because the old instance may have restarted during the wait.
+    // Read the workload's generation number again, because the old instance may have restarted while the move
+    // waited for the new one.
     const generation = (this.#cluster.generation(workload) ?? workload.generation) + 1;
     try {
       const isStopped = await this.#cluster.evict(workload, {

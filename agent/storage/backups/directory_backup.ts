@@ -281,7 +281,7 @@ async function markChanged(
   // link.
   const touch = [isLive ? "-execdir" : "-exec", ...TOUCH_ACCESS_TIME, "{}", "+"];
   const args = [`${dir}/data`, "-type", "f", "-newerct", since, ...touch];
-  const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // `-execdir` refuses a PATH with a relative directory
+  const env = { PATH: "/usr/sbin:/usr/bin:/sbin:/bin" }; // Use a fixed PATH, because `find -execdir` refuses one that contains a relative directory.
   const { code, stderr } = await runCommand({
     ...sandboxed({ program: "find", args }, { writable: [`${dir}/data`] }),
     env,

@@ -21,8 +21,8 @@ import { usesImage } from "../../spec/mounted_images.ts";
  */
 const MAX_ASKED = 32;
 /**
- * Number of members from each candidate group that are queried at first. If all were queried, a deploy to
- * many nodes would connect every node to every other.
+ * Number of nodes from each group of candidates that are asked for an image at first. If all were asked, a
+ * deployment to many nodes would connect every node to every other.
  */
 const FIRST_ASKED = 3;
 /**

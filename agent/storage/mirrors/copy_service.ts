@@ -85,8 +85,8 @@ export function copyService(
   ) => {
     const movePeer = callerOf(call).nodeId;
     const { signal } = call;
-    // Pin the calling node's copies, so that none is removed before all volumes are ready to move. The first
-    // volume may be ready hours before the last.
+    // Protect the calling node's mirrors from removal until all volumes are ready to move. The first volume
+    // may be ready hours before the last.
     using pins = new DisposableStack();
     await Promise.all(
       names.map((name) => held.require(name)).map(async ({ mount, repairs }) => {

@@ -189,8 +189,8 @@ export class Takeovers {
     const { nodes, groups } = this.#context;
     await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });
     const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
-    // Confirm that the workloads are still stopped. If the old primary resumes them after this check, its new
-    // mount changes the epoch, which makes the promotion fail.
+    // Confirm that the workloads are still stopped on the old primary. If they resume after this check,
+    // mounting the volumes there changes their epoch, which makes the takeover below fail safely.
     await confirm?.();
     signal.throwIfAborted();
     await this.take(values, { isUnchanged: true });

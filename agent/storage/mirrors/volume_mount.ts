@@ -595,7 +595,10 @@ export class VolumeMount {
     }
   }
 
-  /** Resyncs a mirror before the mount, however long that takes. A change of `min_copies` cancels it. */
+  /**
+   * Resyncs a mirror that `min_copies` requires before the volume can be mounted. There is no timeout, but a
+   * change of `min_copies` cancels the resync.
+   */
   async #fill(mirror: MirrorCopy): Promise<void> {
     const minCopies = minCopiesOf(this.value);
     const canceled = new AbortController();

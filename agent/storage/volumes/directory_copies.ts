@@ -76,8 +76,8 @@ export class DirectoryCopies {
   }
 
   /**
-   * Copies the latest changes into a volume that {@linkcode run} has prepared. Throws `precondition` if that
-   * call has ended.
+   * Copies the latest changes of a host directory into the volume that {@linkcode run} has begun to fill.
+   * Throws `precondition` if that call of `run` has ended.
    */
   async continue(name: string, { step, signal }: { step: Step; signal: AbortSignal }): Promise<void> {
     const take = this.#prepared.get(name);

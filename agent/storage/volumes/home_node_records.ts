@@ -183,9 +183,9 @@ export class HomeNodeRecords {
     return this.#change(application, (own, others) => {
       const asked = create(HomeRecordSchema, claim);
       if (own?.askedAtMs === claim.askedAtMs) return { ...asked, rank: own.rank };
-      // The claim with the highest rank, normally its time, determines the home node. Rank the new claim
-      // above any that are dated in the future, so that a node whose clock was far ahead does not stay the
-      // home node forever.
+      // If several nodes claim to be the home node, the claim with the highest rank wins. The rank is
+      // normally the time of the claim. Rank the new claim above any that are dated in the future, so that a
+      // node whose clock was far ahead does not stay the home node forever.
       const future = others.map(({ rank }) => rank + 1).filter((rank) => rank > Date.now());
       return { ...asked, rank: Math.max(claim.askedAtMs, ...future) };
     });

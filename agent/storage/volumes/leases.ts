@@ -46,7 +46,9 @@ export interface LeasesOptions {
   log: Log;
 }
 
-/** The lease state of a volume in use that has a lease, or should have one. */
+/**
+ * This node's lease on a volume that is in use. Also exists for a volume that needs a lease but has none yet.
+ */
 interface Lease {
   name: string;
   copy: VolumeCopy;

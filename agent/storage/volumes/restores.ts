@@ -89,8 +89,8 @@ export class Restores {
     await requireUnused(restore.register.name);
     await this.#restore([restore], async ([{ known, update }]) => {
       await requireUnused(known.name);
-      // Force the change if necessary. Nothing replaces the failed voters of a removed volume, so they may
-      // all be gone.
+      // Force the change of the volume's replicated state if there is no majority. Failed voters of a removed
+      // volume are never replaced, so all of them may be gone.
       await registers.force(known, update);
     });
   }

@@ -24,9 +24,9 @@ export interface VoteRecoveryOptions {
 }
 
 /**
- * Recovers the votes that this node has lost if its disk was restored from a snapshot. An agent cannot tell
- * whether that has happened, so after each start it asks every other voter of a register once. An unreachable
- * voter is asked when it comes back.
+ * Recovers the Paxos votes on volumes that this node has lost if its disk was restored from a snapshot. An
+ * agent cannot tell whether that has happened. So after each start, it fetches the votes of every other voter
+ * of each volume once. An unreachable voter is asked when it comes back.
  */
 export class VoteRecovery {
   readonly #options: VoteRecoveryOptions;

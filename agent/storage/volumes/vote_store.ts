@@ -80,7 +80,10 @@ export class VoteStore implements AsyncDisposable {
     return [...this.#votes.values()];
   }
 
-  /** Handles a request, and returns the vote once it is on disk. Throws `failed` if it cannot be stored. */
+  /**
+   * Handles a Paxos request about a volume, and returns this node's vote once it is on disk. Throws `failed`
+   * if the vote cannot be stored.
+   */
   vote(request: VoteRequest): Promise<Vote> {
     return this.#put(nextVote(this.get(request.base.id), request));
   }

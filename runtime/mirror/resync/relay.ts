@@ -138,7 +138,8 @@ export class Relay {
 
   /** Throws {@linkcode PeerError} if the relay has ended, so that the peer may have missed a write. */
   async requireAlive(): Promise<void> {
-    // Test with a connection, because a process that is being killed closes its sockets before it has exited.
+    // Test whether the relay daemon is alive by connecting to it. Looking for its process is not enough,
+    // because a process that is being killed closes its sockets before it exits.
     using connection = await this.daemon.connect("nbd").catch(() => undefined);
     if (connection !== undefined && !this.signal.aborted) return;
     const { reason } = this.signal;

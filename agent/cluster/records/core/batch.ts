@@ -149,8 +149,9 @@ export class Batch {
   }
 
   /**
-   * Applies a range tombstone (a summary of many old tombstones). Drops the tombstones that it replaces. If
-   * this node still has records that they deleted, moves those to the history of lost revisions.
+   * Applies a range tombstone, which summarizes many old tombstones of cluster records. Drops the tombstones
+   * that it replaces. If this node has missed any of those deletions, moves the affected records to the
+   * history of lost revisions.
    */
   #evict(rangeTombstone: RangeTombstone): void {
     this.#rangeTombstones.push(rangeTombstone);

@@ -28,9 +28,9 @@ const ANY_WRITER = "*";
 export type Revision = Pick<SignedRecord, "key" | "version">;
 
 /**
- * A range tombstone: a summary that replaces many old tombstones of one kind of records. Its size does not
- * grow with the number of tombstones. Members drop and reject every revision that the range tombstone
- * includes. The decision does not depend on any clock.
+ * A range tombstone: a summary that replaces many old tombstones of one kind of cluster records. Its size
+ * does not grow with the number of tombstones. Members drop the record versions that it covers, and reject
+ * them if they arrive later. This does not depend on any clock.
  */
 export class RangeTombstone {
   private constructor(

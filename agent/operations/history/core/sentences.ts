@@ -214,7 +214,10 @@ function rollbackText({ servingRevision, isPartlyKept, outcome }: StoredIncident
     }.`;
 }
 
-/** Returns the impact of a failed update for which no downtime was counted. */
+/**
+ * Returns the sentence that describes the impact of a failed update, for the case that no downtime was
+ * measured.
+ */
 function updateImpactText(parts: readonly StoredIncident[], { stored, nowMs }: Context): string {
   const [{ subject, servingRevision, startedAtMs, endedAtMs, isStoppedByClient }] = parts;
   if (isStoppedByClient) {

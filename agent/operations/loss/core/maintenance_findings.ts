@@ -37,9 +37,9 @@ export function renewalFindings(statuses: readonly DomainStatus[], nowMs: number
   const siblings = siblingsOf(new Set(statuses.flatMap(({ name, used }) => used ? name! : [])));
   return statuses.flatMap((status): Finding[] => {
     const { name = "", used, problem, notAfterMs } = status;
-    // Skip names without a certificate, and names that no workload uses. The exception is a name that only
-    // redirects to a used one, such as its `www.` form, if renewing its certificate has reported a problem.
-    // No problem is reported if the name no longer points to this cluster.
+    // Check only the certificates of names that a workload uses. Also check a name that redirects to a used
+    // one, such as its `www.` form, but only if its renewal has reported a problem. If such a name no longer
+    // points to this cluster, its certificate may simply expire.
     if (!notAfterMs || !(used || (siblings.has(name) && problem))) return [];
     const endMs = Number(notAfterMs);
     const lifetimeMs = endMs - Number(status.notBeforeMs);

@@ -44,7 +44,10 @@ export interface StreamState {
   readonly id: number;
   /** Flags to send with the next frame of the stream. */
   flags: number;
-  /** Whether the session had already received stream data when this stream was opened. */
+  /**
+   * Whether this stream reuses a connection, that is, whether the session had already received stream data
+   * when this stream was opened.
+   */
   readonly isOnKept: boolean;
   readonly window: ReceiveWindow;
   readonly session: {

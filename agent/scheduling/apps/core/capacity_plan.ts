@@ -81,8 +81,8 @@ export function planCapacity(
   }
   const chosen = pack(bundles, freeCapacities);
   if (chosen === undefined) return { problem: lackOfCapacity(bundles, { freeCapacities, nameOf }) };
-  // A bundle is a set of replicas that must run on the same node. Fix its node in advance if its first
-  // replica could otherwise pick a node on which the others do not fit.
+  // A bundle is a set of replicas that must run on the same node. Choose a bundle's node in advance if its
+  // first replica could otherwise be placed on a node where the others do not fit.
   const choices = new Map(replicas.map(({ id, nodeIds }) => [id, nodeIds.length]));
   const canStray = ({ ids, needs, nodeIds }: Bundle) =>
     ids.length > 1 &&

@@ -76,8 +76,9 @@ export function takenVersions(known: readonly KnownVersion[], services: readonly
 }
 
 /**
- * Returns corrected entries for the image tags whose recorded digest is not running, because its rollout
- * failed or was rolled back. Each gets the digest that the services run. Pending pulls are not changed.
+ * Finds the image tags whose recorded digest differs from the one that the services run, because a rollout
+ * failed or was rolled back. Returns corrected entries with the running digest. Skips tags that were pulled
+ * but are not deployed yet.
  */
 export function servingVersions(
   known: readonly KnownVersion[],

@@ -61,8 +61,9 @@ export function isUndecided(situation: Situation): boolean {
 }
 
 /**
- * Builds the partial revision that contains the `kept` replicas of the target revision. Also returns the
- * rollout state in which that revision serves.
+ * Builds the revision that results from a failed update that cannot be rolled back completely. It combines
+ * the `kept` new replicas with the previous version of the other services. Also returns a rollout state in
+ * which this revision is serving.
  */
 export function partialRevision(
   situation: Situation,

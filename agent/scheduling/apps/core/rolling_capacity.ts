@@ -5,7 +5,7 @@ import { laneOf, paceOf } from "./update_pace.ts";
 
 /**
  * A new replica in an update. `slot` is its index within the service, starting at 1. `lanes` is the number of
- * steps into which the service's rolling update is divided, each replacing an old replica by its successors.
+ * steps in the service's rolling update, each of which replaces one old replica.
  */
 export interface Successor extends NewReplica {
   slot: number;

@@ -34,9 +34,9 @@ export interface OriginCopiesOptions extends AppDirectoriesOptions {
 type Call = OnBehalf & { client?: Principal; signal: AbortSignal };
 
 /**
- * Records which volumes a client is about to seed with data. Each import is atomic, but a client can die
- * between two imports, and the source can change after it was copied. So a copy counts as complete only once
- * the last record of its deployment is stored. Until then, no workload has mounted the copy, and it can be
+ * Records which volumes a client is about to fill with copies of host data. A client can die between two
+ * volumes, and a source can change after it was copied. So the copies count as complete only once the
+ * deployment has been stored completely. Until then, no workload has mounted these volumes, and they can be
  * deleted.
  */
 export class OriginCopies {

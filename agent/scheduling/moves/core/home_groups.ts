@@ -37,9 +37,9 @@ export class HomeGroups {
         if (grouped.has(own)) continue;
         const name = `${service}.${slot}`;
         const present = this.#apps.groupOf({ application, service, slotId: own });
-        // Treat a group that is seen for the first time as having already been on the home node, so that it
-        // fails back only after the usual delay. Only groups with managed directories must move to a new home
-        // node at once.
+        // Record a newly seen group of replicas as having already arrived on its home node. If it is
+        // elsewhere, it then fails back only after the usual delay. Only groups with managed directories must
+        // move to a new home node at once.
         const known = home.groups.find((each) => each.name === name) ??
           create(HomeGroupSchema, { name, arrivedAtMs: nowMs });
         groups.push({ ...known, slotIds: present.slotIds, volumes: this.#volumesOf(present) });

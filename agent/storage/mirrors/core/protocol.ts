@@ -184,8 +184,9 @@ export function* unmount(primary: Primary): Procedure {
 }
 
 /**
- * Returns the mirrors that stay in sync, to be passed to {@linkcode shrinkInSync}. Returns undefined if no
- * mirror has failed, and writes are replicated to exactly the mirrors that the register lists as in sync.
+ * Returns the ids of the mirrors that remain in sync after dropping the `failed` ones, for {@linkcode
+ * shrinkInSync}. Returns undefined if nothing must change: no mirror has failed, and writes go to exactly the
+ * mirrors that the volume's replicated state lists as in sync.
  */
 export function mirrorsToKeep(
   value: Register,

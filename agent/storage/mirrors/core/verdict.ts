@@ -96,8 +96,9 @@ export function witnessesOf(value: Register): string[] {
 }
 
 /**
- * Decides from the witnesses' verdicts whether a primary may drop its stalled mirrors. One instance covers
- * one stall. Without a verdict, nothing is dropped.
+ * Decides whether a volume's primary may continue without its stalled mirrors. It relies on the verdicts of
+ * third nodes (witnesses) on which side is at fault, and allows nothing without a verdict. Each stall gets a
+ * new instance.
  */
 export class StallVerdicts {
   #firstMs: number | undefined;

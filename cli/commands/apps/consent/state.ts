@@ -13,8 +13,8 @@ export interface ProjectKey {
 /** The accesses that the user has allowed for a project. */
 export interface StoredConsent {
   /**
-   * Keys of the allowed external accesses. They stay allowed even when the Compose files no longer request
-   * them.
+   * Keys of the accesses outside the project directory that the user has allowed. They stay allowed even when
+   * the Compose files no longer request them.
    */
   allowed: string[];
   /** The host paths of the latest deployment or job that the user approved, even if it then failed. */

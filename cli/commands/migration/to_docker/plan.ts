@@ -164,8 +164,8 @@ async function planProject(
     ...(await root.managedDirectories()).map(({ volume }) => volume),
     ...seededMounts({ project, known }).map(({ mount }) => mount.source),
   ];
-  // Look up the mounted volumes too. If version 0.4.0 removed the application, its inventory can lack a
-  // volume with a custom name.
+  // Also look up the volumes that the Compose files mount. If version 0.4.0 removed the application, the list
+  // of its volumes can lack one that has a custom name.
   const mounted = await selectedVolumes({ names: [...names, ...ofPaths], slots }, api);
   // Without Docker on this machine, only directories are copied out of the cluster.
   const owned = DockerEngine.find(io) === undefined ? [] : inventory.filter(({ isOwned }) => isOwned);

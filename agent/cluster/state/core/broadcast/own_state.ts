@@ -459,10 +459,9 @@ export class OwnState {
   }
 
   /**
-   * Returns whether a change of the state's header (its fields other than workloads and tombstones) must be
-   * published now. If only load metrics (beacon data) and observations of other nodes have changed, the
-   * change is deferred until one interval after they were last published. `isQuietChangeDue` means that this
-   * interval has passed.
+   * Returns whether the fields of this node's state other than workloads and tombstones have changed in a way
+   * that must be published now. Changes that affect only load metrics and ratings of other nodes are
+   * published at most once per interval. `isQuietChangeDue` means that this interval has passed.
    */
   #changedHeader(local: LocalState, isQuietChangeDue: boolean): boolean {
     const next = this.#newHeader(local);

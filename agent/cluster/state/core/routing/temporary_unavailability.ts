@@ -22,7 +22,10 @@ export interface UnavailabilityOptions {
   serving: Serving;
   /** Reports whether a workload has a tombstone. */
   isStopped: (id: string) => boolean;
-  /** Returns the instance of a workload that gets requests although its node's agent is down. */
+  /**
+   * Returns a workload's instance that still receives requests although its node's agent is down. Undefined
+   * if there is none.
+   */
   unattended: (id: string) => Instance | undefined;
   /** Returns whether another node is about to start a workload that exists only on unreachable nodes. */
   failsOverSoon: (id: string) => boolean;
