@@ -101,7 +101,10 @@ export class Ballast implements AsyncDisposable {
     return ballast;
   }
 
-  /** Deletes some of the small ballast files if the disk has too little free space for `purpose`. */
+  /**
+   * Frees space by deleting some of the small ballast files (placeholders that reserve disk space), if the
+   * disk has too little free space for `purpose`.
+   */
   async makeSpace(purpose: keyof typeof PURPOSES): Promise<void> {
     const { files, kept } = PURPOSES[purpose];
     await this.#exclusively(async () => {

@@ -226,8 +226,8 @@ export class DiskGuard {
   }
 
   /**
-   * Returns a workload's share of the drop in free space. If its measurement is taking long, estimates the
-   * share from its earlier growth rate.
+   * Returns the fraction of the disk's drop in free space that a workload has caused. If measuring the
+   * workload's disk usage is taking long, estimates the fraction from its earlier growth rate.
    */
   #shareOf(id: string, { since, measuring, rate, blame }: DiskUsageRecord): number {
     const { atMs } = this.#now!;

@@ -81,8 +81,8 @@ export class Expiry implements Disposable {
   async extendUntil(workload: Workload, untilMs: number): Promise<number> {
     const { queue, options: { engine } } = this.#context;
     const { id } = workload;
-    // Bypass the workload's queue, because a boot or a move in progress can take longer than the time that is
-    // left.
+    // Extend the time to live at once instead of queueing behind the workload's other operations. A boot or a
+    // move in progress could take longer than the time that is left.
     workload.extend(untilMs);
     const store = async () => {
       if (workload.phase !== "stopping") {

@@ -37,8 +37,8 @@ async function carryOut(context: WorkloadContext, workload: Workload, options: S
   workload.setTimer(undefined);
   workload.hold?.cancel();
   workload.hold = undefined;
-  // Keep the disk of a replaced instance, unless it has a time to live: such a workload must leave no files
-  // behind.
+  // Keep the writable layer of an instance that another instance has replaced. Do not keep it if the workload
+  // has a time to live, because such a workload must leave no files behind.
   const disk = options.replaced !== undefined && workload.record.request.ttlSeconds === 0
     ? `hypercore-kept-${id}-${workload.record.generation}`
     : undefined;

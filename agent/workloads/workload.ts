@@ -91,7 +91,7 @@ export interface Hold extends Successor {
    * The number changes if that agent restarts. Absent if that agent was not considered alive.
    */
   incarnation?: bigint;
-  /** Cancels the timer of the lease. */
+  /** Cancels the timer that restarts the workload here if the move's lease is not renewed. */
   cancel(): void;
 }
 

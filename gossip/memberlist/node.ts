@@ -88,7 +88,7 @@ export class Suspicion {
   readonly #startMs: number;
   readonly #minMs: number;
   readonly #maxMs: number;
-  /** Number of confirmations at which the timeout reaches its minimum. */
+  /** Number of other nodes' confirmations of the suspicion at which its timeout reaches the minimum. */
   readonly #wanted: number;
   readonly #timers: TimerHeap;
   readonly #leadMs: number;

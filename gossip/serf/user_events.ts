@@ -104,9 +104,9 @@ export class UserEvents {
   }
 
   /**
-   * Returns a cursor that lets the decoder of a peer's state skip the slots that this node already has. A slot contains the events
-   * of one Lamport time. All nodes send their slots in the same order, so the cursor compares each received slot only with the next
-   * one of this node, in encoded form.
+   * Returns a cursor with which the decoder of a peer's state skips the user events that this node already
+   * has. Events are grouped into slots by Lamport time, and all nodes send their slots in the same order. So
+   * the cursor only compares each received slot, still encoded, with this node's next slot.
    */
   known(): KnownSlots {
     const slots = this.#slots;

@@ -18,7 +18,10 @@ export interface PeerLink {
    * separate flush, and takes one network round trip.
    */
   isOneTrip: boolean;
-  /** The blocks that the mirror received last before this NBD export was opened; see `OpenExport.recent`. */
+  /**
+   * The blocks that were last written to the mirror before the primary opened this connection to it; see
+   * `OpenExport.recent`.
+   */
   recent?: RecentWrites;
 }
 

@@ -52,7 +52,10 @@ export class OffsiteRecords {
     return record && this.#records.writers.unconfirmedWriter(record);
   }
 
-  /** Throws `precondition` if the settings are quarantined. `action` follows "Cannot" in the message. */
+  /**
+   * Throws `precondition` if the offsite backup settings are quarantined, because a revoked node wrote them.
+   * `action` follows "Cannot" in the message.
+   */
   requireConfirmed(action: string): void {
     if (this.isQuarantined) throw new RuntimeError("precondition", `Cannot ${action}: ${QUARANTINED}`);
   }

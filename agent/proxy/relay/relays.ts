@@ -299,7 +299,10 @@ class Relay implements Occupant {
   /** Target of the latest connection attempt. */
   target?: RelayTarget;
   isClosed = false;
-  /** Load of the connected replica; absent if there is only one replica. */
+  /**
+   * The load balancer's counters for the replica to which this connection is relayed; absent if there is only
+   * one replica.
+   */
   #load?: Load;
   /**
    * Cancels the pending connection attempt when the relay closes. Absent once connected, to save memory with thousands of relays.

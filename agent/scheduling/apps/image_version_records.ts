@@ -43,8 +43,9 @@ export class ImageVersionRecords {
   }
 
   /**
-   * Replaces the value of {@linkcode dataImages}. Ignores a full quota, which must not prevent a restore or a
-   * removal. The caller must hold the application's lock.
+   * Records which images last ran on an application's data; see {@linkcode dataImages}. Ignores a full
+   * storage quota, which must not prevent a restore or a removal. The caller must hold the application's
+   * lock.
    */
   async putDataImages(application: string, data: DataImages | undefined): Promise<void> {
     await this.#write(application, { data }).catch(ignoreFullQuota);

@@ -97,7 +97,8 @@ export class ServiceJobs {
     const [given] = application.services;
     const releases = revision.services;
     const before = releases.map(({ service }) => service!);
-    // Validate the service without its time to live, which is allowed only for the job.
+    // Validate the job's settings as if they were a service's, but without the time to live, which only jobs
+    // may have.
     const lasting = { ...given, template: given.template && { ...given.template, ttlSeconds: 0 } };
     checkApplication({
       ...application,

@@ -19,8 +19,8 @@ import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_rec
 /** Maximum number of finished runs that are kept per schedule. Older ones are removed. */
 export const MAX_ENDED_RUNS = 3;
 /**
- * Delay before this node asks again for the votes to start a scheduled run, after a voter has objected, in
- * milliseconds.
+ * Delay before this node asks the other nodes again whether it may start a scheduled run, after one of them
+ * has objected, in milliseconds.
  */
 const RETRY_MS = 5_000;
 /**

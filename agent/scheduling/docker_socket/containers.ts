@@ -28,7 +28,7 @@ interface Description {
   labels: Readonly<Record<string, string>>;
   /** Docker's name of each private network, by the network's name in the cluster. */
   networks: Readonly<Record<string, string>>;
-  /** Only the fields of the spawn request that the socket may show. */
+  /** The fields of the spawn request that the emulated Docker socket may reveal. */
   request: Pick<VmSpawnRequest, "imageRef" | "imageDigest" | "tty" | "networkMode" | "publish">;
   /** TCP ports that are not published: from `expose`, from the image, and the targets of Hypercore's proxy. */
   exposedPorts: readonly number[];

@@ -30,7 +30,10 @@ export interface HomeServiceOptions
   note(text: string): void;
 }
 
-/** Returns the RPC service with which a home node asks this node to send it volumes; see failback.ts. */
+/**
+ * Returns the RPC service with which an application's usual node (its home node) asks this node to send back
+ * the application's volumes; see failback.ts.
+ */
 export function homeService(options: HomeServiceOptions): ServiceImpl<typeof HomeService> {
   const { nodeId, manager, mover, volumeRecords, note } = options;
   return {

@@ -143,7 +143,7 @@ function parse(request: VmSpawnRequest): PlacementRequest {
 
 export interface PolicyNodesOptions {
   core: { nodes(): NodeSummary[]; list(): ListedInstance[] };
-  /** Returns this node as a candidate. */
+  /** Returns this node's properties, for the evaluation of placement policies. */
   selfCandidate(): Candidate;
   beacon: Pick<NodeBeacon, "measured">;
 }

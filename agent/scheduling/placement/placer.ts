@@ -253,7 +253,9 @@ export class Placer {
     checkPinnedImage(given);
     const request = withNetworkOwner(given, this.#options.core);
     if (options.isReturning && options.to !== undefined) {
-      // Skip the offer, because a cordoned node makes none. The node still evaluates the policy at admission.
+      // The workload is returning to its former node. Do not ask that node whether it would accept the
+      // workload, because a cordoned node always declines. The node still checks the policy when it starts
+      // the workload.
       const judged = await this.#options.policies.judge(request, { id: options.id });
       return { nodeId: options.to, response: await this.#start(options.to, judged.request, options) };
     }

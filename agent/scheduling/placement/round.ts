@@ -297,7 +297,8 @@ export class Round {
   }
 
   /**
-   * Returns whether a node has failed to respond to all retries, for this workload or an identical replica.
+   * Returns whether a node has left every retry of the question whether it can run this workload, or an
+   * identical replica, unanswered.
    */
   #isUnresponsive(nodeId: string): boolean {
     return this.#shared.retriesOf(nodeId) >= ASK_AGAIN_MS.length;

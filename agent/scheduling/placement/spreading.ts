@@ -59,8 +59,8 @@ export interface Spread extends Disposable {
    */
   choose(nodeId: string): SiblingLimit;
   /**
-   * Records that a node has reported more sibling replicas than `limit` allows. Returns false if that many
-   * siblings cannot exist.
+   * Records that a node has rejected the replica because it already runs more of the service's replicas than
+   * `limit` allows. Returns false if the node cannot really have that many.
    */
   exceeded(nodeId: string, limit: SiblingLimit): boolean;
 }

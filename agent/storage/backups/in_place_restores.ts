@@ -23,9 +23,9 @@ const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
  */
 const PATIENCE_MS = 60_000;
 /**
- * Numbers of the rounds in which the volumes' primaries synchronize during a restore. In `COPIED_ROUND`, they
- * have copied all data from the backups. After `STAGED_ROUND`, they stop the workloads. In `OFFERED_ROUND`,
- * they tell each other that they are ready to switch to the restored data.
+ * Numbers of the rounds in which the volumes' primaries wait for each other during a restore. By
+ * `COPIED_ROUND`, they have copied all data from the backups. After `STAGED_ROUND`, they stop the workloads.
+ * In `OFFERED_ROUND`, they tell each other that they are ready to switch to the restored data.
  */
 const [COPIED_ROUND, STAGED_ROUND, OFFERED_ROUND] = [3, 4, 5];
 

@@ -525,8 +525,8 @@ export class Repairs {
     const { allocatedBytes: dataBytes } = await mount.copy.usage();
     await this.#context.nodes.requireSpace(copy, { dataBytes, signal: scope.signal });
     using operation = this.#context.operations.begin(mount.name, { kind: "catch-up", node: copy.nodeName });
-    // Writes may still be sent to this copy if an earlier change of the register was interrupted, so drop it
-    // first.
+    // Before resyncing this copy, make sure that it is no longer one of the mirrors that get the volume's
+    // writes. It may still be one if its earlier removal was interrupted.
     await mount.dropFailedMirrors();
     let lackingBytes = Infinity;
     try {

@@ -102,7 +102,7 @@ export class SettingsManager {
   }
 
   /**
-   * Converts large volumes ahead of a deployment, while their workloads still run. Implements
+   * Converts large volumes to disk images ahead of a deployment, while their workloads still run. Implements
    * `MirroredVolumes.convertEarly`.
    */
   async convertEarly(request: MirrorRequest, signal: AbortSignal): Promise<void> {

@@ -149,8 +149,8 @@ export class Witness {
   }
 
   /**
-   * Tells a mirror's node to take over. A failure is only logged, because the call is repeated when the
-   * primary asks again.
+   * Tells a mirror's node to take over the volumes of the primary `holder`. A failure is only logged, because
+   * the call is repeated the next time that primary asks who is at fault.
    */
   async #tell(nodeId: string, holder: string): Promise<void> {
     const { nodeId: selfId, nodes, signal, log } = this.#context;

@@ -145,7 +145,7 @@ export class Leases implements AsyncDisposable {
     if (this.#leases.delete(name)) await this.#setFence();
   }
 
-  /** Extends the leases of running workloads for a restart of the agent. */
+  /** Extends the volume leases of running workloads, so that they last through a restart of the agent. */
   async [Symbol.asyncDispose](): Promise<void> {
     const { users, log } = this.#options;
     if (this.#closing.signal.aborted) return;

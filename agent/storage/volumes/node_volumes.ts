@@ -226,8 +226,8 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 
   /**
    * Resolves once a process may start with these mounts. For each of their volumes, and each volume that
-   * fails over with them, this node must have the newest epoch, and the lease if one is needed. Waits until
-   * the node has joined its cluster. Otherwise throws `unavailable` with the reason.
+   * fails over with them, this node must have the current copy, and a lease if one is needed. Throws
+   * `unavailable` with the reason if it does not. Waits until the node has joined its cluster.
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
     const requireAll = (names: string[]) => allDone(names.map((name) => this.#require(name, signal)));

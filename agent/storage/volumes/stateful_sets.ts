@@ -68,8 +68,9 @@ export function globalSets(releases: readonly ServiceRelease[]): SetMember[][] {
 }
 
 /**
- * Returns the replicas of the other members of the stateful set that contains the replica matching `isOwn`.
- * Returns an empty list if it is in no set.
+ * Finds the stateful set (a group of replicas that each keep their own data) that contains the replica
+ * matching `isOwn`, and returns the replicas of its other members. Returns an empty list if the replica is in
+ * no set.
  */
 export function otherMembers(
   sets: readonly (readonly SetMember[])[],

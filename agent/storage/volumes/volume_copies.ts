@@ -26,7 +26,8 @@ import { randomId } from "./vote_store.ts";
 import { withImage } from "./core/restore_steps.ts";
 
 /**
- * Interval of register maintenance, and of retries for copies that could not be reconciled, in milliseconds.
+ * How often the replicated state of this node's volumes is checked and repaired, in milliseconds. Also the
+ * retry interval for local copies that could not be brought into line with that state.
  */
 const MAINTENANCE_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
@@ -42,8 +43,8 @@ const REPLACE_VOTER_MS = 600_000;
  */
 const REPAIR_MS = 10_000;
 /**
- * Time after which a voter forgets a removed volume, in milliseconds. The tombstone of the volume's record
- * stays.
+ * Time after which a node forgets its vote on the state of a removed volume, in milliseconds. The tombstone
+ * of the volume's record stays.
  */
 const FORGET_MS = 30 * 86_400_000;
 
@@ -180,8 +181,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Returns the state of a copy according to the latest known value of its register, or undefined if it has
-   * no register.
+   * Returns whether a local copy of a volume is current, outdated and so on, according to the volume's latest
+   * known replicated state. Returns undefined if the volume is not known to the cluster.
    */
   stateOf({ copy }: Pick<StoredVolume, "copy">): CopyState | undefined {
     const register = copy && this.#member?.cluster.registers.records.get(copy.volumeId);
@@ -455,7 +456,8 @@ export class VolumeCopies implements AsyncDisposable {
     let register = copy && registers.records.get(copy.volumeId);
     if (copy === undefined || register?.name !== name) return await this.#identify(volume);
     if (this.stateOf(volume) === "pending") {
-      // A no-op write resolves a pending proposal for this copy: afterwards it has either committed, or never will.
+      // This copy was made for a change of the volume whose outcome is unknown. Write the volume's replicated
+      // state unchanged, which settles that: afterwards the change has either committed, or never will.
       register = await registers.change(register, (current) => current);
     }
     if (this.stateOf(volume) === "foreign") {
@@ -482,7 +484,8 @@ export class VolumeCopies implements AsyncDisposable {
     if (own !== undefined && volume.copy === undefined) {
       const { copyId: id, generation, epoch } = records.get(own.id)!;
       // Before its metadata was lost, this copy may have been released for a move to another node. Mark it as
-      // released, so that it is mounted only after a majority has confirmed it.
+      // released, so that it is mounted only after a majority has confirmed that this node is still the
+      // volume's primary.
       await store.mark(name, "released", true);
       return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
     }

@@ -205,7 +205,8 @@ export async function uninstall(
     }
   }
   if (machine.root === "" && Deno.uid() === 0) await checkDockerBlocks(options, io);
-  // Any mount point will do: the path of the data disk's drop-in file does not depend on it.
+  // Only the paths of the installed files are needed here. They do not depend on the data disk's mount point,
+  // so any value will do.
   const files = installedFiles(options, { dataMount: "/mnt" });
   const steps = planUninstall([...files, ...await networkManagerFiles(machine)], options, {
     exists: (path) => existsSync(machine.root + path),

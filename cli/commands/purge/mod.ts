@@ -28,7 +28,7 @@ import { deletedRows } from "./rows.ts";
 
 type PurgeOptions = ClientOptions & { purge?: true; offsite?: true; force?: true; grace?: number };
 
-/** An inventory, and the plan that was made from it. */
+/** An application's inventory of data, and the plan for purging it. */
 interface Survey {
   inventory: Inventory;
   plan: PurgePlan;

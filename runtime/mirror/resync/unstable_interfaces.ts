@@ -66,8 +66,8 @@ async function readSchema(program: string): Promise<Map<string, SchemaEntry>> {
 }
 
 /**
- * Returns the path up to and including the first name that the schema lacks, or undefined if the schema has
- * the whole path.
+ * Looks up a QMP command and the path to one of its arguments or results in QEMU's schema. Returns the path
+ * up to and including the first name that is missing, or undefined if all exist.
  */
 function missingPart(schema: ReadonlyMap<string, SchemaEntry>, path: readonly string[]): string | undefined {
   const membersOf = (type = "") => schema.get(schema.get(type)?.["element-type"] ?? type)?.members ?? [];

@@ -157,8 +157,8 @@ export class AddressCore {
     if ("problem" in link || isPassedOver(reach, ballot)) this.#steadyMs = nowMs + STEADY_LINK_MS;
     const fitness = blocker === undefined ? this.#fitness(nowMs, ballot) : FITNESS.unfit;
     const hadAddress = this.#term !== undefined || this.#isLeftOver;
-    // If this agent has stalled for longer than the address's lifetime, the kernel has removed the address,
-    // and the agent's view of the other nodes is outdated.
+    // Detect whether this agent has stalled for longer than the floating address's lifetime. The kernel has
+    // then removed the address, and another node may have taken it without this agent knowing.
     const hasExpired = nowMs - this.#renewal.atMs >= this.#renewal.lifetimeS * 1_000;
     if (blocker !== undefined || hasExpired || isDisplaced(ballot, answers)) this.#term = undefined;
     if (this.#isLeftOver && blocker === undefined && holderAmong(ballot.others) === undefined) {

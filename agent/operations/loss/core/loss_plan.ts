@@ -359,7 +359,7 @@ function isOutvoted(register: Register, loss: Loss): boolean {
   return votersLeft(register, loss).length < majorityOf(register);
 }
 
-/** Returns a volume's voters that are live or may still come back. */
+/** Returns the nodes that vote on a volume's state and that are live or may still come back. */
 function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["voters"] {
   return voters.filter((voter) => {
     const life = snapshot.nodes.get(voter.nodeId)?.life;

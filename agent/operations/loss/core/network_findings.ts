@@ -159,7 +159,8 @@ function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
   const of = (node: NodeInfo, isServer?: boolean) =>
     (node.blocks ?? []).filter((block) => fits(block) && block.isServer === (isServer ?? block.isServer))
       .map((block): Cause => [node, block]);
-  // For a tunnel, consider all blocks on both nodes, because a tunnel needs both directions.
+  // For a tunnel, consider the blocking firewall rules in both directions on both nodes, because a tunnel
+  // needs both directions.
   const all = from === to || need === "tunnel"
     ? [...of(from), ...of(to)]
     : [...of(from, false), ...of(to, true)];

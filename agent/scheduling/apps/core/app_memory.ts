@@ -88,7 +88,7 @@ export class AppMemory {
 
   /** Returns for how long the named condition has been true without interruption, in milliseconds. */
   holds(condition: string, nowMs: number): number {
-    // The clock may have been set back.
+    // Never use a start time in the future, which is possible if the clock was set back.
     const sinceMs = Math.min(nowMs, this.first(condition, nowMs));
     this.#first.set(condition, sinceMs);
     return nowMs - sinceMs;

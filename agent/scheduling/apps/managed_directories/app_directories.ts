@@ -101,9 +101,9 @@ export class AppDirectories {
   }
 
   /**
-   * Returns the application's record of host directories after a change: the volumes of `given` are added,
-   * and its excluded paths replace the stored ones. Throws `precondition` if another change has assigned one
-   * of the directories to a different volume.
+   * Returns what an application's record of host directories will contain after a change. The directory
+   * volumes in `given` are added to the record, and the excluded paths in `given` replace the stored ones.
+   * Throws `precondition` if another change has assigned one of the directories to a different volume.
    */
   after(
     application: string,

@@ -60,8 +60,8 @@ export function observed(group: HomeGroup, seen: GroupObservation, nowMs: number
 }
 
 /**
- * Returns the condition that a group is waiting for before its failback delay can begin, or undefined if
- * there is none.
+ * Returns the condition that must be met before a group of services starts its waiting period for moving back
+ * to its usual node (the home node). Returns undefined if all conditions are met.
  */
 export function awaitedBy({ arrivedAtMs }: HomeGroup, seen: GroupObservation): string | undefined {
   if (seen.isMovedAway) return "it is moved back";

@@ -175,7 +175,10 @@ export class StateBroadcaster {
     return { kind: "event", name: GOSSIP.heartbeat, payload, agentsOnly: this.#isMixed() };
   }
 
-  /** Returns the digest of this node's records for the next event, or 0 if a recent event already contained the same digest. */
+  /**
+   * Returns the digest of this node's records to include in the next gossip event, or 0 if a recent event
+   * already contained the same digest.
+   */
   #nextDigest(): bigint {
     const digest = this.#records();
     if (digest === this.#digest && ++this.#eventsSinceDigest < HEARTBEATS_PER_DIGEST) return 0n;

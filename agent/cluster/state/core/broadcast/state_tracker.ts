@@ -408,7 +408,7 @@ export class FetchPlan {
     return this.#underWay.size;
   }
 
-  /** Returns the number of consecutive failed fetches from a node. */
+  /** Returns how many times in a row fetching a node's state has failed. */
   failures(nodeId: string): number {
     return this.#need(nodeId)?.failures ?? 0;
   }

@@ -120,9 +120,10 @@ export class Failover implements RescheduleView {
   }
 
   /**
-   * Publishes tombstones for the workloads of unreachable nodes whose time to live has expired, which frees
-   * their names and stored requests. Like a failover, this needs witnesses and a quorum to confirm that the
-   * node has failed. A node that is merely on the other side of a partition may extend the time to live.
+   * Removes the workloads of unreachable nodes whose time to live has expired, by publishing tombstones. This
+   * frees their names and stored requests. As for a failover, other nodes must first confirm that the node
+   * has failed, because a node that is only on the other side of a partition may have extended the time to
+   * live.
    */
   #buryExpired(): void {
     const { absent, table, selfId } = this.#context;
@@ -465,8 +466,8 @@ export class Failover implements RescheduleView {
       .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined
       );
-    // Prefer the template in the application's revision where it suffices, because a replica that has just
-    // started may have no stored spawn request yet.
+    // If the application's revision has all that is needed to start the replica, use its template. A replica
+    // that has just started may have no stored spawn request yet.
     const preferred = isInRevision(best.state) ? template : undefined;
     const request = preferred ?? stored ?? completeRequest(best.state) ?? template;
     return request &&

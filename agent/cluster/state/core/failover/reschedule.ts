@@ -57,7 +57,7 @@ export interface RescheduleView {
   isAllowed(lost: LostWorkload): boolean;
 }
 
-/** Decision about a lost workload. */
+/** What this node does about a workload that has no live instance any more. */
 export type RescheduleAction =
   | { kind: "start"; lost: LostWorkload; generation: bigint }
   /** The workload begins to wait for a dependency. */
@@ -430,7 +430,7 @@ export class Evacuations {
       backoffMs(each.failures++, { firstMs: RESCHEDULE_RETRY_MS, maxMs: RESCHEDULE_RETRY_MAX_MS });
   }
 
-  /** Emits the effects that are due. */
+  /** Requests the rescheduling attempts that are due. */
   tick(): void {
     const { nowMs, instances } = this.#context;
     for (const [id, each] of this.#pending) {

@@ -20,8 +20,8 @@ interface Case {
   /** Time from which the grace period {@linkcode AGENT_GRACE_MS} is counted. */
   countedMs: number;
   /**
-   * Whether the agent is reachable. `changedMs` is the time at which its reachability last changed or it last
-   * started.
+   * Whether the agent on the workload's node is reachable. `changedMs` is the time at which its reachability
+   * last changed or it last started.
    */
   isLive: boolean;
   changedMs: number;
