@@ -228,8 +228,8 @@ export function projectOf(entry: string): string | undefined {
 }
 
 /**
- * Returns whether an entry gives all workloads access to the directory, to a path inside it, or to one of its
- * ancestors.
+ * Returns whether an allowlist entry gives all workloads access to the directory, to a path inside it, or to
+ * one of its ancestors.
  */
 export function opensDirectory(entry: string, directory: string): boolean {
   const path = allowedPath(entry)?.path;

@@ -87,8 +87,8 @@ export class FirewallPorts {
     const { networks, agentPorts } = this.#options;
     const openPorts = this.#proxyPorts;
     const members = this.#members;
-    // Do not block a node-to-node port that is also a port of the proxy. Those are the same on all nodes, and
-    // blocking one would keep containers from reaching workload URLs.
+    // Do not block a port for traffic between nodes if it is also one of the proxy's ports. The proxy's ports
+    // are the same on all nodes, and blocking one would keep containers from reaching workload URLs.
     const closedPorts = members?.ports.filter((port) => !openPorts?.includes(port)) ?? [];
     networks.setHostAccess({
       ...openPorts && { openPorts },

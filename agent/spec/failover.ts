@@ -141,7 +141,10 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   return { failsOver: true, afterMs, ...onlyOn !== undefined && { onlyOn } };
 }
 
-/** Whether a mirrored workload should wait for its agent to come back instead of failing over now. */
+/**
+ * Whether a workload with mirrored volumes should wait for its node's agent to come back, instead of failing
+ * over now.
+ */
 function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
   const { status = "running", group = [], dependencies, absence = DEAD } = facts;
   const { agent, writes, isCutOff, isProxyGone } = absence;

@@ -53,8 +53,8 @@ export class AccessCollector {
     this.#given = directory;
     const resolved = STREAM_DIRECTORY.test(directory) ? undefined : this.source(directory);
     this.folder = resolved?.realPath ?? directory;
-    // Keep the project's own path among the paths that determine the deployment only if it contains a
-    // symbolic link. Such a link decides which files belong to the project, so the consent check must see it.
+    // Record the project directory's path as an input of the deployment only if it contains a symbolic link.
+    // Such a link decides which files belong to the project, so the check of the user's consent must see it.
     if (resolved?.links.length === 0) this.sourcePaths.delete(directory);
     // If the Compose file is in a shared directory, such as /tmp or the home directory, the other files there
     // do not count as part of the project.

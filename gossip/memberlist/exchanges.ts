@@ -105,7 +105,7 @@ export class AntiEntropy {
   #timer: Timer | undefined;
   /** Whether the next exchange was scheduled early, because many nodes joined or left. */
   #isEarly = false;
-  /** Number of nodes that joined or left since the last exchange began. */
+  /** Number of nodes that have joined or left since the last exchange of the full state (push/pull) began. */
   #changes = 0;
 
   /** `exchange` starts one push/pull. */

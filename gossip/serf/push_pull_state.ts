@@ -40,7 +40,10 @@ export class PushPullState {
     this.#ignoringOld++;
   }
 
-  /** Ends the effect of one {@linkcode ignoreOld} call. */
+  /**
+   * Ends one {@linkcode ignoreOld} call. Once all such calls have ended, a join delivers the user events from
+   * before the join again.
+   */
   deliverOld(): void {
     this.#ignoringOld--;
   }

@@ -108,7 +108,7 @@ export class Instances {
     return true;
   }
 
-  /** Forgets the nodes that are no longer members. */
+  /** Forgets what is known about the agent processes of nodes that are no longer members. */
   prune(): void {
     for (const nodeId of this.#known.keys()) {
       if (this.#options.resolve(nodeId) === undefined) this.#known.delete(nodeId);

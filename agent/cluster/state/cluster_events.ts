@@ -34,7 +34,7 @@ export const MAX_PAST_EVENTS = 500;
  */
 export class ClusterEvents extends EventFanout<ClusterEventInit> {
   readonly #past: ClusterEventInit[] = [];
-  /** Number of events so far. */
+  /** Number of cluster events that have been emitted so far. */
   #count = 0;
 
   readonly #listeners = new Set<(event: ClusterEventInit, options: EventOptions) => void>();

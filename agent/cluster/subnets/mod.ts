@@ -337,8 +337,8 @@ export class Subnets {
   }
 
   /**
-   * Releases all additional subnets if another node has won any of them. The workloads then restart, and new
-   * subnets are claimed as needed.
+   * Gives up all of this node's additional subnets if another node has claimed one of them and has won the
+   * conflict. The workloads then restart, and new subnets are claimed as needed.
    */
   async #keepFurther(nameOf: (nodeId: string) => string): Promise<void> {
     const { nodeId, own, records: { claims } } = this.#options;

@@ -34,8 +34,8 @@ export interface CatchUpOptions {
 export class CatchUp {
   readonly #options: CatchUpOptions;
   /**
-   * The nodes that have responded since the latest gap in the history, and the number of failed calls per
-   * node.
+   * The nodes that have sent their history since the local history last got a gap, and the number of failed
+   * requests per node.
    */
   #asked = { answered: new Set<string>(), failures: new Map<string, number>() };
   #running: Promise<void> | undefined;

@@ -331,7 +331,10 @@ export class ClusterCheck {
     return await this.#outage(snapshot, signal);
   }
 
-  /** Like {@linkcode outage}, for a snapshot that already contains probe results and backups. */
+  /**
+   * Like {@linkcode outage}, but takes a snapshot of the cluster's state that already includes the probe
+   * results and the backups.
+   */
   async #outage(snapshot: Snapshot, signal: AbortSignal): Promise<Outage> {
     const workloads = strandedWorkloads(snapshot);
     await addRefusals({ ...snapshot, workloads }, { ...this.#options, signal });

@@ -18,7 +18,7 @@ import { LIVE_MS, type LocalMetrics } from "./local_metrics.ts";
 const MAX_CALLS_PER_SECOND = 20;
 /** Maximum cluster size, in live nodes, for which dashboards show the round-trip times between nodes. */
 const MAX_LINKED_NODES = 32;
-/** Number of measurement rounds between updates of the round-trip times. */
+/** The round-trip times between nodes are updated once per this many collections of the nodes' metrics. */
 const LINK_ROUNDS = 6;
 
 export interface ClusterMetricsOptions {

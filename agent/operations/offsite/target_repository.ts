@@ -464,7 +464,10 @@ export class TargetRepository implements AsyncDisposable {
  */
 export type Ownership = Pick<Settings, "owner" | "formerOwners">;
 
-/** Returns a new random owner id that supersedes `formerOwners`, which are ordered newest first. */
+/**
+ * Returns a new random id by which this cluster marks an offsite repository as its own. It supersedes the ids
+ * in `formerOwners`, which are ordered newest first.
+ */
 export function newOwnership(formerOwners: readonly string[]): Ownership {
   return { owner: randomBytes(8).toString("hex"), formerOwners: formerOwners.slice(0, MAX_FORMER_OWNERS) };
 }

@@ -12,7 +12,7 @@ interface DnatTarget {
   container: string;
 }
 
-/** A network member's container on this node. */
+/** A container on this node that belongs to a private network and sends DNS queries. */
 export interface Client {
   member: NetworkMember;
   address: string;

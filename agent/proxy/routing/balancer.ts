@@ -95,7 +95,7 @@ export class Balancer {
   }
 }
 
-/** Ends the ejection of a replica after a successful retry. */
+/** Lets the load balancer use a replica normally again, after it had failed and a retry has succeeded. */
 export function readmit(load: Load): void {
   load.failures = load.retryMs = 0;
 }

@@ -93,7 +93,9 @@ export class PortRoutes {
     };
   }
 
-  /** Recomputes the targets of the names whose claims have changed. */
+  /**
+   * Recomputes which workload or service each host name leads to, for the names whose routes have changed.
+   */
   settle(): void {
     for (const claims of [this.workloads, this.labels, this.domains, this.#owners]) claims.settle();
   }

@@ -9,7 +9,8 @@ export interface StaleRoutesOptions {
 /** Minimum interval between two reports of the same stale route, node and reason, milliseconds. */
 const REPORT_EVERY_MS = 1_000;
 /**
- * Maximum number of recent reports that are remembered for rate limiting. At the limit, the list is cleared.
+ * Maximum number of recent reports of stale routes that are remembered in order to suppress repeats. At the
+ * limit, the list is cleared.
  */
 const MAX_REMEMBERED_REPORTS = 1_024;
 

@@ -337,7 +337,8 @@ function servicesToStart({ changes }: Plan, named: readonly string[] | undefined
 
 /**
  * Throws `precondition` if a service mounts another application's volume under the name that the volume had
- * in Docker. Only `hypercore up` translates that name, so any other client would get an empty volume.
+ * in Docker. Only `hypercore up` translates such names. With any other client, the service would get an empty
+ * volume.
  */
 function refuseSharedVolumes({ name, services }: Application, homes: AppHomeNodes): void {
   const mounted = services.flatMap(({ template }) => template ? requestedVolumes(template) : []);

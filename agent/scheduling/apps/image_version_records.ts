@@ -30,8 +30,9 @@ export class ImageVersionRecords {
   /** Replaces the value of {@linkcode lastRun}. The caller must hold the application's lock. */
   async putLastRun(application: string, lastRun: RunImage[]): Promise<void> {
     if (lastRun.length === 0) return;
-    // Ignore a full record quota. It must not prevent the application's removal, which frees space. Without
-    // this record, a later migration back to Docker asks the user which image versions to use.
+    // Ignore the error if the quota for cluster records is full. That must not prevent the application's
+    // removal, which frees space. Without this record, a later migration back to Docker asks the user which
+    // image versions to use.
     await this.#write(application, { lastRun }).catch(ignoreFullQuota);
   }
 

@@ -445,8 +445,8 @@ export class OfferRanking {
   }
 
   /**
-   * Compares two nodes by the criteria that take precedence over load. Returns a negative number if `a` is
-   * better.
+   * Compares two nodes by the placement criteria that matter more than load: policy scores, spreading, and
+   * the number of the service's other replicas. Returns a negative number if `a` is better.
    */
   #comparePrecedence(a: string, b: string): number {
     const siblings = this.#options.siblings?.();

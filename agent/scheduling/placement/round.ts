@@ -119,9 +119,9 @@ export class Round {
     const { candidates, isAlone, to, previousNodeId } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
-    // Always get an offer before a failover of volumes, even from the only candidate. The node takes the
-    // volumes over before it checks whether it can run the workload. That cannot be undone, and stops an
-    // instance that may still be serving.
+    // Before a failover of volumes, always ask a node whether it can run the workload, even if it is the only
+    // candidate. When it starts the workload, it takes the volumes over before it checks that. The takeover
+    // cannot be undone, and stops an instance that may still be serving.
     this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;

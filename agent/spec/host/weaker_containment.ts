@@ -46,8 +46,8 @@ export function weakerContainment(request: Partial<Privileges>): string | undefi
   // A runtime selected by its containerd name may run without a user namespace, and its options can name
   // files on the node.
   if (runtime?.name.includes(".")) return named("runtime", runtime.name);
-  // A name server with a private address counts as weaker containment. The agent forwards the workload's DNS
-  // queries to it, and can reach servers that the workload itself cannot.
+  // Using a name server with a private address weakens the workload's isolation. The agent forwards the
+  // workload's DNS queries, and can reach private addresses that the workload itself cannot.
   const server = dns.find((address) => isIPv4(address) && isPrivateAddress(address));
   return server === undefined ? undefined : named("private name server", server);
 }

@@ -187,8 +187,8 @@ export class BackupRuns {
     for (const repository of open) await this.#futureTimes.correct(repository, { corrected, signal });
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
     for (const [i, repository] of open.entries()) {
-      // Damaged backups do not count towards `keep`. Reset the time of one that is dated in the future,
-      // because it would never expire.
+      // Damaged backups expire only by their age, because they do not count towards `keep`. One that is dated
+      // in the future would therefore never expire, so reset its time to zero.
       const lost = repository.catalog.lost.map((each) => each.atMs > atMs ? { ...each, atMs: 0n } : each);
       const expired = expiredSnapshots([...retained[i], ...lost], { ...task, volumes: ids, times });
       const removed = [...replaced[i], ...expired];

@@ -22,8 +22,8 @@ export function newestBackup(
 
 /**
  * Returns the index of the backup to restore for a time, or of the last backup for Infinity. Returns -1 if
- * all backups are newer. Picks the backup closest in time rather than the last one that is old enough,
- * because a clock that was behind can have given later data an early time.
+ * all backups are newer. Of the backups that are old enough, picks the one closest in time rather than the
+ * last in the list. A clock that was behind can have given a later backup an early time.
  */
 export function indexAsOf(backups: readonly { atMs: number | bigint }[], atMs: number): number {
   if (atMs === Infinity) return backups.length - 1;

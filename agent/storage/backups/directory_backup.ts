@@ -69,7 +69,7 @@ export class PauseTooLong extends RuntimeError {
 interface Draft extends VolumeSource {
   /** Id of the draft's restic snapshot. */
   parent: string;
-  /** When the draft was started, in milliseconds since the epoch. */
+  /** When this preliminary backup was started, in milliseconds since the epoch. */
   beganMs: number;
   tookMs: number;
 }

@@ -75,8 +75,8 @@ export interface ImageRestores {
   /** Unmounts a reserved volume whose workloads have stopped. Throws rather than lose a write. */
   unmount(name: string): Promise<void>;
   /**
-   * Turns the disk image in a directory, if there is one, into the file of a copy that the register now
-   * lists.
+   * Moves a restored disk image from `dir` to the place of the volume copy `copy`, which the volume's
+   * replicated state now lists. Does nothing if `dir` has no disk image.
    */
   adopt(dir: string, copy: VolumeCopy): Promise<void>;
   /**

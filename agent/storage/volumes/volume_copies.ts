@@ -539,7 +539,7 @@ class RegisterMaintenance {
     this.#options = options;
   }
 
-  /** Returns the possible voters of this node's volumes. */
+  /** Returns the nodes that could vote on the state of this node's volumes. */
   electorate(): Electorate {
     const { cluster } = this.#options;
     const live = [cluster.registers.voter, ...cluster.voters()];

@@ -18,8 +18,8 @@ export type ProofKind =
   | "gone";
 
 /**
- * Content of a proof: a flat object of integers and strings. The proof's hash is computed over this object's
- * canonical JSON.
+ * Content of a proof, a workload's signed report of resource use. It is a flat object of integers and
+ * strings. The proof's hash is computed over this object's canonical JSON.
  */
 export interface ProofBody {
   /** Format version. */

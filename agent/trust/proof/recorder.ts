@@ -22,7 +22,10 @@ export const MAX_CONCURRENT_PROOFS = 4;
 const MAX_QUEUED_PER_LOG = 64;
 /** Interval at which expired proof logs are removed, milliseconds. */
 const SWEEP_INTERVAL_MS = 600_000;
-/** Delay before new proofs are published, in milliseconds. The delay batches the proofs of one interval. */
+/**
+ * Delay before new proofs (signed reports of resource use) are published, in milliseconds. The delay lets the
+ * proofs of all workloads for one interval be published together.
+ */
 export const TELL_DELAY_MS = 5_000;
 /** Delay before the stream of workload events is reopened after it has closed, milliseconds. */
 const RETRY_MS = 1_000;

@@ -318,8 +318,8 @@ export class Sleeper implements WorkloadSleeper {
     } catch (error) {
       log.info("the next start of a sleeping workload is not prepared", { id, reason: reasonOf(error) });
     }
-    // If the container's network had to be recreated, its address has changed. The workload is then restarted, which updates the
-    // routes.
+    // If the container's network had to be recreated, its address has changed. Restart the workload in that
+    // case, which updates the routes.
     if (workload.container?.address !== this.#held.get(id)) {
       await this.#startAgain(workload, "its address has changed");
     }

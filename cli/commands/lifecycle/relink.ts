@@ -317,8 +317,8 @@ async function apply(relinks: readonly Relink[], context: Context): Promise<void
   await root.recordWritable(
     relinks.filter(({ mount }) => !mount.readOnly).map(({ resolved }) => resolved.realPath),
   );
-  // Record both the old and the new target of the mount's path. The old target is not yet recorded if release
-  // 0.4.0 made the deployment.
+  // Record both the old and the new host path to which the mount's source leads. The old one is not recorded
+  // yet if version 0.4.0 made the deployment.
   await root.declaredPaths.add(
     relinks.flatMap(({ declared, resolved: { realPath } }) => [declared, { ...declared, realPath }]),
   );

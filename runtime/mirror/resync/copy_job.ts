@@ -128,9 +128,9 @@ export class CopyJob {
         name: bypass,
         granularity: BLOCK_BYTES,
       });
-      // Verify that the new block node reports writes and flushes as failed, so that the outdated mirror
-      // cannot count towards the quorum. Test the write first: until a node has had a write, QEMU
-      // acknowledges its flushes without forwarding them.
+      // Verify that the new QEMU block node reports writes and flushes as failed. QEMU must not count the
+      // outdated mirror as one of the copies that have a write. Test the write first: until a block node has
+      // had a write, QEMU acknowledges its flushes without forwarding them.
       await addExport(monitor, node);
       using client = await NbdClient.open(this.#daemon, { name: node, signal: this.#signal });
       for (const request of [() => client.probeWrite(), () => client.flush()]) {

@@ -84,7 +84,8 @@ export interface NodeView {
    */
   linkWorkedMs?: number;
   /**
-   * Hash of the node's known state when `life` last changed. Cleared once a heartbeat has confirmed a state.
+   * Hash of the state that was known of this node when it last became reachable or unreachable (`life`).
+   * Cleared once a heartbeat has confirmed the node's state.
    */
   formerHash?: KnownState["hash"];
   /** The node's contribution to the digest in the table's {@linkcode VersionSummary}. */

@@ -148,8 +148,8 @@ export class Claims {
         taken: avoided.map(rangeOf).filter(({ end }) => !Number.isNaN(end)).sort((a, b) => a.start - b.start),
         size,
       });
-    // Fall back to another default pool only if routes block this one. A pool that is full of claims is
-    // reported as an error instead.
+    // Fall back to another default subnet pool only if the machine's routes overlap this one. If the pool is
+    // full because other nodes have claimed all its subnets, report an error instead.
     const mayLeave = !needs.isPoolGiven && POOLS.includes(pool) && free(pool, []).length > 0;
     for (const avoided of [[...routes, ...wideRoutes], routes]) {
       for (const each of mayLeave ? [pool, ...POOLS] : [pool]) {

@@ -67,8 +67,9 @@ export class CommandCore {
       // update.
       this.#repeatMs = nowMs + COMMAND_TIMEOUT_MS + COMMAND_RETRY_MS;
     } else if (role.kind !== "holder" && this.#term !== undefined) {
-      // After losing the ingress, waits a full interval before the next `check` call. Otherwise nodes on
-      // which `check` succeeds and `update` fails would hand over to each other in a tight loop.
+      // This node is no longer the ingress node. Wait a full interval before calling the operator's program
+      // with `check` again. Otherwise nodes on which `check` succeeds and `update` fails would hand the role
+      // to each other in a tight loop.
       [this.#term, this.#isPending, this.#dueMs] = [undefined, false, nowMs + UPDATE_MS];
     }
     this.#standing = {

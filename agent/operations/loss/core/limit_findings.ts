@@ -36,8 +36,8 @@ export function limitFindings(nodes: readonly Pick<NodeInfo, "name" | "probe">[]
 }
 
 /**
- * Returns findings about disks that are nearly full, and about the volumes whose deleted files contribute to
- * that.
+ * Returns the health check's results about disks that are nearly full, and about the volumes whose deleted
+ * files contribute to that.
  */
 export function diskFindings(snapshot: Snapshot): Finding[] {
   const live = [...snapshot.nodes.values()].filter(({ life }) => life === "live");

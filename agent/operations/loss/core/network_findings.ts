@@ -262,8 +262,8 @@ function betweenRemedy(group: readonly Failure[], ports: string): string {
 }
 
 /**
- * Returns findings about a node's tunnel paths, one for each distinct result. Paths without any response are
- * reported elsewhere.
+ * Returns the health check's results about a node's tunnels to other nodes, one for each distinct probe
+ * result. Tunnels without any response are reported elsewhere.
  */
 function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
   const line = { topic: "tunnel", subject: name };

@@ -49,7 +49,10 @@ export interface NodeContents {
   staying: readonly { name: string; kind: keyof typeof ENDINGS | "suspended" }[];
   /** The volumes for which the node has the primary copy. */
   volumes: readonly { name: string; isMissing: boolean }[];
-  /** The applications for which the node is the home node. Absent if there are none. */
+  /**
+   * The applications for which this is the home node, the node on which they normally run. Absent if there
+   * are none.
+   */
   homes?: readonly {
     application: string;
     folders: readonly { path: string }[];

@@ -77,8 +77,8 @@ export class Remover {
   }
 
   /**
-   * Returns the directory record to keep after an application is removed. It includes the backup policy, so
-   * that a later deployment can inherit it.
+   * Returns the record of an application's host directories that is kept after the application is removed. It
+   * includes the backup policy, so that a later deployment can inherit it.
    */
   #directoriesAfterRemoval(name: string, action: string) {
     const { store, appVolumes } = this.#options;

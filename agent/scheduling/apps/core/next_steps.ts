@@ -174,8 +174,9 @@ function survivors(situation: Situation): Set<string> {
   const services = survivorsOf(target, rollout, instances.values());
   const replicas = desiredReplicas({ services }).filter((replica) => {
     const instance = instances.get(replica.id);
-    // Call `failureOf` only for a replica that exists on some node. For any other, the call would keep its
-    // failed start in the controller's memory, and the next rollout would fail at once.
+    // Call `failureOf` only for a replica that exists on some node. For a missing replica, the call has a
+    // side effect: it keeps the replica's failed start in the controller's memory, so that the next rollout
+    // would fail at once.
     return instance !== undefined && instance.workload.status !== "completed" &&
       (failureOf(situation, replica) === undefined || isRunning(instance.workload));
   });

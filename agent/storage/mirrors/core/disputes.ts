@@ -29,8 +29,8 @@ export function isDisputed({ mirroring }: Register, id: string): boolean {
 }
 
 /**
- * Returns whether the error in the primary's file system follows an earlier one. The damage may then be in
- * all copies, so failing over to a mirror again could go in circles.
+ * Returns whether a volume's file system has had an error before the current one. The damage may then be in
+ * all copies, so that each failover to a mirror would only cause the next one.
  */
 export function hasRepeatedError({ mirroring }: Register): boolean {
   return mirroring?.hasError === true && mirroring.errorCount! > 1;

@@ -78,8 +78,8 @@ export function setOwnSize(primary: Primary, sizeBytes: number): Update {
 }
 
 /**
- * Sets `minCopies`. An increase is rejected unless that many copies are in sync, so the guarantee holds from
- * the moment it is stored.
+ * Sets a volume's `minCopies`, the number of copies that must have each write. An increase is rejected unless
+ * that many copies are in sync, so the guarantee holds from the moment it is stored.
  */
 export function setMinCopies(
   primary: Primary,
@@ -139,8 +139,8 @@ export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Up
 }
 
 /**
- * Changes the mirrors of the disk image that a restore is preparing. Starts a new epoch, which lets the nodes
- * of removed mirrors delete their files.
+ * Returns an update of a volume's replicated state that changes the mirrors of the disk image which a restore
+ * is preparing. It also starts a new epoch, so that the nodes of removed mirrors can delete their files.
  */
 export function setStaged(primary: Primary, change: (staged: MirrorCopy[]) => MirrorCopy[]): Update {
   return (current) =>

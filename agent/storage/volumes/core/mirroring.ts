@@ -142,8 +142,8 @@ export function mirrorState(
   const isLive = (id: string) => reach(id) !== "away";
   if (!isLive(nodeId)) return "missing";
   if (!isInSync) return "catching up";
-  // Trust the register only if a majority, or every in-sync copy, is reachable. Otherwise the unreachable
-  // nodes may have continued with another copy.
+  // Trust the volume's known state only if a majority of its voters, or every in-sync copy, is reachable.
+  // Otherwise the unreachable nodes may have continued with another copy.
   const isCurrent = hasLiveMajority(register, isLive) ||
     copiesOf(register).every((copy) => !copy.isInSync || isLive(copy.nodeId));
   return isCurrent && reach(nodeId) === "well" ? "in sync" : "unconfirmed";

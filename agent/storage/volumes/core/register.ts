@@ -14,7 +14,7 @@ import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
 /**
  * Maximum number of Paxos rounds in one operation, after which it fails with `unavailable`. Rounds fail while
- * other nodes change the same register.
+ * other nodes are changing the state of the same volume.
  */
 export const MAX_ROUNDS = 16;
 
@@ -366,7 +366,7 @@ export interface Poll {
 
 /** Result of reading or changing a volume's replicated state (its register). */
 export interface Outcome {
-  /** Latest value that is known to be chosen. */
+  /** The latest state of the volume that a majority is known to have accepted. */
   value: Register;
   /**
    * Whether `value` was current at some moment during the operation. If not, no majority has responded, and a

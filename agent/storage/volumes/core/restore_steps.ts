@@ -28,7 +28,7 @@ export interface DiskImage {
 export interface Offer {
   /** The volume's replicated state after the primary has stopped the workloads and unmounted the volume. */
   register: Register;
-  /** Id of the primary's restored copy. */
+  /** Id of the restored copy of the volume on its primary node. */
   copyId: string;
   /**
    * `atMs` is the time of the restored backup. `untilMs` is an upper bound on the times of the replaced
