@@ -20,8 +20,8 @@ export class LogLinks {
   }
 
   /**
-   * Creates the directory. Keeps the links that an earlier agent made, so that log collectors can continue
-   * reading. Throws RuntimeError.
+   * Creates the directory of symbolic links to the containers' logs. Keeps the links that an earlier agent
+   * made, so that log collectors can continue reading. Throws RuntimeError.
    */
   async start(): Promise<void> {
     await makePrivateDirectory(this.#dir);

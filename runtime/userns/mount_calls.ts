@@ -140,7 +140,8 @@ export class MountCalls {
       if (setns(fd, CLONE_NEWNET) !== 0) throw this.#error("enter a network namespace");
     }
     const fd = socket(AF_INET, SOCK_DGRAM | O_CLOEXEC, 0);
-    // The agent must not continue in the network of a container.
+    // Switch back to the agent's own network namespace. If that fails, kill the agent, because it must not
+    // keep running in a container's namespace.
     if (setns(own.fd, CLONE_NEWNET) !== 0) Deno.kill(Deno.pid, "SIGKILL");
     // The ioctl configures `lo` in the new namespace, because a socket stays in the network namespace in
     // which it was created.

@@ -87,8 +87,8 @@ export class EnrolledNodes {
   }
 
   /**
-   * Returns whether `nodeId` is the only member that has not been revoked. Always false in a cluster without
-   * enrolment.
+   * Returns whether `nodeId` is the only member that has not been revoked. Always false in a cluster that
+   * nodes can join without being enrolled.
    */
   isOnlyMember(nodeId: string): boolean {
     const members = this.#options.records.list(MEMBER_PREFIX);

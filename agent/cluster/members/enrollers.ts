@@ -75,7 +75,10 @@ export class Enrollers {
     return [...this.#known].map(([nodeId, by]) => ({ nodeId, enrolledBy: [...by] }));
   }
 
-  /** Stores which nodes enrolled each member, as reported by the member that enrolled this node. */
+  /**
+   * Stores, for each member, which nodes enrolled it. The list comes from the member through which this node
+   * has joined.
+   */
   adopt(members: readonly EnrolResponse_Member[]): void {
     for (const { nodeId, enrolledBy } of members) this.#remember(nodeId, enrolledBy);
   }

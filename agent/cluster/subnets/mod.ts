@@ -22,8 +22,8 @@ import type { OwnSubnet } from "./own_subnet.ts";
 import type { SubnetRecords } from "./subnet_records.ts";
 
 /**
- * Delay between a change of the subnet claims and the check for conflicts, in milliseconds. It lets the rest
- * of a record transfer arrive.
+ * Delay between a change of the nodes' subnet records and the check for conflicts, in milliseconds. It gives
+ * related records time to arrive.
  */
 const REVIEW_DELAY_MS = 500;
 /** Delay before a failed check for subnet conflicts is retried, in milliseconds. */
@@ -77,8 +77,8 @@ export class Subnets {
   }
 
   /**
-   * Opens the subnets and publishes this node's claim. If the disk is full, {@linkcode follow} publishes the
-   * claim later.
+   * Opens the subnet feature, and publishes which subnet this node uses. If the disk is full, {@linkcode
+   * follow} publishes that later.
    */
   static async open(options: SubnetsOptions): Promise<Subnets> {
     const { config, nodeId, own, records, log } = options;

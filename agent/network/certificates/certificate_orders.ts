@@ -103,7 +103,7 @@ export class CertificateOrders implements Disposable {
   readonly #running = new Map<string, Promise<void>>();
   readonly #stopListening: () => void;
   #timer?: ReturnType<typeof setTimeout>;
-  /** Timer of the check after a change of the orders. */
+  /** Timer that rechecks which certificates are due, shortly after the stored orders have changed. */
   #settling?: ReturnType<typeof setTimeout>;
 
   constructor(options: CertificateOrdersOptions) {

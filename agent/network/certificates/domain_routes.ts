@@ -133,7 +133,8 @@ function withHttps(group: RouteGroup, hasCertificate: (destination: Destination)
   );
   if (isSecured.size === 0) return group;
   const { routes, outages = [], services = [] } = group;
-  // The replicas of a service have no domains of their own, so the service's certificate applies to them.
+  // If a service gets HTTPS routes, give them to its replicas too, which have no domains of their own to
+  // match a certificate.
   for (const { id, replicas } of services) {
     if (isSecured.has(id)) { for (const replica of replicas) isSecured.add(replica.id); }
   }

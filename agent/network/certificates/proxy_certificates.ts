@@ -97,7 +97,8 @@ export class ProxyCertificates {
     const names = new Set(certificates.map(({ name }) => name));
     const isSame = names.symmetricDifference(this.#names).size === 0;
     if (!isSame) this.#names = names;
-    // The proxy redirects HTTP to HTTPS as soon as it has a certificate, so the HTTPS routes are added first.
+    // Add the HTTPS routes before giving the proxy the new certificates, because it redirects HTTP to HTTPS
+    // as soon as it has a certificate.
     if (!isSame) await syncRoutes();
     await proxy.setCertificates(
       certificates.map(({ name, chain, key }) => ({

@@ -254,8 +254,8 @@ export class PrivateNetworks implements AsyncDisposable {
 }
 
 /**
- * Clears each address of a member that is outside the subnet of the instance's node. Returns the same object
- * if all addresses are valid, so that the member's zones can be reused.
+ * Clears the address of each instance of a workload if that address is outside the subnets of the instance's
+ * node. Returns the same object if all addresses are valid, so that cached DNS zones stay valid.
  */
 function withoutForeignAddresses(member: NetworkMember, { subnets }: NetworkCluster): NetworkMember {
   const isWrong = ({ nodeId, address }: MemberInstance) =>

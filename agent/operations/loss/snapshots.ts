@@ -256,7 +256,10 @@ export class Snapshots {
     return requests;
   }
 
-  /** Returns a function that describes a workload. `whole` is its complete request, if this node has it. */
+  /**
+   * Returns a function that converts a workload's published state to a {@linkcode WorkloadInfo}. `whole` is
+   * the workload's complete spawn request, if this node has it.
+   */
   #describer(
     volumes: readonly VolumeInfo[],
   ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadInfo {

@@ -40,7 +40,10 @@ export class WaitingRequests {
 export interface WaitOptions {
   /** IP address of the client. */
   client: string;
-  /** Maximum amount of the request that the proxy has in memory during the wait, bytes. */
+  /**
+   * How many bytes of the request the proxy holds in memory at most, while the request waits for its
+   * workload.
+   */
   bytes: number;
   /**
    * The client's connection, if it must be read during the wait to notice a disconnect. Any data that is read

@@ -91,8 +91,8 @@ interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
 }
 
 /**
- * The replicas that a rollout would start and replace. `ending` lists the `replaced` instances that stop, and
- * so free their capacity, before the rollout succeeds.
+ * The replicas that a rollout would start and replace. `ending` lists those of the `replaced` replicas that
+ * stop during the rollout, so that their capacity becomes available to it.
  */
 interface RolloutChanges {
   starts: Start[];
@@ -208,8 +208,9 @@ export class Preflight {
   }
 
   /**
-   * Returns a warning if the revision would be rejected once a build has changed the images of services that
-   * look unchanged so far. A dry run happens before the build, so it cannot know which images will change.
+   * For a dry run, checks whether the revision would still be accepted if building changed the images of all
+   * services that are built. Returns a warning if not. The dry run builds nothing, so it cannot know which
+   * images will really change.
    */
   async checkRebuilds(application: string, subject: Subject & Pick<Plan, "changes">): Promise<string[]> {
     const { value, changes } = subject;

@@ -320,9 +320,9 @@ export type Decision =
   | { kind: "wait"; untilMs: number };
 
 /**
- * Decides what this node does about the first run that is due after `settledMs`: start it, record it as missed, or wait. `rank`
- * returns the node's rank for the schedule, from 0; it is called only if a run is due. All times are in milliseconds since the
- * epoch.
+ * Decides what this node does about a schedule's first run that is due after `settledMs`: start it, record it
+ * as missed, or wait. `rank` returns this node's position in the order in which nodes take over the schedule,
+ * from 0. It is called only if a run is due. All times are in milliseconds since the epoch.
  */
 export function decideRun(
   times: Pick<CronTimes, "next">,

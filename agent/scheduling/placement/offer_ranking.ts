@@ -99,8 +99,8 @@ export const WEIGHT = {
 } as const;
 
 /**
- * How many more workloads a node may have than another, and still be preferred because it has the image or
- * responds sooner.
+ * A node may be preferred because it has the image or responds sooner, but only if it has at most this many
+ * more workloads than the other node.
  */
 const MAX_LEAD = 1;
 

@@ -195,8 +195,9 @@ export class Round {
   }
 
   /**
-   * Handles a start that a node rejected because it exceeded the limits in `conditions`, by ranking that node
-   * again. Returns false for other errors.
+   * Handles a node's refusal to start the workload because it had more workloads or replicas than this
+   * placement assumed (`conditions`). Updates the node's ranking and returns true, so that the placement
+   * retries. Returns false for other errors.
    */
   handleLimitRejection(nodeId: string, error: unknown): boolean {
     if (!(error instanceof RuntimeError && error.code === "conflict")) return false;

@@ -27,7 +27,10 @@ export async function backUpFiles(
     signal: AbortSignal;
     /** Whether to accept an incomplete snapshot. Files can disappear while restic reads them. */
     isDraft?: boolean;
-    /** Awaited before restic gets the parent snapshot, and thus before it reads any file. */
+    /**
+     * Called when restic requests the parent snapshot. restic reads no files until the returned promise
+     * resolves.
+     */
     onParentRead?: () => Promise<void>;
   },
 ): Promise<string> {

@@ -67,7 +67,7 @@ export class PauseTooLong extends RuntimeError {
 
 /** A preliminary backup of a directory, made while its workloads were running. */
 interface Draft extends VolumeSource {
-  /** Id of the draft's restic snapshot. */
+  /** Id of this preliminary backup's restic snapshot, which the final backup uses as its parent. */
   parent: string;
   /** When this preliminary backup was started, in milliseconds since the epoch. */
   beganMs: number;

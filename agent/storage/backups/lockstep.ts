@@ -15,7 +15,10 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 
-/** The message that a participating node sends to all others at a barrier. */
+/**
+ * The message that a node sends to the other nodes of a shared task, such as a backup, when it reaches a
+ * barrier.
+ */
 export type Report = MessageInitShape<typeof JointReportSchema>;
 
 /**

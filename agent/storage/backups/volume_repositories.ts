@@ -200,8 +200,8 @@ export class VolumeRepositories {
   }
 
   /**
-   * Completes a new backup: mirrors the repository to the other nodes, and deletes the snapshots in `removed`
-   * and the backups on surplus nodes.
+   * Completes a new backup. Deletes the expired snapshots in `removed`, copies the repository to the other
+   * chosen nodes, and deletes the volume's backups on nodes that are no longer needed.
    */
   async complete(
     open: OpenRepository,

@@ -416,8 +416,8 @@ export class HeldVolume {
     this.#blocked = reason;
     await this.#stalls.interrupted(reason);
     try {
-      // Kill the workloads and abort the mount concurrently, because a process that is blocked in a write
-      // exits only when the mount is aborted.
+      // Kill the workloads and force-unmount the volume concurrently. A process that is blocked in a write to
+      // the volume cannot exit before the unmount.
       await allDone([
         ...manager.usersOf(name).map(({ id }) =>
           manager.interrupt(id, { reason: `volume "${name}": ${reason}`, graceMs: 0, wakes: true })

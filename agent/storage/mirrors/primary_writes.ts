@@ -64,8 +64,9 @@ export function idleTimes(
 }
 
 /**
- * If the NBD export of this node's copy has closed, returns a live in-sync mirror whose export is still open.
- * Only a copy with an open export can take over without first being compared with the others.
+ * Looks for a mirror that can take over a volume faster than this node. A mirror whose NBD export is still
+ * open can take over at once, whereas any other must first be compared with the other copies. Returns such a
+ * mirror if this node's own export has closed, and otherwise undefined.
  */
 export async function findReadierMirror(
   context: MirrorContext,

@@ -156,8 +156,8 @@ export class Repairs {
   }
 
   /**
-   * Resolves once the node `movePeer` has all data. Without `movePeer`, resolves once the configured number
-   * of copies are in sync. Throws if repairs keep failing.
+   * Resolves once the volume's copy on the node `movePeer` is in sync. Without `movePeer`, resolves once the
+   * volume has its configured number of in-sync copies. Throws if the repairs keep failing.
    */
   async complete({ movePeer, signal }: { movePeer?: string; signal?: AbortSignal }): Promise<void> {
     this.#resetBackoff();

@@ -241,9 +241,9 @@ export class SettingsManager {
           ...before,
           wanted,
           snapshots,
-          // If a workload asks for one copy, record that request now; a plain directory has no settings in
-          // which it was stored. Otherwise the workload's next start would treat it as a new request, and
-          // undo this change.
+          // If a workload asks for one copy, store that request now, because it was not stored while the
+          // volume was a plain directory. Otherwise the workload's next start would look like a new request
+          // for one copy, and would undo this change.
           requested: before.requested || (asksForOne ? 1 : 0),
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];

@@ -509,7 +509,8 @@ export class VolumeMount {
   async #mount(): Promise<void> {
     const { nodes, note } = this.#context;
     const { restoredAtMs } = this.value;
-    // Back off after a failed mount, because each attempt changes the register and may compare whole copies.
+    // Back off after a failed mount, because each attempt changes the volume's replicated state and may
+    // compare whole copies.
     const refused = this.#refused;
     const minCopies = minCopiesOf(this.value);
     if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;

@@ -95,7 +95,7 @@ export interface VolumeCopiesOptions {
  * epoch is mounted. Any other copy is "set aside": kept as a new volume named `NAME-YYYYMMDD-HHMMSS`.
  */
 export class VolumeCopies implements AsyncDisposable {
-  /** Serializes the changes to a copy, by volume name. */
+  /** Serializes the changes to this node's copy of each volume, by volume name. */
   readonly lock = new KeyedLock();
   /**
    * The volumes whose copies are being replaced or moved, by name, with the reason. They are neither mounted

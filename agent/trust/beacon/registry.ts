@@ -89,7 +89,7 @@ export class Registry implements AsyncDisposable {
     this.#arm();
   }
 
-  /** Logs and reports when the connection to the registry is established or lost. */
+  /** Logs when the connection to the beacon registry is established or lost, and calls `onState`. */
   #say(): void {
     const { state } = this.#link;
     const isConnected = state.kind === "connected";

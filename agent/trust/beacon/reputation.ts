@@ -95,7 +95,7 @@ export interface ReputationScore {
   /** Score based only on this node's own observations. Absent if there are none. */
   own?: number;
   ownWeight: number;
-  /** Number of other nodes whose observations are included in the score. */
+  /** Number of other nodes whose ratings of the node went into `score`. */
   observers: number;
 }
 

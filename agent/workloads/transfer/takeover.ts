@@ -16,7 +16,10 @@ const MAX_HEALTH_WAIT_MS = 600_000;
 const HEALTH_POLL_MS = 100;
 /** Minimum run time after which a workload without a health check counts as healthy, in milliseconds. */
 const UP_MS = 500;
-/** Maximum number of calls to the former node before this node stops its instance, and the delay between them in milliseconds. */
+/**
+ * How often this node asks a workload's former node for the outcome of a move before it stops its own
+ * instance, and the delay between the calls in milliseconds.
+ */
 const [ASK_TIMES, ASK_AGAIN_MS] = [2, 1_000];
 /** Maximum grace period for stopping this node's instance while the outcome of the move is unknown, in milliseconds. */
 const UNDECIDED_GRACE_MS = 3_000;

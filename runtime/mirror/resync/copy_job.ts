@@ -108,12 +108,12 @@ export class CopyJob {
   }
 
   /**
-   * Makes the mirror that is being resynced receive the volume's new writes, by adding the copy job's source
-   * node as a child of the quorum node `parent`. That source node must report all writes and flushes as
-   * failed, so that the mirror never counts towards the quorum.
+   * Makes the mirror that is being resynced receive the volume's new writes. To that end, adds a branch to
+   * the QEMU quorum block node `parent`. The branch must report all writes and flushes as failed, so that the
+   * outdated mirror never counts towards the quorum.
    *
-   * Requests to write zeros go to `target` directly, because the job's filter would turn the holes of a trim
-   * into allocated space.
+   * Requests to write zeros go directly to `target`, because the copy job's filter would allocate space for
+   * them.
    */
   attach(parent: string, target: object): Promise<void> {
     const node = this.#branch;

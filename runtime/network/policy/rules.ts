@@ -116,8 +116,9 @@ export function planRules(
         table: LOOP_TABLE,
       }]
       : [],
-    // The rules that route by packet mark must come after the rules for the workloads' subnets. Packets to a
-    // container carry the mark too, for reverse path filtering, and must not be routed to the uplink.
+    // Give the rules that route marked packets to an uplink a later priority than the rules for the
+    // workloads' subnets. Packets to a container carry the mark too, for reverse path filtering, and must not
+    // be routed to the uplink.
     ...copies.map((rule) => ({ ...rule, priority: Math.max(rule.priority, priority + 1) })),
   ].map(ruleText));
   const texts = present.map(ruleText);

@@ -153,8 +153,9 @@ export class OwnRank {
   }
 
   /**
-   * Returns this node's workloads, with `rank` set on those whose rank differs from the node's. Unchanged workloads remain
-   * the same objects, so that they can be compared by reference.
+   * Returns this node's workloads for its published state. Sets `rank`, which decides between duplicate
+   * instances of a workload, on those whose rank differs from the node's. Unchanged workloads remain the same
+   * objects, so that they can be compared by reference.
    */
   state(workloads: readonly WorkloadState[], nowMs: number): WorkloadState[] {
     const isFirst = !this.#hasStated;

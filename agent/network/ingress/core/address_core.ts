@@ -333,9 +333,9 @@ function lifetimeOf({ hasSuccessor }: { hasSuccessor: boolean }, ballot: Electio
 }
 
 /**
- * Returns this node's role in the election, normally as decided by `elect`. A node whose link drops large
- * packets cannot receive the other nodes' election state. Such a node relies on the LAN alone, and takes the
- * address if no other machine responds at it.
+ * Returns this node's role in the election for a floating address, normally as decided by `elect`. A node
+ * whose link drops large packets cannot receive the other nodes' election state. Such a node instead takes
+ * the address if no other machine on the LAN responds at it.
  */
 function roleOf(own: ElectionState, ballot: ElectionInputs): Role {
   if (!ballot.hasSmallFrames || own.fitness === FITNESS.unfit) return elect(own, ballot);

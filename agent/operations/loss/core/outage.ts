@@ -1,6 +1,6 @@
 /**
- * Describes what happens next while nodes are unreachable. Uses the {@linkcode Forecast} of those nodes'
- * death, so that the result cannot differ from what `hypercore check` predicted.
+ * Describes what will happen to the workloads of nodes that are unreachable. Uses the same {@linkcode
+ * Forecast} with which `hypercore check` predicts a node's death, so that the two always agree.
  *
  * @module
  */

@@ -182,7 +182,7 @@ export class AppMemory {
     this.#failures.set(step, { ...failure, count, retryMs });
   }
 
-  /** Reports whether a `pull` or `start` step has succeeded. */
+  /** Reports whether a rollout step that pulls an image or starts a replica has succeeded. */
   hasDone(step: string): boolean {
     return this.failureOf(step)?.count === 0;
   }

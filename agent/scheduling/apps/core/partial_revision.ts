@@ -34,8 +34,8 @@ export function keptReplicas(situation: Situation): DesiredReplica[] {
     const workload = situation.instances.get(id)?.workload;
     if (workload === undefined || situation.isStopped(id)) return false;
     const isFailingOver = workload.status === "starting" && workload.generation > 1n;
-    // Keep a replica that its agent is restarting after a failed health check, because the replica did not
-    // exit on its own.
+    // Also keep a replica that is being restarted after a failed health check. The agent stopped it, so it
+    // has not crashed.
     const isInterrupted = workload.status === "backing-off" && workload.exitReason === "unhealthy";
     return isRunning(workload) || isFailingOver || isInterrupted;
   });

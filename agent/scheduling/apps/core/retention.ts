@@ -112,9 +112,9 @@ export interface EvictionOptions {
 }
 
 /**
- * Returns the oldest revisions of an application to delete in order to free `lack`, and the space that is
- * still missing afterwards. Never returns the desired or the serving revision, a recent revision that may be
- * about to become the desired one, or the file contents of any of these.
+ * Selects the oldest revisions of an application to delete in order to free the quota space `lack`. Also
+ * returns how much space is still missing afterwards. Never selects the desired or the serving revision, a
+ * recent revision that may be about to become the desired one, or their file contents.
  */
 export function evictionOf(
   holdings: StoredRevisions,

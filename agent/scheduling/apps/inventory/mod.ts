@@ -285,8 +285,8 @@ export class AppInventory {
       ...home === undefined ? [] : [{ node: home.node, path: home.folder }],
       ...uses.flatMap(({ nodeName, paths }) => paths.map((path) => ({ node: nodeName, path }))),
     ];
-    // Skip volumes that are marked as outdated. Their application was migrated back to Docker, which has
-    // turned the managed directory into a plain one again.
+    // Collect the paths that were converted to managed directories. Skip those whose volume is marked as
+    // outdated: a migration back to Docker has made them plain directories again.
     const converted = [
       ...volumes.filter(({ volume }) => !Object.hasOwn(outdated, volume)),
       ...managed.map(({ node, path }) => ({ node: node!.name, path })),

@@ -282,7 +282,10 @@ export class Scrubber implements AsyncDisposable {
   }
 }
 
-/** A repository that is locked against backups, and its catalog. */
+/**
+ * A backup repository that is locked so that no backup can write to it during a check, together with its
+ * catalog.
+ */
 interface Locked {
   examined: CheckedRepository;
   catalog: BackupCatalog;

@@ -226,8 +226,9 @@ export function recordComparison(primary: Primary, mirror: { id: string; isEqual
 }
 
 /**
- * Records that the volume continues with the data of the mirror `id`, which was disputed (suspected to differ
- * through damage). Nothing is lost, because the primary's copy is equal to the mirror, or blank.
+ * Returns the update of a volume's replicated state that accepts the data of the mirror `id` as correct,
+ * although that mirror was suspected of being damaged. No data is lost, because the primary's copy either
+ * equals the mirror or is blank.
  */
 export function continueFrom(primary: Primary, id: string): Update {
   return (current) => amend(primary, afterSwitch(current, [primary.copyId, id]))(current);

@@ -6,7 +6,10 @@ import type { Voter } from "./register.ts";
  */
 const SIZES = [5, 3, 1];
 
-/** Maximum number of voters of a register. Other members do not vote. */
+/**
+ * Maximum number of nodes that vote on changes of a volume's replicated state. The other members do not take
+ * part.
+ */
 export const MAX_VOTERS = SIZES[0];
 
 /**

@@ -49,8 +49,8 @@ export async function beginCopy(
   const signal = AbortSignal.any([held.signal, interrupt.signal]);
   const stream = api.client(AppService).beginCopy(request, { signal, timeoutMs: 0 })[Symbol.asyncIterator]();
   application.sources!.copyId = (await stream.next().catch(api.failure(action, interrupt))).value.copyId;
-  // Ignore a broken stream, although that releases the lock. The agent can still tell from `copyId` whether
-  // another client has begun to seed the volumes since.
+  // The open stream holds the lock on copying data. Ignore it if the stream breaks, although that releases
+  // the lock: from `copyId`, the agent can still detect that another client has begun to copy since.
   stream.next().catch(() => {});
   await journal.add("copies", toJson(CopyRequestSchema, request));
   return lock.move();

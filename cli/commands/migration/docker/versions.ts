@@ -47,7 +47,7 @@ interface VersionSearch {
   api: Api;
   /** If given, only services that use one of these images are compared. */
   imageRefs?: readonly string[];
-  /** Ids of Docker images that do not count as a different version. */
+  /** Ids of Docker images that are accepted even if they differ from the version that ran in the cluster. */
   acceptedIds?: readonly string[];
 }
 

@@ -64,8 +64,8 @@ export function sourcesOf(
   move: MigrationSource & { service: Service },
 ): DockerVolume[] {
   const { application: { name }, project, docker, service } = move;
-  // A volume named `APP.DIRECTORY` holds a project directory, and has no Docker volume as its source. Do not
-  // skip names of the form `APP.SERVICE..PATH`, which are anonymous volumes.
+  // Skip a volume named `APP.DIRECTORY`, which holds a project directory and so has no Docker volume as its
+  // source. A name of the form `APP.SERVICE..PATH` is an anonymous volume, which can have one.
   if (type !== "volume" || (source.startsWith(`${name}.`) && !source.includes(".."))) return [];
   const named =
     project.volumes.find((each) =>

@@ -129,8 +129,8 @@ function hasDirectory({ container: { Id, State }, target }: HeldMount, path: str
     // Check that the process is the container's. From another PID namespace, the same number means a
     // different process.
     if (!Deno.readTextFileSync(`/proc/${State.Pid}/cgroup`).includes(Id)) return undefined;
-    // Give up if the mount's target path contains symbolic links. The kernel then lists the mount under the
-    // resolved path, and following the links from here would lead out of the container.
+    // Give up unless the container's mount table lists the target path as it is. If it does not, the path
+    // contains symbolic links, and following them from the host could lead out of the container.
     const mounts = Deno.readTextFileSync(`/proc/${State.Pid}/mountinfo`).split("\n");
     if (!mounts.some((line) => line.split(" ")[4] === target)) return undefined;
     const mounted = Deno.statSync(`/proc/${State.Pid}/root${target}`);

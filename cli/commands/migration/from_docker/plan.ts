@@ -66,7 +66,7 @@ export function planText(plan: MigrationPlan): string {
   ]);
 }
 
-/** Returns the lines of the confirmation prompt that several projects may have in common. */
+/** Returns the lines of the migration's confirmation prompt that may be the same for several projects. */
 export function commonLines({ images, otherVersions }: MigrationPlan): string[] {
   return [
     ...images.filter(({ version, isBuilt }) => version === undefined && !isBuilt).map(({ imageRef, image }) =>

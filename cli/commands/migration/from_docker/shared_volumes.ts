@@ -16,9 +16,9 @@ import type { DockerProject } from "../docker/project.ts";
 import type { MigrationContext } from "./plan.ts";
 
 /**
- * Returns the names of the volumes that an application migrates from the Docker `project`, and that the
- * `later` projects also mount. Throws {@linkcode CommandError} if this command cannot mount them for those
- * projects.
+ * Returns the names of the volumes that are migrated with the Docker `project`, and that projects which are
+ * migrated `later` also mount. Throws {@linkcode CommandError} if the volumes cannot be made available to
+ * those projects in the meantime.
  */
 export function volumesToShare(
   deployment: Deployment,

@@ -65,7 +65,7 @@ export class StateTracker {
   /** Random number that selects the first peer for a fetch of all states. Each retry uses the next peer. */
   readonly #firstAsked: number;
   #hasJoined = false;
-  /** Number of rejected updates and heartbeats. */
+  /** Number of state updates and heartbeats from other nodes that were rejected. */
   refused = 0;
 
   constructor(context: CoreContext, on: {

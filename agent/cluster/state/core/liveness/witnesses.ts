@@ -104,7 +104,10 @@ export class Witnesses {
     for (const id of about) this.#cases.get(id)?.answers.set(nodeId, unreachable.includes(id));
   }
 
-  /** Discards the responses about a node that is reachable again or was removed. */
+  /**
+   * Discards the other nodes' answers on whether a node has failed. Called when that node is reachable again
+   * or was removed.
+   */
   forget(nodeId: string): void {
     this.#cases.delete(nodeId);
     this.#wanted.delete(nodeId);
