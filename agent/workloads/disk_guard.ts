@@ -153,8 +153,8 @@ export class DiskGuard {
   }
 
   /**
-   * Returns how urgently a workload must be measured: `now` once free space is down to the reserve, and
-   * `soon` after any other notable drop.
+   * Returns how urgently a workload's disk usage must be measured: `now` once the disk's free space is down
+   * to the reserve, and `soon` after any other notable drop in free space.
    */
   urgency(id: string): "now" | "soon" | undefined {
     const { since } = this.#accounts.get(id)!;

@@ -180,8 +180,8 @@ export interface DataPath {
 }
 
 /**
- * Operations on the primary's copy of a volume. A peer is "served" while it receives each write
- * synchronously.
+ * Operations on the primary's copy of a volume. In this interface, a mirror (`peer`) is called "served" while
+ * it receives each write synchronously.
  */
 export interface Primary {
   /**

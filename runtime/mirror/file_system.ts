@@ -86,7 +86,10 @@ export class FileSystem {
   /** Mount points of the whole file system, and of the volume's files. */
   readonly #root: string;
   readonly #files: string;
-  /** File with the targets of {@linkcode bind}, each followed by a zero byte. */
+  /**
+   * Path of the file that lists the directories at which {@linkcode bind} has mounted the volume, each
+   * followed by a zero byte.
+   */
   readonly #targets: string;
   /** Name of the loop device, once it was looked up. */
   #loop: string | undefined;

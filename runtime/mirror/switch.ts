@@ -25,9 +25,9 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   const layout = await image.layout();
   const served = (await backs.current())?.peers ?? [];
   const wantsOneTrip = await front.isOneTrip();
-  // Has mirrors open new NBD exports. `isContinued` makes this fail for a mirror whose previous export has
-  // exited. A mirror that has just been resynced may then have restarted, and its disk may have been restored
-  // from a snapshot.
+  // Asks mirrors to open new NBD exports for the volume's writes. With `isContinued`, this fails for a mirror
+  // whose previous export has exited. Such a mirror's machine may have restarted since its resync, possibly
+  // from an older disk snapshot.
   const open = (some: readonly Peer[]) =>
     allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true, wantsOneTrip }, limits)));
   const { staying = [], added = [] } = Object.groupBy(

@@ -147,7 +147,10 @@ export class VethLinks {
     await this.#ip(`remove the interface of "${netnsPath}"`, { commands, netnsPath, mayBeMissing: true });
   }
 
-  /** Reports whether an event may have harmed a link or the gateway's address. */
+  /**
+   * Reports whether a kernel event may have broken a container's network link or removed the gateway's
+   * address.
+   */
   isHarmedBy(event: LinkEvent): boolean {
     switch (event.kind) {
       case "interface":

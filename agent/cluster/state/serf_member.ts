@@ -29,9 +29,9 @@ import { GOSSIP, PROTOCOL_VERSION, SENT_TO_ALL, TAG, TRANSIENT_EVENTS } from "./
 export const USER_EVENT_LIMIT = 2_048;
 /**
  * Serf resolves a conflict between two nodes with the same name by a vote. For this many milliseconds after
- * startup, losing any such vote makes this node give up its name. That stops a clone of a running node, which
- * has the same identity. Later, the node gives up its name only if the records show another member with that
- * name.
+ * startup, this node gives up its name if it loses any such vote, which stops a newly started clone of a
+ * running node. After that time, it gives up its name only if the cluster's records show another member with
+ * that name.
  */
 export const NAME_DISPUTE_MS = 60_000;
 /**

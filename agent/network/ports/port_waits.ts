@@ -18,8 +18,8 @@ export class PortWaits {
   #untilMs: ReadonlyMap<string, number> = new Map();
 
   /**
-   * Returns which connections to hold back in the new state of the ports. `nowMs` is in milliseconds since
-   * the epoch.
+   * Returns which connections to the published ports must be held back, now that the ports have changed.
+   * `nowMs` is in milliseconds since the epoch.
    */
   next(
     ports: readonly OpenPort[],

@@ -139,7 +139,10 @@ interface Holding {
    * The slots, oldest first. A client's slots map to the workload, and a workload's slots map to the client.
    */
   slots: Map<PoolSlot, string>;
-  /** Number of slots per workload (for a client) or per client (for a workload). */
+  /**
+   * For a client, the number of its pool slots per workload. For a workload, the number of its pool slots per
+   * client.
+   */
   counts: Map<string, number>;
 }
 

@@ -102,8 +102,8 @@ export class Containers {
       const { owner, slot, workloadId } = description;
       const siblings = byOwner.get(owner) ?? [];
       const instance = currentInstance(siblings, description);
-      // Right after a restart, this agent has no state from a node whose agent is down, and knows that node's
-      // services only from the service directory. Count them as temporarily unavailable.
+      // Right after a restart, this agent knows the services of a node whose agent is down only from the list
+      // that the previous agent saved. Count them as temporarily unavailable.
       const availability = siblings.length === 0 && awaited.has(owner)
         ? "switching"
         : core.availabilityOf(siblings.at(0)?.workload.id ?? workloadId);

@@ -215,8 +215,9 @@ export class FailedStarts implements AsyncDisposable {
       }
       throw error;
     }
-    // A workload whose takeover failed has no instance on this node, so it has not moved with the volumes.
-    // Start it on the target. In other cases, its application's controller starts it.
+    // If the workload's failover to this node has failed, it has no instance here that could have moved with
+    // the volumes, so start it on the target node. Other workloads are started by their application's
+    // controller.
     if (takeover === undefined || !this.#isWanted(request)) return;
     await placer.putBack({ ...request, workloadId: "" }, {
       ...takeover,

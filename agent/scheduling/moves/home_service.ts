@@ -102,8 +102,9 @@ function workOn(names: readonly string[], options: HomeServiceOptions): string |
   if (work !== undefined) return `its ${work.kind} has finished`;
   if (names.some((name) => copies.reserved.has(name))) return "its restore or conversion has finished";
   if (users.some(({ spec }) => spec.job)) return "its job has finished";
-  // Wait until the rollout record lists each stopped replica as stopped. The move removes its container, and
-  // before that, the application's controller would start it again.
+  // Wait until the application's rollout record says that each stopped replica is meant to be stopped. The
+  // move removes the replica's container, and without that record, the application's controller would start
+  // the replica again.
   const isNoted = ({ id, spec }: Workload) =>
     apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id);
   const isSettled = users.filter(isStoppedReplica).every(isNoted) &&

@@ -127,7 +127,7 @@ export class SourceHold implements SourceLease {
   }
 }
 
-/** Returns the workload ids of the other members of a moving group. */
+/** Returns the ids of the workloads that move together with another workload. */
 export function idsOf(groupMembers: readonly Companion[] = []): string[] {
   return groupMembers.map(({ id }) => id);
 }

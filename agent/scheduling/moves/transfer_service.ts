@@ -134,8 +134,8 @@ export async function describeVolumes(
 }
 
 /**
- * Returns the instance that replaces the local one after a move: the calling node's id and the generation of its instance. Throws `denied`
- * unless the caller has signed the command.
+ * Identifies the instance that replaces the local one after a move: returns the calling node's id and the
+ * generation of the new instance there. Throws `denied` unless the caller has signed the command.
  */
 function successorOf(
   { generation, ...command }: { call: Command["call"]; id: string; generation: bigint },

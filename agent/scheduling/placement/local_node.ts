@@ -305,8 +305,8 @@ export class LocalNode {
     if (lease !== undefined || lostNodeId !== undefined) this.#checkOpen(options);
     const start = lease === undefined ? options : { ...options, ...startOf(lease, options) };
     await manager.spawn(wanted, start).catch((error) => {
-      // Report why the lease was lost. The start's own error says only "canceled", which the caller would
-      // mistake for a lost connection.
+      // If the start was canceled because the move's lease on the old node was lost, report why. The start's
+      // own error says only "canceled", which the caller would mistake for a lost connection.
       if (error instanceof RuntimeError && error.code === "canceled") lease?.signal.throwIfAborted();
       if (lease === undefined) this.#startFailed(request, { ...options, error });
       throw error;

@@ -394,7 +394,10 @@ export class OfferRanking {
     return this.eligible().filter((id) => !this.#asked.has(id));
   }
 
-  /** Selects `count` of the unqueried nodes: mostly the best according to gossip, and some at random. */
+  /**
+   * Selects `count` of the nodes that have not yet been asked whether they can run the workload: mostly the
+   * best according to gossip, and some at random.
+   */
   #preselect(count: number): string[] {
     const { random, answered } = this.#options;
     const ranked = this.#expectedStandings().filter(({ id }) => !this.#asked.has(id))

@@ -56,7 +56,10 @@ export function oldDirectoryText({ path, original }: { path: string; original?: 
   return original ? [`the old directory of ${path} from before the conversion stays at ${original}`] : [];
 }
 
-/** Returns the message that says why a workload cannot leave its home node. */
+/**
+ * Returns the message that says why a workload cannot leave the node with its application's project directory
+ * (the home node).
+ */
 export function tieText({ node, reason }: HomeTie): string {
   return `it stays on ${node}, because ${reason}`;
 }

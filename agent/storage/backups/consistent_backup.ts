@@ -212,8 +212,9 @@ class Capture {
 
   async #pauseUntilFlushed(readDirectories: PauseWork): Promise<void> {
     for (let attempt = 1;; attempt++) {
-      // Agree with the other nodes on whether the workloads' pause may be repeated. This call waits for all
-      // nodes, so their preparations are finished before the time limit of the pause starts.
+      // Agree with the other nodes in the backup on whether the workloads may be paused again if this attempt
+      // fails. The call also waits for all nodes, so their preparations do not count against the time limit
+      // of the pause.
       const mayRetry = await this.#anyRetries(this.#images.length > 0 && attempt < MAX_SNAPSHOT_ATTEMPTS);
       if (await this.#pause(readDirectories, { mayRetry })) return;
       await this.#prepareSnapshots();

@@ -138,8 +138,8 @@ export class HomeNodeRecords {
   }
 
   /**
-   * Returns the former home nodes that still have an application's managed directories, with mounts on which
-   * every access fails.
+   * Returns the nodes that still have mount points for an application's managed directories, although another
+   * node has become the application's home node. Every access to those mount points fails.
    */
   former(): ManagingNode[] {
     return this.#ranked().filter(({ application, nodeId, folders, isLost }) =>

@@ -333,8 +333,9 @@ export class Registers {
   }
 
   /**
-   * Sends a request to a register's voters, and returns their votes. Asks voters that seem to be down only if
-   * the others are not enough, because a failover has many rounds and each call costs CPU time.
+   * Sends a request to the nodes that vote on a volume's state, and returns their votes. Asks nodes that seem
+   * to be down only if the others are not enough, because a failover needs many such requests and each call
+   * costs CPU time.
    */
   async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
     if (conflicts > 0) await sleep(Math.random() * conflicts * CONFLICT_MS);

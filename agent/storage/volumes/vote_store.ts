@@ -89,8 +89,8 @@ export class VoteStore implements AsyncDisposable {
   }
 
   /**
-   * Returns this node's vote on a register, given the chosen value `base`, without storing anything. The vote
-   * may not be on disk yet.
+   * Returns this node's Paxos vote on a volume's state, as it would be after learning that `base` was chosen.
+   * Stores nothing, so the returned vote may not be on disk.
    */
   peek(base: Register): Vote {
     return nextVote(this.get(base.id), { base });

@@ -38,7 +38,10 @@ export class Registry implements AsyncDisposable {
     this.#client = registryClient(options.endpoint);
   }
 
-  /** Starts the registration and periodic health checks. */
+  /**
+   * Starts registering this node with the external beacon registry, and checking the registry's health
+   * periodically.
+   */
   start(): void {
     this.#arm();
   }

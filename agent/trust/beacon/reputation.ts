@@ -228,7 +228,10 @@ export class Reputation {
   }
 }
 
-/** Reports whether the observations have changed significantly since they were last shared. */
+/**
+ * Reports whether this node's ratings of other nodes have changed significantly since they were last
+ * published.
+ */
 export function haveMoved(known: readonly SharedObservation[], next: readonly SharedObservation[]): boolean {
   if (known.length !== next.length) return true;
   const before = new Map(known.map((each) => [each.nodeId, each]));

@@ -263,7 +263,10 @@ export class ProofRecorder implements AsyncDisposable {
 
   // ---- Writing of proofs.
 
-  /** Queues a proof, which is written once `after` resolves. Never rejects. */
+  /**
+   * Queues a proof (a signed report of a workload's resource use), which is written once `after` resolves.
+   * Never rejects.
+   */
   async #note(proofEvent: ProofEvent, after?: Promise<void>): Promise<void> {
     const { id, kind } = proofEvent;
     const tracked = this.#tracked.get(id) ?? {};

@@ -46,7 +46,8 @@ export async function resumeVm(
   }
   const record = { ...workload.record, isAsleep: false, lastSleep: lastSleep.resumed };
   workload.run({ ...container, status: "running" }, record);
-  // Even if this fails, the next agent adopts the running machine.
+  // Store in the background that the workload is awake. If this fails, the next agent still finds the virtual
+  // machine running, and adopts it.
   context.background(
     "cannot store that a workload is awake",
     id,

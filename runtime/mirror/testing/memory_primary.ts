@@ -188,8 +188,8 @@ export class MemoryPrimary implements Primary {
     mount.isChanging = true;
     try {
       const links: PeerLink[] = [];
-      // Open the NBD exports of the newly added mirrors first. As soon as an in-sync mirror has replaced its
-      // export, the volume's writes are blocked.
+      // Connect to the newly added mirrors first. Reconnecting to an in-sync mirror blocks the volume's
+      // writes, so do that last.
       for (const isServed of [false, true]) {
         const some = peers.filter((peer) => this.#serves(peer) === isServed);
         links.unshift(...await this.#open(some, { isContinued: true, signal, timeoutMs: this.#stepMs }));

@@ -19,7 +19,7 @@ export interface FloatingAddress extends Disposable {
   assign(lifetimeS: number): Promise<void>;
   /** Removes the address if the machine has it. Throws `failed`. */
   remove(): Promise<void>;
-  /** Announces to the LAN that this machine has the address. The packet may be lost. */
+  /** Announces to the LAN that this machine has the floating address. The packet may be lost. */
   announce(): void;
   /**
    * Sends a query for who has the address, either to the machine with the MAC address `mac` or to all

@@ -135,7 +135,10 @@ export class NeighborSocket implements Disposable {
     );
   }
 
-  /** Returns the MAC address that a packet claims for the address, or undefined if the packet claims none. */
+  /**
+   * Returns the MAC address that a received packet gives as the owner of the floating address, or undefined
+   * if it gives none.
+   */
   #ownerIn(packet: Uint8Array): Uint8Array | undefined {
     const has = (at: number, bytes: number[]) => bytes.every((byte, index) => packet[at + index] === byte);
     if (this.#isIpv4) return has(0, ARP_HEADER) && has(14, this.#address) ? packet.slice(8, 14) : undefined;

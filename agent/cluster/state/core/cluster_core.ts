@@ -317,7 +317,10 @@ export class ClusterCore {
     return this.#input(nowMs, () => ids.forEach((id) => this.#failover.evacuate(id, from)));
   }
 
-  /** Handles the result of the effect `ask-mirrors`. */
+  /**
+   * Handles the result of probing whether the proxy of an unreachable node still accepts connections (the
+   * effect `probe-proxy`).
+   */
   mirrorsAnswered(nowMs: number, nodeId: string, report: PrimaryReport): ClusterEffect[] {
     return this.#input(nowMs, () => this.#failover.unattended.answered(nodeId, report));
   }

@@ -89,7 +89,8 @@ export class CommandCore {
   }
 
   /**
-   * Handles the completion of a call of the operator's program. `problem` is the reason if the call failed.
+   * Handles the completion of a call of the operator's ingress command. `problem` is the reason if the call
+   * failed.
    */
   ended(nowMs: number, problem: string | undefined): void {
     if (this.#running?.verb === "update") {

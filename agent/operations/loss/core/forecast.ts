@@ -54,7 +54,10 @@ export const OUTCOMES = ["serves", "returns", "waits", "lost"] as const;
 /** Why a workload would not restart automatically, and how to change that. */
 export interface Blocker {
   reason: string;
-  /** The same reason, worded for a node that has actually died. Absent if the wording is the same. */
+  /**
+   * `reason` in the wording for a node that has actually died, rather than for a forecast. Absent if the
+   * wording is the same.
+   */
   reasonNow?: string;
   remedy: string;
   /** Ids of the nodes whose failure would cause this blocker. */

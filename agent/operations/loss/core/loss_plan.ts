@@ -58,8 +58,8 @@ export interface GroupPlan {
 export interface LossPlan {
   nodes: NodeInfo[];
   /**
-   * Whether the live members lack a majority as long as the lost nodes still count as members. Declaring the
-   * nodes lost then overrides the majority rule.
+   * Whether the live members are not a majority while the lost nodes still count as members. If so, declaring
+   * those nodes lost bypasses the protection against a network partition.
    */
   overridesMajority: boolean;
   groups: GroupPlan[];

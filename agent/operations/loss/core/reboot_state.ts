@@ -7,9 +7,9 @@ export function rebootState(
   { headcount, homes = [], nodes }: Snapshot,
 ): MessageInitShape<typeof RebootStateSchema> {
   const failbacks = homes.filter(({ isLost }) => !isLost).flatMap(({ application, nodeId, groups }) => {
-    // The times at which the application's services that run away from their home node will move back. The
-    // time is zero, and has no effect, for services that wait for an operator, a node or a volume copy. The
-    // caller detects these waits by other means.
+    // The times at which the services that currently run on other nodes will move back to the application's
+    // home node. The time is zero for services that wait for an operator, a node or a volume copy; the caller
+    // detects those waits by other means.
     const timesMs = groups.filter(({ isAway }) => isAway).map(({ returnsAtMs }) => returnsAtMs);
     const dueAtMs = Math.max(0, ...timesMs);
     return dueAtMs === 0 ? [] : { application, node: nodes.get(nodeId)?.name ?? nodeId, dueAtMs };

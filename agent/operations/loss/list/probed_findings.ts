@@ -55,7 +55,7 @@ export class ProbedFindings {
     return this.#areTrialsAwaited || this.#findings.some(needsTrial);
   }
 
-  /** Replaces the cached findings with the findings from a new round of probes. */
+  /** Replaces the cached check results with those from a new round of health probes. */
   set(findings: readonly Finding[], { nodes, nowMs, hadTrials }: Snapshot & { hadTrials: boolean }): void {
     this.#hadTrials = hadTrials;
     this.#areTrialsAwaited = false;

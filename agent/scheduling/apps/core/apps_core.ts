@@ -204,7 +204,8 @@ export class AppsCore {
     const instances = new Map(present.map((instance) => [instance.workload.id, instance]));
     const isStopped = (id: string) => view.isStopped(id);
     if (record === undefined) {
-      // The application was removed on the other side of a partition, or its record has not arrived yet.
+      // Replicas exist, but their application has no record. Either it was removed on the other side of a
+      // partition, or its record has not arrived yet. So wait a while before removing the replicas.
       if (instances.size === 0 || !memory.hasHeld("unrecorded", UNRECORDED_MS, nowMs)) return [];
       return removalSteps({ nowMs, instances, memory, isStopped, rollout: known, removesVolumes: false });
     }
@@ -263,8 +264,9 @@ export class AppsCore {
   }
 
   /**
-   * Reports whether this node controls an application. Usually, the live node with the best rank does. During a rollout, the node
-   * that stored the change is the controller, unless it fails or does not begin the rollout.
+   * Reports whether this node is the controller of an application, the node that starts and stops its
+   * replicas. Usually that is the live node that ranks first for the application. During a rollout, it is the
+   * node that stored the change, unless that node fails or does not begin the rollout.
    */
   #isController(application: string, nowMs: number): boolean {
     const view = this.#view;

@@ -177,7 +177,8 @@ export class StartPlan {
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
     const absent = this.#absentWriter(replica);
     if (absent !== undefined) {
-      // Poll, because the removal of a node does not trigger an evaluation of the application.
+      // Check again later, because nothing else triggers a new evaluation of the application when a node is
+      // removed.
       memory.wakeAt(nowMs + SWEEP_MS);
       const reason = `it may still be writing to its share on the unreachable node "${absent}"; ` +
         `start that node or, if it is off for good, ${adviseNodeLost(absent)}`;

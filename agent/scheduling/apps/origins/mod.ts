@@ -45,8 +45,9 @@ export class DataGuard {
   }
 
   /**
-   * Checks a proposed change without storing anything. Throws `precondition` if a workload would get
-   * different data than it has now. The error names the flags with which the user can choose.
+   * Checks a proposed deployment, rollback or job without storing anything. Throws `precondition` if one of a
+   * service's mounts would switch to different data, for example to another volume. The error names the flags
+   * with which the user can keep or switch the data.
    */
   async check(given: Proposal, signal?: AbortSignal): Promise<Guarded> {
     const { application, action } = given;

@@ -67,8 +67,8 @@ export function afterSwitch(value: Register, ids: readonly string[]): Fields {
 }
 
 /**
- * Returns the register's updated list of disputed copies (those that may differ through damage), after one
- * mirror has been compared with the primary.
+ * Returns a volume's updated list of the copies that may differ from the primary because of damage
+ * (`disputed`), after one mirror has been compared with the primary.
  */
 export function afterComparison(value: Register, { id, isEqual }: { id: string; isEqual: boolean }): Fields {
   if (value.mirroring!.hasError) return {};

@@ -71,8 +71,8 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
     return { ...next, replacedAfterMs: atMs, keptSpans: [] };
   }
-  // An operator is restoring a backup that an earlier restore had rolled back. Its only known ancestors are
-  // the backups from before the first restore.
+  // The backup being restored contains changes that an earlier restore had rolled back. Of the other backups,
+  // only those from before the first restore are then known to belong to the history of the restored data.
   if (isReplaced(before, atMs)) {
     return { ...next, replacedAfterMs, keptSpans: [{ afterMs: atMs - 1, untilMs: atMs }] };
   }

@@ -101,7 +101,7 @@ export function minCopiesOf(register: Pick<Register, "mirroring"> | undefined): 
   return Math.min(wanted, minCopies || 1);
 }
 
-/** Returns whether enough copies are listed as in sync to acknowledge writes. */
+/** Returns whether enough copies of a volume are in sync for writes to be acknowledged. */
 export function hasMinCopies(register: Register): boolean {
   return mirrorsInSync(register).length + 1 >= minCopiesOf(register);
 }
@@ -123,7 +123,10 @@ export function loweredWarning(register: Register, count: number): string {
     `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
 }
 
-/** Returns whether a node has every acknowledged write of a mirrored volume. */
+/**
+ * Returns whether a node's copy of a mirrored volume is in sync, which means that it has every acknowledged
+ * write.
+ */
 export function isInSyncOn(register: Register, nodeId: string): boolean {
   return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);
 }

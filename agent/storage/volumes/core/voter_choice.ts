@@ -37,7 +37,10 @@ export function wantedVoters(current: readonly Voter[], { live, stateOf }: Elect
   return distinct.slice(0, SIZES.find((size) => size <= distinct.length));
 }
 
-/** Returns the voters after one membership change towards {@linkcode wantedVoters}; undefined if none is needed. */
+/**
+ * Returns the nodes that vote on a volume's state after one membership change towards {@linkcode
+ * wantedVoters}. Returns undefined if no change is needed.
+ */
 export function nextVoters(current: readonly Voter[], electorate: Electorate): Voter[] | undefined {
   const wanted = wantedVoters(current, electorate);
   const lacking = (voters: readonly Voter[]) => (voter: Voter) =>

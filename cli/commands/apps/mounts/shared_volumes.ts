@@ -59,7 +59,8 @@ export function mountsOfOthers({ project, known }: Sharer) {
         [each.volume, each.dockerVolume].includes(mount.source)
       );
       if (shared === undefined) return [];
-      // A shared volume that is no longer mounted or used can get a new owner, like any unowned volume.
+      // Another application's shared volume can be taken over by this application if it is not mounted at a
+      // host path, unused, and not outdated.
       const isFree = shared.path === "" && !shared.isUsed && !shared.isOutdated;
       return isFree && mount.source === shared.volume ? [] : { service, mount, shared };
     })

@@ -67,8 +67,8 @@ export class Execution<P extends Planned = Planned> implements AsyncDisposable {
   }
 
   /**
-   * Ends the journal after a successful rollout, and waits until the data has its first backup and all its
-   * copies.
+   * After a successful rollout, discards the deployment's undo journal. Then waits until the data has its
+   * first backup and all its copies.
    */
   async commit(): Promise<void> {
     await this.#keepChanges();

@@ -38,7 +38,8 @@ export class WatchRing {
   }
 
   /**
-   * Yields the local node's predecessors on the ring that have neither failed nor left, the nearest first.
+   * Yields the nodes that precede the local node in the ring of node ids, the nearest first. Skips nodes that
+   * have failed or left.
    */
   *predecessors(): Generator<NodeView> {
     const { others } = this;

@@ -91,7 +91,8 @@ export async function planReachability(
     }
   }
   const losses = hostLosses(clients, {
-    // If the workloads will run on another machine, they are ordinary remote clients of this one.
+    // List this machine's ports only if the workloads will run here. On another machine, they reach this one
+    // like any remote client.
     ports: isLocal ? await remainingPorts(machine, migration) : [],
     allowedPorts: rootAccess(migration)?.allowedPorts() ?? [],
     vanishingAddresses: migration.networks
